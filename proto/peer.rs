@@ -219,6 +219,9 @@ pub struct KnownWatermark {
     /// If the key is left out because it is suspended, the height of the foreign vote. Otherwise 0.
     #[prost(int64, tag = "11")]
     pub suspended_at: i64,
+    /// An operator has lifted every suspension at or below this height. 0 if there was none.
+    #[prost(int64, tag = "12")]
+    pub resumed_through: i64,
     /// Absent for a key that has never signed.
     #[prost(oneof = "known_watermark::Mark", tags = "3, 4")]
     pub mark: ::core::option::Option<known_watermark::Mark>,

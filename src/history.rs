@@ -16,7 +16,7 @@ mod ring;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub use blocks::{Blocks, HeightRange, InBlock};
+pub use blocks::{Author, Blocks, HeightRange, InBlock};
 pub use event::record::ClockReading;
 pub use event::{CoordinationEvent, Event, EventKind, MemberAnswer, ReplyEvent, WriteEvent};
 pub use explain::{CONTEXT_HEIGHTS, Explanation, HistoryResponse, MemberHistory, explain};

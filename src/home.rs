@@ -10,6 +10,7 @@ mod keys_secret;
 mod load;
 mod member_list;
 mod noise_identity;
+mod seen_votes;
 mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
@@ -35,6 +36,7 @@ pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
+pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use stored_shares::{
     KnownShares, StoredShares, generation_of, known_shares, min_generation_for_first_share,
 };

@@ -9,7 +9,9 @@ mod comparison;
 mod http;
 #[cfg(test)]
 mod mock;
+mod projection;
 mod reader;
+mod route;
 mod url;
 
 pub use answers::{Commit, NodeStatus, UnverifiedVote};

@@ -36,7 +36,7 @@ use crate::frost::{FrostError, HedgeSecret, NonceCommitment, RawCommitment, comm
 use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
 use crate::protocol::{CarriedExtension, Failure, KnownSigners, Part, ShareRequest, SigningSet};
-use crate::provenance::Agreements;
+use crate::provenance::{Agreements, Hold};
 use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, quorums_intersect,
@@ -78,6 +78,8 @@ pub struct InitialChainState {
     pub receipt: Option<Watermarked>,
     /// How far above the watermark a requested height may be.
     pub height_jump: JumpLimit,
+    /// What the chain check withholds from the start.
+    pub hold: Hold,
 }
 
 /// One cosigner's signing state for all of its chains.
@@ -121,6 +123,7 @@ struct ChainState {
     record: Record,
     /// The votes that this cosigner has recently agreed to, to detect another signer's votes.
     agreements: Agreements,
+    hold: Hold,
     /// The receipt of the latest completed write. `None` while the file is damaged.
     receipt: Option<Watermarked>,
     /// Neither slot of the file could be read, so `record` does not reflect what was signed.
@@ -160,6 +163,7 @@ impl Participant {
                 is_unreadable: initial.record.is_none(),
                 agreements: Agreements::above(initial.record.as_ref().and_then(Record::hrs)),
                 record: initial.record.unwrap_or(Record::never_signed(UnixMillis(0))),
+                hold: initial.hold,
                 receipt: initial.receipt,
                 height_jump: initial.height_jump,
                 observed: None,
@@ -516,6 +520,7 @@ fn check_share_request<'s>(
     }
 
     preconditions::check_sets(key, local, &request.sets)?;
+    preconditions::check_hold(state, &request.fields)?;
     Ok((state_current, key))
 }
 
@@ -580,10 +585,13 @@ impl ChainState {
         waiting.count() >= MAX_PENDING_RESPONSES
     }
 
-    /// Applies the rule, and checks that the height is not far above what others have signed.
+    /// Applies the rule, and checks the request against what others have signed.
     fn decide(&self, fields: &Fields, now: UnixMillis) -> Result<Decision, Denial> {
         let limit = self.height_jump;
         let decision = decide(&self.record, &self.key.chain, fields, now, limit)?;
+        if decision != Decision::Again {
+            self.hold.check_advance(fields.hrs())?;
+        }
         if let Some(observed) = self.observed {
             observed.check(&self.record, fields.hrs().height, now, limit)?;
         }

@@ -246,7 +246,8 @@ pub enum Failure {
     /// The request refers to an extension by its digest, but this link has not recently carried its
     /// bytes.
     UnknownExtension,
-    /// This cosigner's disk is not yet proven current (I8).
+    /// This cosigner's disk is not yet proven current (I8), or its chain check is withholding
+    /// signatures.
     Fenced,
     /// This cosigner's settings or the bytes themselves forbid an extension without replay
     /// protection.
@@ -342,6 +343,8 @@ pub struct KnownWatermark {
     pub elsewhere: Option<InactiveReason>,
     /// The height of another signer's vote that has suspended the key, if there is one.
     pub suspended_at: Option<Height>,
+    /// An operator has lifted every suspension at or below this height.
+    pub resumed_through: Option<Height>,
     /// The versions of `ceiling` and `elsewhere`, which show whether they are outdated.
     pub epochs: Epochs,
     /// The lowest generation of shares that the cosigner still signs with.
@@ -372,6 +375,7 @@ impl KnownWatermark {
             ceiling,
             elsewhere,
             suspended_at,
+            resumed_through: record.resumed_through(),
             epochs,
             min_generation,
             is_idle: false,
@@ -383,8 +387,11 @@ impl KnownWatermark {
         let Self { ceiling, elsewhere, epochs, min_generation, .. } = *self;
         let record =
             Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, min_generation, now);
+        // Only the watermark is checked against the height jump, so it limits the other heights.
+        let signed = record.hrs().map(|hrs| hrs.height);
+        let record = record.with_resumed_through(self.resumed_through.min(signed));
         PeerReport {
-            record: record.suspended_if_left_out(self.suspended_at),
+            record: record.suspended_if_left_out(self.suspended_at.min(signed)),
             is_served: !self.is_idle,
         }
     }

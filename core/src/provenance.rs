@@ -10,8 +10,14 @@
 //! counts against a vote. The check can therefore miss a foreign vote, but it cannot be made to
 //! reject one of the cluster's own.
 //!
+//! A vote that too few cosigners have answered for is not forgotten. [`SeenVotes`] keeps it, and a
+//! [`Hold`] withholds signatures until they have.
+//!
 //! An *incarnation* is a version of a cosigner's identity that rises with each state recovery. A
 //! process with a lower one is *superseded*, and may have a stale disk.
+
+mod hold;
+mod seen;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,7 +25,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::privval::{Fields, VoteEncoding};
 use crate::types::{ChainId, Hrs, Incarnation, MemberId, Signature, UnixMillis, Verifier};
-use crate::watermark::{KeyState, KeyUse, Record};
+use crate::watermark::{KeyState, KeyUse, Mark, Record};
+
+pub use hold::{FirstCheck, Hold, Withheld};
+pub use seen::SeenVotes;
 
 /// How many votes a cosigner remembers for each chain, enough for about 500 heights.
 const MAX_AGREEMENTS: usize = 1024;
@@ -65,6 +74,12 @@ impl SignedVote {
     }
 }
 
+impl AsRef<Fields> for SignedVote {
+    fn as_ref(&self) -> &Fields {
+        &self.fields
+    }
+}
+
 /// What a cosigner is asked about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Claim {
@@ -90,9 +105,13 @@ impl Claim {
 pub enum Testimony {
     /// The cosigner has agreed to exactly this vote.
     Agreed,
-    /// The cosigner's state accounts for the vote: the watermark covers it, or another signer was
-    /// meant to sign it.
+    /// The vote may belong to the chain before `state reset`.
+    BeforeReset,
+    /// The cosigner cannot tell, because its watermark covers the vote but its memory does not.
     Covered,
+    /// Another signer was meant to sign the vote, because the key is inactive here or has a lower
+    /// ceiling. That says nothing about the other cosigners.
+    Expected,
     /// The cosigner has never agreed to this vote, and its state does not account for it.
     Denied,
     /// The cosigner cannot know, because its disk is not proven or its share is retired.
@@ -137,6 +156,23 @@ impl Agreements {
     /// The testimony of a cosigner whose disk is current and has this record.
     pub fn testify(&self, record: &Record, claim: &Claim) -> Testimony {
         let hrs = claim.hrs();
+        let is_claimed = |own: &Fields| match claim {
+            Claim::Vote(fields, encoding) => encoding.signed_fields(own) == *fields,
+            Claim::Step(hrs) => own.hrs() == *hrs,
+        };
+        // The watermark's content outlasts a restart.
+        let last = record.mark().and_then(Mark::fields);
+        if self.votes.iter().rev().chain(last).any(is_claimed) {
+            return Testimony::Agreed;
+        }
+
+        if matches!(claim, Claim::Vote(fields, _) if is_before_reset(record, fields)) {
+            return Testimony::BeforeReset;
+        }
+        if Some(hrs) <= self.complete_above {
+            return Testimony::Covered;
+        }
+
         // A suspended cosigner keeps denying, so that its peers can reach the same verdict.
         let state = match (record.state(), record.configured_ceiling()) {
             (KeyState::Suspended(_), ceiling) => {
@@ -145,22 +181,15 @@ impl Agreements {
             (state, _) => state,
         };
         if !state.permits(KeyUse::Vote(hrs.height)) {
-            return Testimony::Covered;
-        }
-
-        let Claim::Vote(fields, encoding) = claim else {
-            return if Some(hrs) > record.hrs() { Testimony::Denied } else { Testimony::Covered };
-        };
-        if self.votes.iter().rev().any(|own| encoding.signed_fields(own) == *fields) {
-            return Testimony::Agreed;
-        }
-
-        let voted_at = fields.timestamp().unix_millis().unwrap_or_default();
-        if Some(hrs) <= self.complete_above || precedes_reset(record, voted_at) {
-            return Testimony::Covered;
+            return Testimony::Expected;
         }
         Testimony::Denied
     }
+}
+
+/// Whether a vote may belong to the chain before `state reset`.
+pub fn is_before_reset(record: &Record, vote: &Fields) -> bool {
+    precedes_reset(record, vote.timestamp().unix_millis().unwrap_or_default())
 }
 
 /// Whether a vote or block with this timestamp may predate `state reset`. An RPC may still serve
@@ -189,9 +218,11 @@ pub struct Statement {
 pub enum Provenance {
     /// A threshold of cosigners deny the claim.
     Foreign,
-    /// Fewer deny the claim, and at least one cosigner accounts for it.
+    /// Fewer deny the claim, and a cosigner has agreed to it or knows that it predates a reset.
     Explained,
-    /// Too few cosigners can testify.
+    /// A threshold of cosigners have answered, and at least one of them cannot tell.
+    Unconfirmed,
+    /// Too few cosigners have answered.
     Undecided,
 }
 
@@ -200,6 +231,9 @@ pub enum Provenance {
 /// In an honest cluster, n − t + 1 denials would be enough. But that number shrinks when the
 /// threshold is raised, and a malicious signer could complete it. Requiring t costs nothing,
 /// because t cosigners must be online to sign.
+///
+/// Any t cosigners that could sign include a signer of each of the cluster's own votes. Their
+/// answers therefore never leave such a vote undecided.
 pub fn judge(own: &Statement, others: &BTreeMap<MemberId, Statement>) -> Provenance {
     let all = || others.values().chain([own]);
     // An old copy of a home directory does not know what a later incarnation has signed (I8).
@@ -216,11 +250,15 @@ pub fn judge(own: &Statement, others: &BTreeMap<MemberId, Statement>) -> Provena
     });
 
     if denials.count() >= own.threshold.into() {
-        Provenance::Foreign
-    } else if all()
-        .any(|statement| matches!(statement.testimony, Testimony::Agreed | Testimony::Covered))
-    {
+        return Provenance::Foreign;
+    }
+
+    let count = |testimony| all().filter(|statement| statement.testimony == testimony).count();
+    let covered = count(Testimony::Covered);
+    if count(Testimony::Agreed) + count(Testimony::BeforeReset) > 0 {
         Provenance::Explained
+    } else if covered > 0 && covered + count(Testimony::Denied) >= own.threshold.into() {
+        Provenance::Unconfirmed
     } else {
         Provenance::Undecided
     }

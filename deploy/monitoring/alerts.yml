@@ -62,6 +62,16 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerforeignvote
 
+      - alert: CosignerChainCheckBlind
+        expr: max by (job, finding, chain_id) (cosigner_finding{finding=~"chain_check_blind|vote_unexplained"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.chain_id }}: the chain check cannot rule out another signer ({{ $labels.finding }})"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerchaincheckblind
+
       # Excludes the faults that slow disks, restarts and `state raise` can cause.
       - alert: CosignerMemberMisbehaves
         expr: |
@@ -172,7 +182,7 @@ groups:
       - alert: CosignerFinding
         expr: |
           max by (job, finding, chain_id, peer) (
-            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence"}
+            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence|chain_check_blind|vote_unexplained|vote_unconfirmed"}
               unless on (job, finding) label_replace(cosigner_ready_state, "finding", "$1", "state", "(.*)")
           )
         for: 5m

@@ -10,8 +10,8 @@ use super::text::{joined, quoted};
 use super::{ConfigError, Settings, effective_settings};
 use crate::types::ChainId;
 
-const SHARED: [&str; 5] =
-    ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix", "rpc"];
+const SHARED: [&str; 6] =
+    ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix", "chain_check", "rpc"];
 
 /// The shared settings that the file sets for a chain, as TOML lines.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {

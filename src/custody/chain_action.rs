@@ -150,6 +150,9 @@ pub struct HolderReport {
     pub state: HolderState,
     pub ceiling: Option<i64>,
     pub watermark: Option<Hrs>,
+    /// The highest verified vote that is not known to be the cosigners' own.
+    #[serde(default)]
+    pub seen: Option<Hrs>,
     /// The hash of the members and the key in its share generation, or `None` while the holders are
     /// changing.
     pub setup: Option<[u8; 32]>,
@@ -227,6 +230,12 @@ impl HolderReports {
     pub fn highest(&self) -> Option<Hrs> {
         let signers = self.reports().filter(|report| report.state != HolderState::Staged);
         signers.filter_map(|report| report.watermark).max()
+    }
+
+    /// The highest vote after `last` that a holder has seen on the chain, and that is not known to
+    /// be the cosigners' own.
+    pub fn seen_after(&self, last: Option<Hrs>) -> Option<Hrs> {
+        self.reports().filter_map(|report| report.seen).max().filter(|seen| Some(*seen) > last)
     }
 
     /// Checks that these holders together know everything that the key has signed here.

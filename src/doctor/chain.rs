@@ -241,7 +241,7 @@ mod tests {
             let (mut stream, _) = listener.accept().unwrap();
             let mut request = [0; 256];
             let read = stream.read(&mut request).unwrap();
-            assert!(request[..read].starts_with(b"GET /status HTTP/1.1\r\n"));
+            assert!(request[..read].starts_with(b"GET /status?"));
             write!(stream, "HTTP/1.0 200 OK\r\nDate: {date}\r\n\r\n{body}").unwrap();
         });
         address.parse().unwrap()

@@ -9,10 +9,24 @@ const MAX_RUNS: usize = 2000;
 /// An upper bound on the runs that can be added within a few seconds.
 const RECENT_RUNS: usize = 32;
 
+/// The cosigners remember their votes for about this many heights, so older ones cannot be judged.
+const RECENT_HEIGHTS: i64 = 500;
+
+/// Who made a precommit that is in a block, according to the chain check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
+pub enum Author {
+    /// The cosigners made it, or it was not checked. Older releases record nothing else.
+    Unremarkable = 0,
+    /// The cosigners could not tell.
+    Unconfirmed = 1,
+    /// Another signer made it.
+    Other = 2,
+}
+
 /// How this validator's precommit appears in the commit for a height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 pub enum InBlock {
-    /// The height was not compared, or the node has pruned it.
+    /// The height was not compared, its commit could not be read, or the node has pruned it.
     Unknown = 0,
     Commit = 1,
     /// A nil precommit. It does not count as missed.
@@ -54,6 +68,14 @@ struct Run {
     to: i64,
     #[prost(enumeration = "InBlock", tag = "3")]
     vote: i32,
+    #[prost(enumeration = "Author", tag = "4")]
+    author: i32,
+}
+
+impl Run {
+    const fn has_outcome_of(self, other: Self) -> bool {
+        self.vote == other.vote && self.author == other.author
+    }
 }
 
 /// The outcomes of one chain's latest blocks, run-length encoded. One cosigner at a time adds to
@@ -75,8 +97,22 @@ impl Blocks {
     }
 
     pub fn at(&self, height: i64) -> InBlock {
+        self.run_at(height).map_or(InBlock::Unknown, Run::vote)
+    }
+
+    pub fn author_at(&self, height: i64) -> Author {
+        self.run_at(height).map_or(Author::Unremarkable, Run::author)
+    }
+
+    fn run_at(&self, height: i64) -> Option<&Run> {
         let run = self.runs.get(self.runs.partition_point(|run| run.to < height));
-        run.filter(|run| run.from <= height).map_or(InBlock::Unknown, Run::vote)
+        run.filter(|run| run.from <= height)
+    }
+
+    /// The unknown heights whose votes the cosigners could still judge, in ascending order.
+    pub fn recent_unknown(&self) -> impl Iterator<Item = i64> {
+        let first = self.runs.last().map_or(0, |run| run.to.saturating_sub(RECENT_HEIGHTS));
+        self.ranges_with(InBlock::Unknown).flat_map(move |range| range.from.max(first)..=range.to)
     }
 
     pub fn ranges_with(&self, vote: InBlock) -> impl Iterator<Item = HeightRange> {
@@ -99,7 +135,21 @@ impl Blocks {
     /// because they mean that the chain has restarted.
     pub fn record(&mut self, HeightRange { from, to }: HeightRange, vote: InBlock) {
         self.edition = self.edition.saturating_add(1);
-        self.push(Run { from, to, vote: vote.into() });
+        self.push(Run { from, to, vote: vote.into(), author: Author::Unremarkable.into() });
+    }
+
+    /// Corrects a height that was already recorded, and keeps the later ones.
+    pub fn amend(&mut self, height: i64, vote: InBlock, author: Author) {
+        let amended = Run { from: height, to: height, vote: vote.into(), author: author.into() };
+        if self.run_at(height).is_none_or(|run| run.has_outcome_of(amended)) {
+            return;
+        }
+
+        let later = self.runs.iter().filter(|run| run.to > height);
+        let later: Vec<Run> =
+            later.map(|run| Run { from: run.from.max(height + 1), ..*run }).collect();
+        self.edition = self.edition.saturating_add(1);
+        [amended].into_iter().chain(later).for_each(|run| self.push(run));
     }
 
     /// Adopts a peer's runs if they are newer. They may cover only the latest heights, or be
@@ -126,7 +176,7 @@ impl Blocks {
 
         self.runs.truncate(self.runs.partition_point(|earlier| earlier.from < run.from));
         match self.runs.last_mut() {
-            Some(last) if last.vote == run.vote && last.to >= run.from - 1 => last.to = run.to,
+            Some(last) if last.has_outcome_of(run) && last.to >= run.from - 1 => last.to = run.to,
             Some(last) => {
                 last.to = last.to.min(run.from - 1);
                 self.runs.push(run);
@@ -170,6 +220,19 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn amended_height_keeps_its_neighbours_and_reaches_a_peer() {
+        let mut own = blocks(10, "c???ca");
+        let mut peer = own.clone();
+        own.amend(12, InBlock::Commit, Author::Other);
+        own.amend(99, InBlock::Commit, Author::Other);
+        peer.merge(&own.recent());
+
+        assert_eq!(peer.recent_unknown().collect::<Vec<_>>(), [11, 13]);
+        assert_eq!([12, 14].map(|at| peer.author_at(at)), [Author::Other, Author::Unremarkable]);
+        assert_eq!((absent(&peer), peer.at(99)), (vec![(15, 15)], InBlock::Unknown));
+    }
+
+    #[test]
     fn recent_blocks_from_a_peer_are_merged_unless_stale() {
         let all = "ca".repeat(40);
         let mut own = blocks(1, all.split_at(60).0);
@@ -190,7 +253,7 @@ pub(super) mod tests {
         );
 
         let runs = [(9, 3), (i64::MIN, 4), (5, i64::MAX), (7, 8)];
-        let runs = runs.map(|(from, to)| Run { from, to, vote: 77 }).into();
+        let runs = runs.map(|(from, to)| Run { from, to, vote: 77, author: 77 }).into();
         own.merge(&Blocks { runs, edition: u64::MAX });
         assert_eq!(
             (own.compared(), own.at(6)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::RecordedEvents;
-use super::blocks::{Blocks, InBlock};
+use super::blocks::{Author, Blocks, InBlock};
 use super::catch_up::RequestTiming;
 use super::event::{Event, ReplyEvent};
 use super::failover::Failover;
@@ -45,7 +45,7 @@ pub struct Explanation {
     pub round: Option<i32>,
     /// A code: `signed`, `nil`, `late`, `asked_late`, `behind`, `never_asked`, `denied`, a
     /// failure's reason code, `not_reached` or `forgotten`. If the block is known, it can also be
-    /// `absent` or `not_in_set`.
+    /// `absent`, `not_in_set`, `other_signer` or `unconfirmed`.
     pub verdict: String,
     /// The verdict as a sentence, including the remedy.
     pub text: String,
@@ -197,6 +197,9 @@ impl<'m> VoteIndex<'m> {
         let is_missed = signed.as_ref().map_or(!is_unknown, |signed| !signed.is_in_time());
 
         let in_block = if round.is_none() { self.blocks.at(height) } else { InBlock::Unknown };
+        let author = self.blocks.author_at(height);
+        // The histories lack the newest votes for a moment, and old ones permanently.
+        let is_in_doubt = !is_unknown || author == Author::Unconfirmed;
         let (code, text, is_missed) = match in_block {
             InBlock::Unknown => (code, text, is_missed),
             InBlock::NotInSet => ("not_in_set", NOT_IN_SET.to_owned(), false),
@@ -204,10 +207,16 @@ impl<'m> VoteIndex<'m> {
             InBlock::Absent => {
                 ("absent", self.explain_absent(height, signed.as_ref(), &text), true)
             }
+            InBlock::Commit | InBlock::Nil if author == Author::Other => {
+                ("other_signer", OTHER_SIGNER.to_owned(), false)
+            }
             InBlock::Commit | InBlock::Nil if signed.is_some() && code != "behind" => {
                 (code, format!("{text}. The vote is in the block"), false)
             }
-            InBlock::Commit => ("signed", in_block_anyway(code), false),
+            InBlock::Commit | InBlock::Nil if signed.is_none() && is_in_doubt => {
+                ("unconfirmed", UNCONFIRMED.to_owned(), false)
+            }
+            InBlock::Commit => ("signed", "the vote is in the block".to_owned(), false),
             InBlock::Nil => ("nil", "the vote is in the block as a nil vote".to_owned(), false),
         };
 
@@ -327,17 +336,11 @@ impl<'m> VoteIndex<'m> {
 const NOT_IN_SET: &str = "no vote was due, because the validator was not in the validator set \
                           (jailed or not bonded)";
 
-/// Explains a vote that is in the block, although the histories show it as missed or not at all.
-fn in_block_anyway(code: &str) -> String {
-    match code {
-        "behind" | "forgotten" | "not_reached" => "the vote is in the block".to_owned(),
-        _ => {
-            "the vote is in the block, but no cosigner has a record of signing it. Make sure that \
-              no other signer has this key"
-                .to_owned()
-        }
-    }
-}
+const OTHER_SIGNER: &str = "the vote is in the block, but the cosigners did not sign it. Another \
+                            signer was using this key";
+
+const UNCONFIRMED: &str = "the vote is in the block, but no cosigner has a record of signing it. \
+                           Make sure that no other signer has this key";
 
 /// Explains a request that was denied or failed.
 fn explain_refusal(kind: &str, member: u16, answered: &ReplyEvent) -> (&'static str, String) {
@@ -652,7 +655,7 @@ pub(super) mod tests {
             ("absent", true, "did not reach the proposer"),
             ("no_quorum", true, "not in the block: precommit not signed"),
             ("not_in_set", false, "jailed"),
-            ("signed", false, "no other signer"),
+            ("unconfirmed", false, "no other signer"),
             ("nil", false, "as a nil vote"),
             ("absent", true, "height 4 had failed earlier"),
             ("signed", false, "The vote is in the block"),
@@ -669,6 +672,20 @@ pub(super) mod tests {
             );
             assert!(verdict.text.contains(phrase), "{height}: {}", verdict.text);
         }
+    }
+
+    #[test]
+    fn vote_of_another_signer_is_never_explained_as_signed() {
+        let members = [part(1, signed(1..=2))];
+        let mut blocks = blocks(1, "cccn");
+        blocks.amend(1, InBlock::Commit, Author::Unconfirmed);
+        blocks.amend(2, InBlock::Commit, Author::Other);
+        blocks.amend(3, InBlock::Commit, Author::Unconfirmed);
+        blocks.amend(4, InBlock::Nil, Author::Other);
+
+        let index = VoteIndex::new(&members, &blocks);
+        let codes = [1, 2, 3, 4].map(|height| index.verdict(height, None).code);
+        assert_eq!(codes, ["signed", "other_signer", "unconfirmed", "other_signer"]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct MissedVotes {
     /// Compared heights at which the validator was jailed or not bonded.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub not_in_set: Vec<HeightRange>,
-    /// Compared heights whose blocks the node had pruned.
+    /// Compared heights whose blocks the node had pruned, or that could not be read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<HeightRange>,
 }

@@ -1,52 +1,56 @@
 //! The chain check: suspends a key if the chain shows that another signer is using it, or that the
 //! cosigners' state is stale.
 //!
-//! Each cosigner runs an initial check before it passes on the first request (`initial_check`), and
-//! one cosigner at a time follows the new blocks (`follow`). When they find a vote from this
+//! Each cosigner runs an initial check before its first signature (`initial_check`), and one
+//! cosigner at a time follows the new blocks (`follow`, `evidence`). When they find a vote from this
 //! validator, they ask all holders about it (`inquiry`), and [`cosigner_core::provenance`] decides
-//! who signed it. All of this runs on the background runtime. After the initial check, a request
-//! only reads the `gate`.
+//! who signed it. A vote that is not known to be theirs is stored and shared (`seen`). All of this
+//! runs on the background runtime. A request only reads the `gate`, and the engine's [`Hold`].
 //!
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
-//! before its vote is found.
+//! before its vote is found. Where the check knows that it is blind, its `observations` say so.
 //!
 //! A key's *holders* are the cosigners that sign with it. A *foreign* vote has a valid signature
 //! from the key, but the holders did not sign it. A *suspended* key signs nothing until `cosigner
 //! resume`.
 
+mod calls;
+mod evidence;
 mod follow;
 mod gate;
 mod initial_check;
 mod inquiry;
+mod observations;
 mod resume;
+mod seen;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cosigner_core::provenance::SignedVote;
+use cosigner_core::provenance::{Hold, SignedVote};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use crate::config::{ChainCheck, ChainSettings};
-use crate::history::{History, InBlock};
+use crate::history::History;
+use crate::home::{EncodedVote, Home, SeenVotesFile};
 use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::{self, PeerCaller};
-use crate::ops::{ChainCheckStatus, RpcStatus};
-use crate::privval::VoteEncoding;
+use crate::privval::{Fields, VoteEncoding};
 use crate::rpc::{ChainReader, UnverifiedVote};
-use crate::signing::{ChainSnapshot, Snapshot};
-use crate::types::{Algorithm, ChainId, Height, MemberId, PublicKey, Signature, Verifier};
+use crate::signing::{ChainSnapshot, Input, Snapshot};
+use crate::types::{Algorithm, ChainId, Hrs, MemberId, PublicKey, Signature, UnixMillis, Verifier};
+use crate::watermark::Record;
 use follow::Turn;
 use gate::Gate;
+use observations::ChainObservations;
+use seen::{PeersAhead, Sightings};
 
-pub(in crate::node) use inquiry::CheckCall;
+pub(in crate::node) use calls::CheckCall;
 
-/// How long one call may wait for an RPC that limits its rate.
+/// How long one call may keep retrying after transient errors.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a foreign vote that has not suspended the key is reported.
-const FOREIGN_REPORT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The RPC of one chain, and the results of its check.
 pub(in crate::node) struct WatchedChain {
@@ -55,37 +59,39 @@ pub(in crate::node) struct WatchedChain {
     algorithm: Algorithm,
     verifier: Verifier,
     encoding: VoteEncoding,
-    /// `None` without `rpc`. The cosigner then still answers its peers about votes, and suspends
-    /// its key when a peer reports a vote that proves to be foreign.
+    /// `None` without `rpc`. The cosigner then still answers its peers about votes, and examines
+    /// the votes that they have found.
     reader: Option<ChainReader>,
     /// The URLs without their secrets.
     urls: String,
+    history: History,
+    events: UnboundedSender<Event>,
     gate: Gate,
+    /// The hold that the engine has.
+    hold: Mutex<Hold>,
+    sightings: watch::Sender<Sightings>,
+    file: SeenVotesFile,
+    peers_ahead: watch::Sender<PeersAhead>,
     /// `Some` while it is this cosigner's turn to follow the blocks.
     turn: watch::Sender<Option<Turn>>,
+    /// The blocks whose evidence has not been read yet.
+    evidence_queue: watch::Sender<BTreeSet<i64>>,
     observations: Mutex<ChainObservations>,
 }
 
-#[derive(Default)]
-struct ChainObservations {
-    rpc: RpcStatus,
-    counts: BTreeMap<InBlock, u64>,
-    /// Why the initial check has not succeeded.
-    unchecked: Option<String>,
-    /// The last foreign vote, and when it was found.
-    foreign: Option<(Height, Instant)>,
-    /// The height of the last double sign that a block has shown as evidence.
-    evidence: Option<Height>,
-}
-
 impl WatchedChain {
+    /// `record` is `None` if the watermark file cannot be read.
     pub(in crate::node) fn new(
         settings: &ChainSettings,
         key: &PublicKey,
+        record: Option<&Record>,
+        home: &Home,
+        history: &History,
+        events: &UnboundedSender<Event>,
     ) -> Result<Arc<Self>, String> {
         let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &settings.id, key);
         let reader = settings.rpc.as_ref().map(reader).transpose()?;
-        Ok(Arc::new(Self {
+        let chain = Self {
             id: settings.id.clone(),
             mode: settings.chain_check,
             algorithm: key.algorithm(),
@@ -94,45 +100,78 @@ impl WatchedChain {
             gate: Gate::new(reader.is_some() && settings.chain_check.is_enforced()),
             reader,
             urls: settings.rpc.as_ref().map(ToString::to_string).unwrap_or_default(),
+            history: history.clone(),
+            events: events.clone(),
+            hold: Mutex::default(),
+            sightings: watch::Sender::default(),
+            file: SeenVotesFile::new(home, &settings.id, &key.id()),
+            peers_ahead: watch::Sender::default(),
             turn: watch::Sender::new(None),
+            evidence_queue: watch::Sender::default(),
             observations: Mutex::default(),
-        }))
+        };
+
+        chain.load_sightings(record);
+        record.into_iter().for_each(|record| chain.note_record(record));
+        Ok(Arc::new(chain))
     }
 
-    /// `None` without `rpc`.
-    pub(in crate::node) fn rpc_status(&self) -> Option<RpcStatus> {
-        Some(RpcStatus {
-            url: self.reader.as_ref()?.client.url(),
-            ..self.observations().rpc.clone()
-        })
+    /// Takes each record that was written. An activation restarts the check.
+    pub(in crate::node) fn note_record(&self, record: &Record) {
+        if self.gate.note_record(record) {
+            self.reopen_settled_vote(record);
+        }
     }
 
-    /// Counts the blocks that this cosigner has compared, by outcome. `None` without `rpc`.
-    pub(in crate::node) fn counts(&self) -> Option<BTreeMap<InBlock, u64>> {
-        self.reader.as_ref().map(|_| self.observations().counts.clone())
+    /// What the engine must withhold now.
+    pub(in crate::node) fn hold(&self) -> Hold {
+        if !self.mode.is_enforced() {
+            return Hold::default();
+        }
+
+        let held_height = self.gate.held();
+        let required = (self.mode == ChainCheck::Required).then(|| self.gate.first_check());
+        let sightings = self.sightings.borrow();
+        let unexplained = sightings.highest_unexplained();
+        Hold { unexplained, highest_seen: sightings.highest(), held_height, required }
     }
 
-    pub(in crate::node) fn status(&self) -> ChainCheckStatus {
-        let observations = self.observations();
-        let foreign = observations.foreign.filter(|(_, at)| at.elapsed() < FOREIGN_REPORT_TIMEOUT);
-        ChainCheckStatus {
-            is_checked: self.gate.is_checked(),
-            is_waiting: self.gate.is_waiting(),
-            unchecked: observations.unchecked.clone().filter(|_| !self.gate.is_checked()),
-            held_height: self.gate.held().map(Height::get),
-            foreign_height: foreign.map(|(height, _)| height.get()),
-            evidence_height: observations.evidence.map(Height::get),
+    /// Sends the engine a changed hold. The lock keeps the messages in order.
+    fn update_hold(&self) {
+        let mut sent = self.hold.lock().unwrap_or_else(PoisonError::into_inner);
+        let hold = self.hold();
+        if std::mem::replace(&mut *sent, hold) != hold {
+            // The send fails only if this process is stopping.
+            let _ = self.events.send(Event::Input(Input::Hold(self.id.clone(), hold)));
         }
     }
 
     fn verify(&self, vote: &UnverifiedVote) -> Option<SignedVote> {
-        let signature = Signature::new(self.algorithm, vote.signature.clone());
-        SignedVote::verify(&self.id, &self.verifier, self.encoding, &vote.fields, &signature)
+        self.verify_parts(&vote.fields, &vote.signature)
+    }
+
+    fn verify_encoded(&self, vote: &EncodedVote) -> Option<SignedVote> {
+        self.verify_parts(&vote.fields()?, vote.signature())
+    }
+
+    fn verify_parts(&self, fields: &Fields, signature: &[u8]) -> Option<SignedVote> {
+        let signature = Signature::new(self.algorithm, signature.to_vec());
+        SignedVote::verify(&self.id, &self.verifier, self.encoding, fields, &signature)
+    }
+
+    fn encode(&self, vote: &SignedVote) -> EncodedVote {
+        EncodedVote::new(&self.id, vote)
     }
 
     fn observations(&self) -> MutexGuard<'_, ChainObservations> {
         self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// A block's time. An unknown time counts as very early.
+fn unix_millis(time: Option<SystemTime>) -> UnixMillis {
+    let time = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    UnixMillis(time.and_then(|time| time.as_millis().try_into().ok()).unwrap_or(0))
 }
 
 /// Checks all chains of this cosigner.
@@ -149,7 +188,6 @@ impl ChainChecker {
         me: MemberId,
         chains: impl Iterator<Item = Arc<WatchedChain>>,
         events: &UnboundedSender<Event>,
-        history: &History,
         others: Option<PeerCaller>,
     ) -> Arc<Self> {
         let chains = chains.map(|chain| (chain.id.clone(), chain)).collect();
@@ -158,16 +196,34 @@ impl ChainChecker {
         for chain in checker.chains.values() {
             let checker = Arc::clone(&checker);
             let chain = Arc::clone(chain);
-            let history = history.clone();
-            tokio::spawn(async move {
-                let Some(reader) = &chain.reader else { return };
-                tokio::join!(
-                    checker.run_initial_check(&chain, reader),
-                    checker.follow(&chain, reader, &history)
-                );
-            });
+            tokio::spawn(async move { checker.watch(&chain).await });
         }
         checker
+    }
+
+    async fn watch(&self, chain: &WatchedChain) {
+        let read_chain = async {
+            let Some(reader) = &chain.reader else { return };
+            tokio::join!(
+                self.run_initial_checks(chain, reader),
+                self.follow(chain, reader),
+                self.read_evidence(chain, reader)
+            );
+        };
+        tokio::join!(read_chain, self.keep_sightings(chain));
+    }
+
+    /// The highest verified vote that is not known to be the cosigners' own.
+    pub(in crate::node) fn highest_seen(&self, chain: &ChainId) -> Option<Hrs> {
+        self.chains.get(chain)?.sightings.borrow().highest()
+    }
+
+    /// The height of a vote after `last`. Besides the verified votes, this includes any that a block
+    /// merely lists, so it may be the cosigners' own.
+    pub(in crate::node) fn vote_after(&self, chain: &ChainId, last: Hrs) -> Option<i64> {
+        let verified = self.highest_seen(chain).filter(|seen| *seen > last);
+        let listed = self.chains.get(chain)?.history.blocks(chain).vote_after(Some(last));
+        listed.max(verified.map(|seen| seen.height.get()))
     }
 
     /// Returns snapshots of the engine and of one chain. `None` if this process is stopping.

@@ -11,7 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::config::{Bech32Prefix, GiveUp, KeySource};
 use crate::history::{Event, History};
-use crate::home::{LoadedChain, LoadedKey};
+use crate::home::{Home, LoadedChain, LoadedKey};
 use crate::node::chain_check::WatchedChain;
 use crate::node::clock::now;
 use crate::node::error::NodeError;
@@ -22,8 +22,8 @@ use crate::ops::SharedDurations;
 use crate::privval::{Dialect, VoteEncoding};
 use crate::rollback::Watermarks;
 use crate::signing::{ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo};
-use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
-use crate::watermark::file_name;
+use crate::types::{ChainId, Cluster, MemberId, PublicKey, Threshold};
+use crate::watermark::{Record, file_name};
 
 /// What `/status` and the node connections need to know about a chain's key.
 #[derive(Clone)]
@@ -55,21 +55,29 @@ impl KeyFacts {
 }
 
 /// The parts of all chains, grouped by the thread that takes them.
-#[derive(Default)]
 pub(in crate::node) struct ChainParts {
+    home: Home,
     pub(in crate::node) facts: BTreeMap<ChainId, KeyFacts>,
     pub(in crate::node) writers: BTreeMap<ChainId, Writer>,
     pub(in crate::node) keys: BTreeMap<ChainId, KeyThread>,
     /// Each chain's initial state for the engine, with its `give_up_after` setting.
     pub(in crate::node) starting: Vec<(InitialChainState, Option<Duration>)>,
-    pub(in crate::node) history: History,
+    history: History,
     /// A second handle to each writer, by the name of its file.
     pub(in crate::node) handles: BTreeMap<String, WriterHandle>,
 }
 
 impl ChainParts {
-    pub(in crate::node) fn new(history: History) -> Self {
-        Self { history, ..Self::default() }
+    pub(in crate::node) fn new(home: &Home, history: History) -> Self {
+        Self {
+            home: home.clone(),
+            facts: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            starting: Vec::new(),
+            history,
+            handles: BTreeMap::new(),
+        }
     }
 
     /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a
@@ -121,10 +129,18 @@ impl ChainParts {
             KeySource::Whole(source) => source.name(),
         };
         let writes = SharedDurations::default();
+        let watched = WatchedChain::new(
+            &settings,
+            &public_key,
+            record.as_ref(),
+            &self.home,
+            &self.history,
+            events,
+        )
+        .map_err(|reason| NodeError::System(std::io::Error::other(reason)))?;
         let facts = KeyFacts {
             settings: settings.cluster_wide_settings(),
-            watched: WatchedChain::new(&settings, &public_key)
-                .map_err(|reason| NodeError::System(std::io::Error::other(reason)))?,
+            watched: Arc::clone(&watched),
             public_key,
             initial_threshold: key.threshold,
             backend,
@@ -141,11 +157,12 @@ impl ChainParts {
             GiveUp::Never => None,
         };
         let height_jump = settings.height_jump;
-        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
+        let hold = watched.hold();
+        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump, hold };
         self.starting.push((starting, give_up_after));
 
         // Start the writer. The engine hands it each record before a share may leave (I3).
-        let observe = write_observer(self.history.clone(), chain.clone(), writes);
+        let observe = write_observer(self.history.clone(), chain.clone(), writes, watched);
         let writer = Writer::start(chain.clone(), file, events.clone(), observe);
         let writer = writer.map_err(NodeError::System)?;
         self.handles.insert(name, writer.handle());
@@ -154,15 +171,18 @@ impl ChainParts {
     }
 }
 
-/// Returns a callback that records each watermark write in the metrics and the history.
+/// Returns a callback that records each watermark write in the metrics and the history, and
+/// shows it to the chain check.
 fn write_observer(
     history: History,
     chain: ChainId,
     writes: SharedDurations,
-) -> impl Fn(Option<Hrs>, Duration) {
-    move |hrs, duration| {
+    watched: Arc<WatchedChain>,
+) -> impl Fn(&Record, Duration) {
+    move |record, duration| {
         writes.observe(duration);
-        if let Some(hrs) = hrs {
+        watched.note_record(record);
+        if let Some(hrs) = record.hrs() {
             history.add(&chain, &Event::from_write(hrs, duration, now()));
         }
     }

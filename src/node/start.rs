@@ -173,7 +173,7 @@ impl RunningCosigner {
 
         // Start the threads that block: watermark writers, whole keys, incarnations.
         let me = startup.options.me;
-        let mut parts = ChainParts::new(history.clone());
+        let mut parts = ChainParts::new(&home, history.clone());
         for (chain, loaded) in chains {
             parts.add(
                 me,

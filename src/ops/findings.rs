@@ -72,7 +72,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
     findings.extend(reasons::findings(view, own));
     findings.extend(members::findings(view, own));
     for chain in &own.chains {
-        findings.extend(chain_check::findings(view, &chain.id));
+        findings.extend(chain_check::findings(view, chain));
         findings.extend(chains::findings(view, own, chain));
     }
     findings.extend(view.statuses().filter_map(backups::backup_obsolete));

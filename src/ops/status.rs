@@ -223,6 +223,27 @@ pub struct ChainCheckStatus {
     /// The height of a double sign for which a block has evidence.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evidence_height: Option<i64>,
+    /// The highest verified vote that is not known to be the cosigners' own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seen_height: Option<i64>,
+    /// The highest vote that too few cosigners have answered for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unexplained_height: Option<i64>,
+    /// A vote that the cosigners cannot tell about, for ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_height: Option<i64>,
+    /// A block that lists a vote without a valid signature, which no cosigner signed. For ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified_height: Option<i64>,
+    /// The height at which the check is standing while the chain is moving. 0 if it has read no block.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stalled_height: Option<i64>,
+    /// The highest recent block whose commit could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unread_height: Option<i64>,
+    /// The highest block whose evidence could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unread_evidence_height: Option<i64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

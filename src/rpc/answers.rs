@@ -19,8 +19,8 @@ const NIL_FLAGS: [i64; 3] = [3, 6, 7];
 /// The `evidence_hash` of a block without evidence: the SHA-256 hash of the empty string.
 const NO_EVIDENCE: &str = "E3B0C44298FC1C149AFBF4C8996FB92427AE41E4649B934CA495991B7852B855";
 
-/// `/consensus_state` shows this many hex digits of an address.
-const FINGERPRINT_DIGITS: usize = 12;
+/// `/consensus_state` shows this many hex digits of an address. Sei shows all of them.
+const MIN_ADDRESS_DIGITS: usize = 12;
 
 const MAX_CHAIN_ID_BYTES: usize = 200;
 
@@ -62,6 +62,8 @@ pub struct Commit {
     /// are not canonical.
     pub is_canonical: bool,
     pub round: Option<Round>,
+    /// The time of the block.
+    pub time: Option<SystemTime>,
     /// `None` if the validator is absent, or not in the set.
     pub in_block: Option<InBlock>,
     /// Also `None` if the commit has no individual signature from this validator.
@@ -72,22 +74,29 @@ pub struct Commit {
 }
 
 pub(super) fn status(Answer { result, date }: Answer) -> Result<NodeStatus, RpcError> {
-    let time = DateTime::parse_from_rfc3339(text(&result, "/sync_info/latest_block_time"));
     Ok(NodeStatus {
         latest: number(&result, "/sync_info/latest_block_height")?.max(0),
         chain: printable(text(&result, "/node_info/network"), MAX_CHAIN_ID_BYTES),
         earliest: number(&result, "/sync_info/earliest_block_height").unwrap_or(1),
-        latest_time: time.ok().map(SystemTime::from),
+        latest_time: time(&result, "/sync_info/latest_block_time"),
         is_catching_up: result.pointer("/sync_info/catching_up") == Some(&Value::Bool(true)),
         date,
     })
 }
 
-/// Refuses a commit that names another chain.
-pub(super) fn check_chain(result: &Value, chain: &str) -> Result<(), RpcError> {
-    match text(result, "/signed_header/header/chain_id") {
-        named if named.is_empty() || named == chain => Ok(()),
-        other => Err(wrong_chain_error(&printable(other, MAX_CHAIN_ID_BYTES))),
+/// Refuses a commit that names another chain or height. A cache that ignores the query would serve
+/// one commit for all heights.
+pub(super) fn check_requested(result: &Value, chain: &str, height: i64) -> Result<(), RpcError> {
+    let named = text(result, "/signed_header/header/chain_id");
+    if !named.is_empty() && named != chain {
+        return Err(wrong_chain_error(&printable(named, MAX_CHAIN_ID_BYTES)));
+    }
+
+    match number(result, "/signed_header/commit/height") {
+        Ok(other) if other != height => Err(RpcError::Invalid(format!(
+            "the RPC returned the commit of block {other} instead of {height}"
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -113,6 +122,7 @@ pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> 
     Ok(Commit {
         is_canonical: result.get("canonical") == Some(&Value::Bool(true)),
         round: round(commit),
+        time: time(result, "/signed_header/header/time"),
         in_block,
         vote: own.and_then(|own| vote(VoteKind::Precommit, commit, block, own)),
         validators_hash: text(result, "/signed_header/header/validators_hash").to_owned(),
@@ -120,8 +130,12 @@ pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> 
     })
 }
 
-/// The pairs of conflicting votes of a validator in the result of `/block`.
-pub(super) fn duplicate_votes(result: &Value, address: &str) -> Vec<[UnverifiedVote; 2]> {
+/// The pairs of conflicting votes of a validator in the result of `/block`, for a block whose header
+/// announces evidence.
+pub(super) fn duplicate_votes(
+    result: &Value,
+    address: &str,
+) -> Result<Vec<[UnverifiedVote; 2]>, RpcError> {
     let read = |entry: &Value| {
         let kind = match number(entry, "/type").ok()? {
             1 => VoteKind::Prevote,
@@ -131,13 +145,17 @@ pub(super) fn duplicate_votes(result: &Value, address: &str) -> Vec<[UnverifiedV
         vote(kind, entry, entry.get("block_id"), entry)
     };
 
-    let pair = |evidence: &Value| {
-        let first = evidence.pointer("/value/vote_a")?;
-        let second = evidence.pointer("/value/vote_b")?;
-        has_address(first, "/validator_address", address).then_some([read(first)?, read(second)?])
+    let pair = |entry: &Value| {
+        Some([read(entry.pointer("/value/vote_a")?)?, read(entry.pointer("/value/vote_b")?)?])
     };
 
-    list(result, "/block/evidence/evidence").into_iter().flatten().filter_map(pair).collect()
+    let entries = list(result, "/block/evidence/evidence").or(list(result, "/block/evidence"))?;
+    let own = entries
+        .iter()
+        .filter(|entry| has_address(entry, "/value/vote_a/validator_address", address));
+    let pairs = own.map(pair).collect::<Option<_>>().filter(|_| !entries.is_empty());
+    pairs
+        .ok_or_else(|| RpcError::Invalid("the block's evidence is missing or malformed".to_owned()))
 }
 
 /// The open height, which is the one being decided, from the result of `/consensus_state`.
@@ -153,29 +171,56 @@ pub(super) fn open_vote(result: &Value, address: &str) -> Result<Option<Hrs>, Rp
         RpcError::Unsupported("the RPC does not expose votes for the current height".to_owned())
     })?;
 
-    let highest_in_step = |round: &Value, (name, step): (&str, Step)| {
-        let votes = list(round, name).into_iter().flatten().filter_map(Value::as_str);
-        votes.filter_map(|vote| parse_vote_summary(vote, address, step)).max()
-    };
-    let steps = [("/prevotes", Step::Prevote), ("/precommits", Step::Precommit)];
-    Ok(rounds
-        .iter()
-        .flat_map(|round| steps.map(|step| highest_in_step(round, step)))
-        .flatten()
-        .max())
-}
-
-/// Parses `Vote{3:0A1B2C3D4E5F 120/00/SIGNED_MSG_TYPE_PREVOTE(Prevote) …}`, if it is this
-/// validator's vote.
-fn parse_vote_summary(vote: &str, address: &str, step: Step) -> Option<Hrs> {
-    let (fingerprint, rest) = vote.strip_prefix("Vote{")?.split_once(':')?.1.split_once(' ')?;
-    if !fingerprint.eq_ignore_ascii_case(address.get(..FINGERPRINT_DIGITS)?) {
-        return None;
+    let mut highest = None;
+    let mut has_unreadable = false;
+    for (name, step) in [("/prevotes", Step::Prevote), ("/precommits", Step::Precommit)] {
+        for vote in rounds.iter().flat_map(|round| list(round, name)).flatten() {
+            match VoteSummary::parse(vote, address) {
+                VoteSummary::Own(height, round) => {
+                    highest = highest.max(Some(Hrs { height, round, step }));
+                }
+                VoteSummary::Unreadable => has_unreadable = true,
+                VoteSummary::Other => {}
+            }
+        }
     }
 
-    let mut parts = rest.split('/');
-    let height = Height::new(parts.next()?.parse().ok()?).ok()?;
-    Some(Hrs { height, round: Round::new(parts.next()?.parse().ok()?).ok()?, step })
+    if highest.is_none() && has_unreadable {
+        let reason = "the votes in /consensus_state have an unknown format";
+        return Err(RpcError::Unsupported(reason.to_owned()));
+    }
+    Ok(highest)
+}
+
+/// A vote in `/consensus_state`, such as `Vote{3:0A1B2C3D4E5F 120/00/SIGNED_MSG_TYPE_PREVOTE…}`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum VoteSummary {
+    Own(Height, Round),
+    /// Another validator's vote, or none.
+    Other,
+    Unreadable,
+}
+
+impl VoteSummary {
+    pub(super) fn parse(vote: &Value, address: &str) -> Self {
+        let parse = |vote: &str| {
+            let (digits, rest) = vote.strip_prefix("Vote{")?.split_once(':')?.1.split_once(' ')?;
+            let is_hex = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+            let prefix = address.get(..digits.len());
+            let prefix = prefix.filter(|_| is_hex && digits.len() >= MIN_ADDRESS_DIGITS)?;
+
+            let mut parts = rest.split('/');
+            let height = Height::new(parts.next()?.parse().ok()?).ok()?;
+            let round = Round::new(parts.next()?.parse().ok()?).ok()?;
+            let is_own = prefix.eq_ignore_ascii_case(digits);
+            Some(if is_own { Self::Own(height, round) } else { Self::Other })
+        };
+
+        if vote.is_null() || vote == "nil-Vote" {
+            return Self::Other;
+        }
+        vote.as_str().and_then(parse).unwrap_or(Self::Unreadable)
+    }
 }
 
 /// Assembles a vote. The height and round come from `position`, and the timestamp and signature
@@ -215,6 +260,10 @@ pub(super) fn has_address(entry: &Value, field: &str, address: &str) -> bool {
     text(entry, field).eq_ignore_ascii_case(address)
 }
 
+fn time(value: &Value, path: &str) -> Option<SystemTime> {
+    DateTime::parse_from_rfc3339(text(value, path)).ok().map(SystemTime::from)
+}
+
 fn text<'v>(value: &'v Value, path: &str) -> &'v str {
     value.pointer(path).and_then(Value::as_str).unwrap_or_default()
 }
@@ -232,7 +281,7 @@ pub(super) fn list<'v>(value: &'v Value, path: &str) -> Result<&'v Vec<Value>, R
 }
 
 fn missing_field_error(path: &str) -> RpcError {
-    RpcError::Failed(format!("the response is not a valid CometBFT response ({path} is missing)"))
+    RpcError::Invalid(format!("the response is not a valid CometBFT response ({path} is missing)"))
 }
 
 #[cfg(test)]
@@ -285,5 +334,33 @@ mod tests {
         assert_eq!(open_vote(&state, ADDRESS).unwrap().unwrap().to_string(), "120/1/2");
         assert_eq!(open_vote(&state, &"1".repeat(40)), Ok(None));
         assert!(matches!(open_vote(&json!({}), ADDRESS), Err(RpcError::Unsupported(_))));
+    }
+
+    #[test]
+    fn open_vote_is_read_in_seis_form_and_an_unknown_form_is_not_taken_for_no_vote() {
+        let read = |vote: String| {
+            let state = json!({ "round_state": { "height_vote_set": [{ "prevotes": [vote] }] } });
+            open_vote(&state, ADDRESS).map(|vote| vote.map(|vote| vote.to_string()))
+        };
+        let sei = |address: &str| format!("Vote{{index=3:{address} 120/00/PREVOTE 00 00 @ x}}");
+
+        assert_eq!(read(sei(ADDRESS)), Ok(Some("120/0/2".to_owned())));
+        assert_eq!(read(sei(&ADDRESS.replace("567", "000"))), Ok(None));
+        for unknown in [sei("0A1B"), format!("{ADDRESS} voted")] {
+            assert!(matches!(read(unknown), Err(RpcError::Unsupported(_))));
+        }
+    }
+
+    #[test]
+    fn announced_evidence_that_is_missing_or_malformed_is_an_error() {
+        let read = |evidence: Value| {
+            duplicate_votes(&json!({ "block": { "evidence": evidence } }), ADDRESS)
+        };
+        let malformed = json!({ "value": { "vote_a": { "validator_address": ADDRESS } } });
+
+        assert_eq!(read(json!([null])), Ok(Vec::new()), "evidence against another validator");
+        for evidence in [Value::Null, json!({ "evidence": [] }), json!([malformed])] {
+            assert!(matches!(read(evidence), Err(RpcError::Invalid(_))));
+        }
     }
 }

@@ -2,17 +2,18 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use hyper::body::Bytes;
 use hyper::header::{DATE, HeaderName, LOCATION, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use serde_json::Value;
-use tokio::task::spawn_blocking;
+use tokio::sync::Semaphore;
 use tokio::time::sleep_until;
 
 use super::answers::{self, NodeStatus};
-use super::http::{HttpClient, HttpError};
+use super::http::{Get, HttpClient, HttpError};
+use super::projection::read_response;
+use super::route::{self, Call};
 use super::url::{RpcUrl, RpcUrls};
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::types::printable;
@@ -23,9 +24,10 @@ const RATE_LIMIT_BACKOFF: BackoffPolicy = BackoffPolicy {
     reset_after: Duration::from_secs(10),
 };
 
-/// A load balancer may route a request to a node that is one block behind the previous node.
-const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const MAX_LAG_RETRIES: u32 = 4;
+/// The delay before a call is repeated after a [transient](RpcError::is_transient) error. It doubles
+/// each time while a proxy is failing.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_RETRIES: u32 = 4;
 
 /// A longer error text from a node is truncated.
 const MAX_TEXT_BYTES: usize = 200;
@@ -48,6 +50,11 @@ pub enum RpcError {
     Pruned,
     #[error("the RPC cannot serve a height that it has already reported")]
     Lagging,
+    #[error("the commit of block {0} is not final, so a cache or a lagging node has served it")]
+    Unfinished(i64),
+    /// A proxy cannot reach its node, or limits the rate as nginx does.
+    #[error("HTTP {0}")]
+    Unavailable(StatusCode),
     /// The node responds, but not about the open height. CometBFT does this while it is waiting for
     /// its signer.
     #[error(
@@ -57,17 +64,29 @@ pub enum RpcError {
     /// The node or its proxy does not offer this call.
     #[error("{0}")]
     Unsupported(String),
+    /// The response is not what was requested.
+    #[error("{0}")]
+    Invalid(String),
     #[error("{0}")]
     Failed(String),
 }
 
 impl RpcError {
+    /// Whether the same call may succeed in a moment. For example, a load balancer may have routed
+    /// it to a node that is one block behind.
+    pub(super) const fn is_transient(&self) -> bool {
+        matches!(
+            self,
+            Self::RateLimited | Self::Lagging | Self::Unfinished(_) | Self::Unavailable(_)
+        )
+    }
+
     /// Picks the one error that represents all URLs. Callers continue without a node only if all
     /// URLs are unreachable, and skip a call only if none supports it, so those errors rank last.
     pub(super) fn most_significant(errors: impl IntoIterator<Item = Self>) -> Self {
         let rank = |error: &Self| match error {
-            Self::RateLimited | Self::Lagging => 0,
-            Self::Failed(_) | Self::Busy => 1,
+            Self::RateLimited | Self::Lagging | Self::Unfinished(_) | Self::Unavailable(_) => 0,
+            Self::Invalid(_) | Self::Failed(_) | Self::Busy => 1,
             Self::Pruned | Self::Unsupported(_) => 2,
             Self::Unreachable(_) => 3,
         };
@@ -86,6 +105,8 @@ pub(super) struct Answer {
 struct Endpoint {
     url: RpcUrl,
     rate_limit: Mutex<RateLimit>,
+    /// Long responses are parsed one at a time, so that an endpoint cannot use up the threads.
+    threads: Semaphore,
 }
 
 #[derive(Default)]
@@ -99,14 +120,16 @@ pub struct RpcClient {
     endpoints: Vec<Arc<Endpoint>>,
     /// The endpoint that is tried first, which is the last one that responded.
     preferred: AtomicUsize,
-    /// How long a call may keep retrying while the endpoints are rate limiting or lagging.
+    /// How long a call may keep retrying after transient errors.
     retry_timeout: Duration,
 }
 
 impl RpcClient {
     pub fn new(urls: &RpcUrls, retry_timeout: Duration) -> Result<Self, String> {
-        let endpoint =
-            |url: &RpcUrl| Arc::new(Endpoint { url: url.clone(), rate_limit: Mutex::default() });
+        let endpoint = |url: &RpcUrl| {
+            let threads = Semaphore::new(1);
+            Arc::new(Endpoint { url: url.clone(), rate_limit: Mutex::default(), threads })
+        };
         Ok(Self {
             http: HttpClient::new(urls.iter().any(RpcUrl::is_https))?,
             endpoints: urls.iter().map(endpoint).collect(),
@@ -140,33 +163,32 @@ impl RpcClient {
 
     /// The status of the node, without checking which chain it is on.
     pub async fn status(&self) -> Result<NodeStatus, RpcError> {
-        self.call("/status", answers::status).await
+        let route = &route::STATUS;
+        let call = Call { route, parameters: Vec::new(), address: "", is_cacheable: false };
+        self.call(&call, answers::status).await
     }
 
-    /// Tries the URLs in turn until `read` accepts an answer.
+    /// Like [`Self::call_once`], but retries after transient errors.
     pub(super) async fn call<T>(
         &self,
-        call: &str,
+        call: &Call<'_>,
         read: impl Fn(Answer) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
         let deadline = Instant::now() + self.retry_timeout;
-        let mut lag_retries = 0;
+        let mut retries = 0;
 
         loop {
-            let error = match self.try_each(call, &read).await {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
+            let error = match self.call_once(call, &read).await {
+                Err(error) if error.is_transient() => error,
+                result => return result,
             };
 
-            let retry_at = match error {
-                RpcError::RateLimited => {
-                    self.endpoints.iter().filter_map(|endpoint| endpoint.paused_until()).min()
-                }
-                RpcError::Lagging if lag_retries < MAX_LAG_RETRIES => {
-                    lag_retries += 1;
-                    Some(Instant::now() + LAG_RETRY_INTERVAL)
-                }
-                _ => None,
+            let retry_at = if error == RpcError::RateLimited {
+                self.endpoints.iter().filter_map(|endpoint| endpoint.paused_until()).min()
+            } else {
+                let doublings = if matches!(error, RpcError::Unavailable(_)) { retries } else { 0 };
+                retries += 1;
+                (retries <= MAX_RETRIES).then(|| Instant::now() + RETRY_INTERVAL * (1 << doublings))
             };
             match retry_at.filter(|at| *at < deadline) {
                 Some(at) => sleep_until(at.into()).await,
@@ -175,9 +197,10 @@ impl RpcClient {
         }
     }
 
-    async fn try_each<T>(
+    /// Tries the URLs in turn until `read` accepts an answer.
+    pub(super) async fn call_once<T>(
         &self,
-        call: &str,
+        call: &Call<'_>,
         read: &impl Fn(Answer) -> Result<T, RpcError>,
     ) -> Result<T, RpcError> {
         let first = self.preferred.load(Ordering::Relaxed);
@@ -185,7 +208,7 @@ impl RpcClient {
 
         let mut errors = Vec::new();
         for (index, endpoint) in in_turn.take(self.endpoints.len()) {
-            match self.ask(endpoint, call).await.and_then(read) {
+            match self.call_endpoint(endpoint, call, read).await {
                 Ok(value) => {
                     if index != first {
                         self.preferred.store(index, Ordering::Relaxed);
@@ -198,16 +221,48 @@ impl RpcClient {
         Err(RpcError::most_significant(errors))
     }
 
-    async fn ask(&self, endpoint: &Endpoint, call: &str) -> Result<Answer, RpcError> {
+    /// A cache would repeat an unusable answer, so the second request bypasses it.
+    async fn call_endpoint<T>(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call<'_>,
+        read: &impl Fn(Answer) -> Result<T, RpcError>,
+    ) -> Result<T, RpcError> {
+        if call.is_cacheable {
+            match self.ask(endpoint, call, None).await.and_then(read) {
+                Err(RpcError::Unfinished(_) | RpcError::Invalid(_)) => {}
+                result => return result,
+            }
+        }
+
+        let unique = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        self.ask(endpoint, call, Some(unique)).await.and_then(read)
+    }
+
+    async fn ask(
+        &self,
+        endpoint: &Endpoint,
+        call: &Call<'_>,
+        nocache: Option<u128>,
+    ) -> Result<Answer, RpcError> {
         if endpoint.paused_until().is_some_and(|until| until > Instant::now()) {
             return Err(RpcError::RateLimited);
         }
 
-        let url = endpoint.url.clone();
-        let response = self.http.get(&url.call_url(call), url.authorization()).await;
-        let response = response.map_err(|error| match error {
+        let route = call.route;
+        let request = Get {
+            url: &endpoint.url.call_url(&call.target(nocache)),
+            authorization: endpoint.url.authorization(),
+            limits: route.limits,
+            // Blocks are read one at a time anyway, and must not delay the commits.
+            threads: (route.path != route::BLOCK.path).then_some(&endpoint.threads),
+        };
+        let address = call.address.to_owned();
+        let response =
+            self.http.get(request, move |body| read_response(body, route.result, &address).ok());
+        let response = response.await.map_err(|error| match error {
             HttpError::Connect(_) => RpcError::Unreachable(error.to_string()),
-            HttpError::Timeout | HttpError::TooLarge | HttpError::Other(_) => {
+            HttpError::Timeout(_) | HttpError::TooLarge(_) | HttpError::Other(_) => {
                 RpcError::Failed(error.to_string())
             }
         })?;
@@ -218,9 +273,7 @@ impl RpcClient {
             return Err(RpcError::RateLimited);
         }
 
-        // Parsing megabytes would delay Raft, which shares this thread.
-        let parsed = spawn_blocking(move || parse_response(&url, &response)).await;
-        parsed.map_err(|error| RpcError::Failed(error.to_string()))?
+        parse_response(&endpoint.url, route.path, response)
     }
 }
 
@@ -242,41 +295,43 @@ impl Endpoint {
     }
 }
 
-fn header<'r>(response: &'r Response<Bytes>, name: &HeaderName) -> Option<&'r str> {
+fn header<'r, B>(response: &'r Response<B>, name: &HeaderName) -> Option<&'r str> {
     response.headers().get(name)?.to_str().ok()
 }
 
-/// Extracts the result from a response. Sei's nodes send results and errors without an envelope.
-fn parse_response(url: &RpcUrl, response: &Response<Bytes>) -> Result<Answer, RpcError> {
+/// Extracts the result from a response. Its body is `None` if it is not JSON.
+fn parse_response(
+    url: &RpcUrl,
+    route: &str,
+    response: Response<Option<Value>>,
+) -> Result<Answer, RpcError> {
     let status = response.status();
     if status.is_redirection() {
         let target =
-            header(response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
+            header(&response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
         let target = target.map_or("another path".to_owned(), |target| target.to_string());
         return Err(RpcError::Failed(url.redact(&format!("the RPC redirects to {target}"))));
     }
 
-    let body = serde_json::from_slice::<Value>(response.body()).ok().filter(Value::is_object);
-    if let Some(error) = body.as_ref().and_then(error_in) {
-        return Err(node_error(url, error));
-    }
+    let date = header(&response, &DATE).and_then(|value| httpdate::parse_http_date(value).ok());
+    let body = response.into_body().filter(Value::is_object);
 
     // Omit the body of a proxy's error page. It adds little to the status, and may quote the
     // request.
-    match (status, body) {
-        (StatusCode::OK, Some(mut body)) => {
+    match (status.as_u16(), body) {
+        (502..=504, _) => Err(RpcError::Unavailable(status)),
+        (401 | 403..=405 | 410 | 501, _) => {
+            Err(RpcError::Unsupported(format!("the RPC does not offer {route} (HTTP {status})")))
+        }
+        (_, Some(ref body)) if let Some(error) = error_in(body) => {
+            Err(node_error(url, route, error))
+        }
+        (200, Some(mut body)) => {
             let result = body.get_mut("result").map(Value::take).unwrap_or(body);
-            let date =
-                header(response, &DATE).and_then(|value| httpdate::parse_http_date(value).ok());
             if result.is_null() { Err(RpcError::Pruned) } else { Ok(Answer { result, date }) }
         }
-        (StatusCode::OK, None) => {
-            Err(RpcError::Failed("the response is not a JSON object".to_owned()))
-        }
-        (StatusCode::EXPECTATION_FAILED, _) => Err(RpcError::Lagging),
-        (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED, _) => {
-            Err(RpcError::Unsupported(format!("HTTP {status}")))
-        }
+        (200, None) => Err(RpcError::Invalid("the response is not a JSON object".to_owned())),
+        (417, _) => Err(RpcError::Lagging),
         _ => Err(RpcError::Failed(format!("HTTP {status}"))),
     }
 }
@@ -286,7 +341,7 @@ fn error_in(body: &Value) -> Option<&Value> {
     body.get("error").filter(|error| !error.is_null()).or(is_bare.then_some(body))
 }
 
-fn node_error(url: &RpcUrl, error: &Value) -> RpcError {
+fn node_error(url: &RpcUrl, route: &str, error: &Value) -> RpcError {
     let text = error.to_string();
     let shown = || printable(&url.redact(&text), MAX_TEXT_BYTES);
 
@@ -295,7 +350,7 @@ fn node_error(url: &RpcUrl, error: &Value) -> RpcError {
     } else if text.contains(LAGGING_MARKER) {
         RpcError::Lagging
     } else if error.get("code").and_then(Value::as_i64) == Some(METHOD_NOT_FOUND) {
-        RpcError::Unsupported(shown())
+        RpcError::Unsupported(format!("the RPC does not offer {route} ({})", shown()))
     } else {
         RpcError::Failed(shown())
     }

@@ -1,17 +1,24 @@
 //! Follows the blocks of a chain, and reports how the validator voted in each commit.
+//!
+//! Only a final commit shows that a vote is absent. A height whose commit cannot be read is
+//! *unknown*. It never blocks later heights, and is requested again while it is recent.
 
 use std::pin::pin;
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::StreamExt as _;
 
-use super::answers::Commit;
+use super::answers::{Commit, NodeStatus};
 use super::client::RpcError;
 use super::reader::ChainReader;
-use crate::history::{HeightRange, InBlock};
+use crate::history::{Blocks, HeightRange, InBlock};
 
 /// One step reads this many commits at most, so that their votes are checked soon.
 const MAX_STEP_BLOCKS: usize = 32;
+/// A step ends after this many unreadable heights, because each may have taken seconds.
+const MAX_STEP_FAILURES: usize = 4;
+/// How often one of the unknown heights is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// After a longer gap, only this many of the newest heights are compared.
 const MAX_BACKLOG_BLOCKS: i64 = 10_000;
 /// A node that is further behind the signed votes than this is not following the chain.
@@ -25,8 +32,12 @@ const RESTART_GAP_BLOCKS: i64 = 100;
 pub struct ComparisonStep {
     /// The heights that were compared, in ascending order.
     pub heights: Vec<(HeightRange, InBlock)>,
-    /// The commits that were read. While there is a backlog, the newest one is among them.
+    /// A height that was unknown, and has now been read.
+    pub retried: Option<(i64, InBlock)>,
+    /// The commits that were read, in ascending order. The last one may not be final.
     pub commits: Vec<(i64, Commit)>,
+    /// The node's newest block.
+    pub latest: Option<i64>,
     /// How many final commits are still to be compared.
     pub backlog: u64,
     /// Why the step ended early, or why the node is unusable.
@@ -37,30 +48,56 @@ pub struct ComparisonStep {
 pub struct Comparison {
     /// The hash of the last validator set that was read, and whether the validator is in it.
     set: Option<(String, bool)>,
+    /// The last height whose commit was read while it was the newest.
+    newest_read: Option<i64>,
+    /// The unknown height that was last requested again, and when.
+    last_retry: Option<(i64, Instant)>,
 }
 
 impl Comparison {
-    /// Reads the next final commits above `compared`. `signed` is the last height that the cluster
-    /// has signed.
+    /// Reads the next final commits above those in `blocks`, and the newest commit. `signed` is the
+    /// last height that the cluster has signed.
     pub async fn step(
         &mut self,
         reader: &ChainReader,
-        compared: Option<i64>,
+        blocks: &Blocks,
         signed: Option<i64>,
     ) -> ComparisonStep {
-        let mut result = ComparisonStep::default();
-        result.error = self.read(reader, compared, signed, &mut result).await.err();
-        result
+        let mut step = ComparisonStep::default();
+        let status = match reader.status().await {
+            Ok(status) => status,
+            Err(error) => return ComparisonStep { error: Some(error), ..step },
+        };
+        let latest = status.latest;
+        step.latest = Some(latest);
+
+        // The newest commit shows another signer a block earlier, and even if the chain then halts.
+        let is_new = latest > 0 && self.newest_read != Some(latest);
+        let newest = async { if is_new { reader.newest_commit(latest).await.ok() } else { None } };
+        let compared = blocks.compared().map(|heights| heights.to);
+        let finals = self.read_final(reader, &status, compared, signed, &mut step);
+        let (newest, result) = tokio::join!(newest, finals);
+
+        if result.is_ok() {
+            self.retry_unknown(reader, blocks, &mut step).await;
+        }
+        if let Some(commit) = newest {
+            self.newest_read = Some(latest);
+            step.commits.push((latest, commit));
+        }
+        step.commits.sort_by_key(|(height, _)| *height);
+        step.error = result.and_then(|()| check_following(reader, &status, signed)).err();
+        step
     }
 
-    async fn read(
+    async fn read_final(
         &mut self,
         reader: &ChainReader,
+        status: &NodeStatus,
         compared: Option<i64>,
         signed: Option<i64>,
-        result: &mut ComparisonStep,
+        step: &mut ComparisonStep,
     ) -> Result<(), RpcError> {
-        let status = reader.status().await?;
         let latest = status.latest;
         // A commit is final only once the next block exists.
         let last = latest - 1;
@@ -73,37 +110,71 @@ impl Comparison {
         };
         let first = next.max(status.earliest).max(last.saturating_sub(MAX_BACKLOG_BLOCKS));
         if first > next && compared.is_some() {
-            result.heights.push((HeightRange { from: next, to: first - 1 }, InBlock::Unknown));
+            step.heights.push((HeightRange { from: next, to: first - 1 }, InBlock::Unknown));
         }
 
-        let mut commits = pin!(reader.commits((first..=last).take(MAX_STEP_BLOCKS)));
-        while let Some((height, commit)) = commits.next().await {
-            let commit = commit?;
-            result.commits.extend(commit.clone().map(|commit| (height, commit)));
-
-            let vote = match commit {
-                Some(commit) if !commit.is_canonical => break,
-                Some(commit) => self.in_block(reader, height, &commit).await?,
-                None => InBlock::Unknown,
+        let mut failures = 0;
+        let mut commits = pin!(reader.commits((first..=last).take(MAX_STEP_BLOCKS), latest));
+        while failures < MAX_STEP_FAILURES
+            && let Some((height, commit)) = commits.next().await
+        {
+            let vote = match self.classify(reader, height, commit, step).await {
+                Ok(vote) => vote,
+                Err(error) if height == last => return Err(error),
+                Err(_) => {
+                    // If no commit can be read, the RPC has failed, and not just this height.
+                    if failures == 0 {
+                        reader.final_commit(last).await?;
+                    }
+                    failures += 1;
+                    InBlock::Unknown
+                }
             };
-            result.heights.push((HeightRange { from: height, to: height }, vote));
-            result.backlog = last.abs_diff(height);
-        }
-        // A backlog must not delay the discovery of another signer.
-        if result.backlog > 0 {
-            result.commits.extend(reader.commit(last).await?.map(|commit| (last, commit)));
+            step.heights.push((HeightRange { from: height, to: height }, vote));
+            step.backlog = last.abs_diff(height);
         }
 
-        let ahead = signed.filter(|signed| *signed > latest.saturating_add(MAX_NODE_LAG_BLOCKS));
-        if ahead.is_some() || status.stuck_for(SystemTime::now()).is_some() {
-            reader.client.fail_over();
+        // A backlog must not delay the discovery of another signer.
+        if step.backlog > 0 {
+            let commit = reader.final_commit(last).await.unwrap_or_default();
+            step.commits.extend(commit.map(|commit| (last, commit)));
         }
-        ahead.map_or(Ok(()), |signed| {
-            Err(RpcError::Failed(format!(
-                "the node is lagging: it is at height {latest}, but votes are being signed at \
-                 height {signed}"
-            )))
-        })
+        Ok(())
+    }
+
+    /// Requests one of the recent unknown heights again, each in turn.
+    async fn retry_unknown(
+        &mut self,
+        reader: &ChainReader,
+        blocks: &Blocks,
+        step: &mut ComparisonStep,
+    ) {
+        if self.last_retry.is_some_and(|(_, at)| at.elapsed() < RETRY_INTERVAL) {
+            return;
+        }
+
+        let previous = self.last_retry.map(|(height, _)| height);
+        let next = blocks.recent_unknown().find(|height| Some(*height) > previous);
+        let Some(height) = next.or_else(|| blocks.recent_unknown().next()) else { return };
+
+        let commit = reader.final_commit_once(height).await;
+        let vote = self.classify(reader, height, commit, step).await.ok();
+        step.retried = vote.filter(|vote| *vote != InBlock::Unknown).map(|vote| (height, vote));
+        self.last_retry = Some((height, Instant::now()));
+    }
+
+    /// Adds a commit to the step, and determines how the validator voted in it.
+    async fn classify(
+        &mut self,
+        reader: &ChainReader,
+        height: i64,
+        commit: Result<Option<Commit>, RpcError>,
+        step: &mut ComparisonStep,
+    ) -> Result<InBlock, RpcError> {
+        let Some(commit) = commit? else { return Ok(InBlock::Unknown) };
+        let vote = self.in_block(reader, height, &commit).await;
+        step.commits.push((height, commit));
+        vote
     }
 
     async fn in_block(
@@ -131,6 +202,25 @@ impl Comparison {
 
         Ok(if is_in_set { InBlock::Absent } else { InBlock::NotInSet })
     }
+}
+
+/// Prefers another URL if the node is stuck, and fails if it is far behind the signed votes.
+fn check_following(
+    reader: &ChainReader,
+    status: &NodeStatus,
+    signed: Option<i64>,
+) -> Result<(), RpcError> {
+    let latest = status.latest;
+    let ahead = signed.filter(|signed| *signed > latest.saturating_add(MAX_NODE_LAG_BLOCKS));
+    if ahead.is_some() || status.stuck_for(SystemTime::now()).is_some() {
+        reader.client.fail_over();
+    }
+    ahead.map_or(Ok(()), |signed| {
+        Err(RpcError::Failed(format!(
+            "the node is lagging: it is at height {latest}, but votes are being signed at height \
+             {signed}"
+        )))
+    })
 }
 
 #[cfg(test)]
@@ -191,7 +281,11 @@ mod tests {
     ) -> (String, ComparisonStep, Vec<String>) {
         let letters = letters.to_owned();
         let mock = Mock::serve(move |path| node(&letters, path));
-        let found = Comparison::default().step(&mock.reader(), compared, Some(signed)).await;
+        let mut blocks = Blocks::default();
+        if let Some(to) = compared {
+            blocks.record(HeightRange { from: 1, to }, InBlock::Commit);
+        }
+        let found = Comparison::default().step(&mock.reader(), &blocks, Some(signed)).await;
 
         let mut summary = found
             .heights
@@ -206,13 +300,12 @@ mod tests {
 
     #[tokio::test]
     async fn each_height_is_compared_once_its_commit_is_canonical() {
-        let (summary, found, asked) = compare("cc?cnaaa--ca", Some(0), 12).await;
-        assert_eq!((summary.as_str(), found.error), ("1:?c?cnaaa--c", None));
-        assert!(!asked.contains(&"/commit?height=12".to_owned()), "{asked:?}");
+        let (summary, found, asked) = compare("ccc?cnaaa--ca", Some(1), 13).await;
+        assert_eq!((summary.as_str(), found.error), ("2:cc?cnaaa--c", None));
+        assert_eq!(found.commits.last().unwrap().0, 13, "the newest commit is only searched");
         let sets = asked.iter().filter(|path| path.starts_with("/validators"));
         assert_eq!(sets.count(), 6, "three pages of each of two sets");
 
-        assert_eq!(compare("ccc!cc", Some(2), 6).await.0, "3:c");
         assert_eq!(compare("ccaac", None, 5).await.0, "4:a", "the past is not this cluster's");
         assert_eq!(compare("ccaac", Some(4), 5).await.0, "");
     }
@@ -221,7 +314,28 @@ mod tests {
     async fn a_backlog_is_reported_and_the_newest_commit_is_read_anyway() {
         let (_, found, _) = compare(&"c".repeat(101), Some(1), 101).await;
         assert_eq!((found.heights.len(), found.backlog), (MAX_STEP_BLOCKS, 67));
-        assert_eq!(found.commits.last().unwrap().0, 100);
+        let heights = found.commits.iter().rev().take(2).map(|(height, _)| *height);
+        assert_eq!(heights.collect::<Vec<_>>(), [101, 100]);
+    }
+
+    #[tokio::test]
+    async fn unreadable_height_is_unknown_and_blocks_no_later_one() {
+        let (summary, found, _) = compare("ccc!acc", Some(2), 7).await;
+        assert_eq!((summary.as_str(), found.error), ("3:c?ac", None));
+
+        let (summary, found, _) = compare("cc!!!!", Some(2), 6).await;
+        assert_eq!((summary.as_str(), found.error), ("", Some(RpcError::Unfinished(5))));
+    }
+
+    #[tokio::test]
+    async fn unknown_height_is_requested_again() {
+        let mock = Mock::serve(|path| node("ccacc", path));
+        let mut blocks = Blocks::default();
+        blocks.record(HeightRange { from: 3, to: 3 }, InBlock::Unknown);
+        blocks.record(HeightRange { from: 4, to: 4 }, InBlock::Commit);
+
+        let step = Comparison::default().step(&mock.reader(), &blocks, None).await;
+        assert_eq!(step.retried, Some((3, InBlock::Absent)));
     }
 
     #[tokio::test]

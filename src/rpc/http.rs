@@ -1,40 +1,64 @@
-//! HTTP/1.1 requests with a deadline and a size limit, over connections that are kept alive.
+//! HTTP/1.1 requests with a deadline and a size limit, over connections that are kept alive. A
+//! body is parsed as it arrives, and is never held in memory as a whole.
 
 use std::error::Error;
+use std::io::{self, Cursor, Read};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio::runtime::Builder;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Limits the whole request, however slowly its response arrives.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A commit of 10 000 validators has 3 MB.
-const MAX_BODY_BYTES: usize = 8 << 20;
+/// The read buffer of a connection, which also limits the headers.
+const MAX_BUFFER_BYTES: usize = 32 << 10;
+/// A longer body occupies a thread while it arrives.
+const MAX_SHORT_BODY_BYTES: usize = 32 << 10;
+
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) max_bytes: usize,
+    /// Limits the whole request, however slowly its response arrives.
+    pub(super) timeout: Duration,
+}
+
+impl Limits {
+    /// A commit of 10 000 validators has 3 MB.
+    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, timeout: Duration::from_secs(3) };
+}
+
+pub(super) struct Get<'a> {
+    pub(super) url: &'a str,
+    pub(super) authorization: Option<String>,
+    pub(super) limits: Limits,
+    /// A long body waits for one of these permits before it gets its thread.
+    pub(super) threads: Option<&'a Semaphore>,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HttpError {
     /// No connection could be established.
     #[error("{0}")]
     Connect(String),
-    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
-    Timeout,
-    #[error("the response has more than {MAX_BODY_BYTES} bytes")]
-    TooLarge,
+    #[error("no response within {} s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("the response has more than {0} bytes")]
+    TooLarge(usize),
     #[error("{0}")]
     Other(String),
 }
@@ -64,15 +88,16 @@ impl HttpClient {
 
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        client.http1_max_buf_size(MAX_BUFFER_BYTES);
         Ok(Self(client.build(connector.wrap_connector(tcp))))
     }
 
     /// Follows no redirect, because that could send credentials to another host.
-    pub(super) async fn get(
+    pub(super) async fn get<T: Send + 'static>(
         &self,
-        url: &str,
-        authorization: Option<String>,
-    ) -> Result<Response<Bytes>, HttpError> {
+        Get { url, authorization, limits, threads }: Get<'_>,
+        parse: impl FnOnce(&mut dyn Read) -> T + Send + 'static,
+    ) -> Result<Response<T>, HttpError> {
         let invalid = || HttpError::Other("the URL is invalid".to_owned());
         let mut request = Request::get(url).header(USER_AGENT, "cosigner");
         if let Some(authorization) = authorization {
@@ -84,28 +109,123 @@ impl HttpClient {
 
         let exchange = async {
             let (head, body) = self.0.request(request).await.map_err(classify)?.into_parts();
-            let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
-                if error.is::<LengthLimitError>() {
-                    HttpError::TooLarge
-                } else {
-                    HttpError::Other(root_cause(&*error))
-                }
-            })?;
-            Ok(Response::from_parts(head, body.to_bytes()))
+            let body = Body { frames: Limited::new(body, limits.max_bytes), limits };
+            Ok(Response::from_parts(head, body.parse(threads, parse).await?))
         };
-        timeout(REQUEST_TIMEOUT, exchange).await.unwrap_or(Err(HttpError::Timeout))
+        timeout(limits.timeout, exchange).await.unwrap_or(Err(HttpError::Timeout(limits.timeout)))
+    }
+}
+
+struct Body {
+    frames: Limited<Incoming>,
+    limits: Limits,
+}
+
+impl Body {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, HttpError> {
+        match self.frames.frame().await.transpose() {
+            Ok(frame) => Ok(frame.map(|frame| frame.into_data().unwrap_or_default())),
+            Err(error) if error.is::<LengthLimitError>() => {
+                Err(HttpError::TooLarge(self.limits.max_bytes))
+            }
+            Err(error) => Err(HttpError::Other(root_cause(&*error))),
+        }
+    }
+
+    /// Parses on another thread, because megabytes would delay Raft, which shares this one.
+    async fn parse<T: Send + 'static>(
+        mut self,
+        threads: Option<&Semaphore>,
+        parse: impl FnOnce(&mut dyn Read) -> T + Send + 'static,
+    ) -> Result<T, HttpError> {
+        let mut start = Vec::new();
+        while start.len() <= MAX_SHORT_BODY_BYTES
+            && let Some(chunk) = self.next_chunk().await?
+        {
+            start.extend_from_slice(&chunk);
+        }
+
+        let is_long = start.len() > MAX_SHORT_BODY_BYTES;
+        let _permit = match threads.filter(|_| is_long) {
+            Some(threads) => threads.acquire().await.ok(),
+            None => None,
+        };
+
+        let (sender, rest) = mpsc::channel(1);
+        let mut reader = BodyReader { current: Cursor::new(start.into()), rest };
+        let parsed = spawn_blocking(move || parse(&mut reader));
+        while is_long && let Some(chunk) = self.next_chunk().await? {
+            // The parser has already failed.
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+        }
+
+        drop(sender);
+        parsed.await.map_err(|error| HttpError::Other(error.to_string()))
+    }
+}
+
+/// Ends when the body does, or when the request is abandoned.
+struct BodyReader {
+    current: Cursor<Bytes>,
+    rest: mpsc::Receiver<Bytes>,
+}
+
+impl Read for BodyReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.current.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            let Some(chunk) = self.rest.blocking_recv() else { return Ok(0) };
+            self.current = Cursor::new(chunk);
+        }
     }
 }
 
 /// A failed TLS handshake is also a connector error, but it shows that a server is reachable.
 fn classify(error: hyper_util::client::legacy::Error) -> HttpError {
     // hyper-rustls wraps TLS errors in `io::Error`.
-    let is_tls = error.source().is_some_and(|source| source.is::<std::io::Error>());
-    if error.is_connect() && !is_tls {
-        HttpError::Connect(root_cause(&error))
-    } else {
-        HttpError::Other(root_cause(&error))
+    match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
+        Some(source) if error.is_connect() => HttpError::Other(describe_handshake(source)),
+        None if error.is_connect() => HttpError::Connect(root_cause(&error)),
+        _ => HttpError::Other(root_cause(&error)),
     }
+}
+
+fn describe_handshake(error: &io::Error) -> String {
+    use CertificateError as Certificate;
+
+    let inner = error.get_ref();
+    if let Some(nested) = inner.and_then(|inner| inner.downcast_ref::<io::Error>()) {
+        return describe_handshake(nested);
+    }
+
+    let explanation = match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(fault)) => match fault {
+            Certificate::Expired | Certificate::ExpiredContext { .. } => {
+                "the server's certificate has expired, or this machine's clock is wrong"
+            }
+            Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {
+                "the server's certificate is not valid yet. Check this machine's clock"
+            }
+            Certificate::NotValidForName | Certificate::NotValidForNameContext { .. } => {
+                "the server's certificate is for another host name"
+            }
+            _ => {
+                "the server's certificate is not from a trusted authority. Install the system's \
+                 root certificates, or set SSL_CERT_FILE to that of a private authority"
+            }
+        },
+        Some(rustls::Error::InvalidMessage(_)) => "the server does not speak TLS. Try http://",
+        Some(rustls::Error::PeerIncompatible(_) | rustls::Error::AlertReceived(_)) => {
+            "the server refused the handshake. It may require a client certificate, or lack TLS 1.2"
+        }
+        _ => return format!("TLS failed: {}", root_cause(error)),
+    };
+    format!("TLS failed: {explanation}")
 }
 
 fn root_cause(mut error: &dyn Error) -> String {
@@ -116,7 +236,7 @@ fn root_cause(mut error: &dyn Error) -> String {
 }
 
 /// Runs a future on a temporary runtime, for CLI commands.
-pub fn block_on<T>(requests: impl Future<Output = T>) -> std::io::Result<T> {
+pub fn block_on<T>(requests: impl Future<Output = T>) -> io::Result<T> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(requests);
     // A DNS lookup that hangs must not keep the command from exiting.
@@ -141,14 +261,18 @@ pub fn get_local(address: SocketAddr, path: &str) -> Result<String, LocalError> 
     let http = HttpClient::new(false).map_err(LocalError::NoAnswer)?;
     let url = format!("http://{address}{path}");
 
+    let request = Get { url: &url, authorization: None, limits: Limits::DEFAULT, threads: None };
+    let response = http.get(request, |body| io::read_to_string(body));
+
     // The caller's thread may already be driving a runtime, in which no second one can start.
-    let response = thread::scope(|scope| scope.spawn(|| block_on(http.get(&url, None))).join())
+    let response = thread::scope(|scope| scope.spawn(|| block_on(response)).join())
         .map_err(|_| LocalError::NoAnswer("the request thread panicked".to_owned()))?
         .map_err(|error| LocalError::NoAnswer(error.to_string()))?
         .map_err(|error| LocalError::NoAnswer(error.to_string()))?;
 
-    let body = String::from_utf8_lossy(response.body()).into_owned();
-    match response.status() {
+    let status = response.status();
+    let body = response.into_body().map_err(|error| LocalError::NoAnswer(error.to_string()))?;
+    match status {
         StatusCode::OK => Ok(body),
         StatusCode::BAD_REQUEST => Err(LocalError::BadRequest(body)),
         status => Err(LocalError::Status { status, body }),

@@ -240,6 +240,7 @@ impl<R: TryCryptoRng> Engine<R> {
                     participant.follow(chain, &reports, wall)
                 });
             }
+            Input::Hold(chain, hold) => cx.participant.set_hold(&chain, hold),
             Input::Suspend(chain, foreign) => {
                 cx.change_record(chain, |participant, chain| {
                     participant.suspend(chain, &foreign, wall)

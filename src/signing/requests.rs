@@ -227,6 +227,11 @@ impl Requests {
 
         let Some(pending) = self.pending.get(&ticket) else { return };
         let chain = pending.chain.clone();
+        // The peers may not know the reason yet, so the request is not forwarded either.
+        if let Some(reason) = cx.participant.withholds(&chain, pending.fields.hrs().height) {
+            let verdict = Verdict::NotNow(reason.to_string());
+            return self.conclude(cx, ticket, Ok(verdict), pending.trace(), cx.me);
+        }
         let candidates = self.candidates(cx, pending);
 
         // Answer a repeated vote locally, so that it gets the same signature. Another coordinator

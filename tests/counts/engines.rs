@@ -221,6 +221,7 @@ impl EngineHost {
             record: Some(record),
             receipt: Some(receipt),
             height_jump: JumpLimit::default(),
+            hold: cosigner_core::provenance::Hold::default(),
         };
         let options = EngineOptions {
             me,

@@ -20,7 +20,9 @@ mod chain_check {
     pub mod cutover;
     pub mod initial_check;
     pub mod real_nodes;
+    pub mod seen_votes;
     pub mod settings;
+    pub mod unreliable_rpc;
     pub mod watching;
 }
 

@@ -199,6 +199,7 @@ const BINARY: [Module; 25] = [
         name: "node",
         holds: "the running process: sockets, files, clocks and threads",
         uses: &[
+            "backoff",
             "wire_text",
             "store",
             "keystore",

@@ -34,6 +34,10 @@ struct Conditions {
     epochs: BTreeMap<String, Enforcement>,
     /// Detecting votes that another signer made with our key.
     chain_check: BTreeMap<String, Enforcement>,
+    /// Keeping a vote that too few cosigners have answered for.
+    unexplained: BTreeMap<String, Enforcement>,
+    /// Suspending and resuming a key.
+    suspension: BTreeMap<String, Enforcement>,
     outside: Vec<UnmodelledGuards>,
 }
 
@@ -70,6 +74,8 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.removal,
         &list.epochs,
         &list.chain_check,
+        &list.unexplained,
+        &list.suspension,
     ];
     for (condition, enforcement) in models.into_iter().flatten() {
         match enforcement {

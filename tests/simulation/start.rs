@@ -115,7 +115,13 @@ impl Startup<'_> {
         let height_jump = JumpLimit::default();
         let has_chain_loaded = key.is_some();
         let unconfigured_chains = self.unconfigured(key.is_some());
-        let starting = key.map(|key| InitialChainState { key, record, receipt, height_jump });
+        let starting = key.map(|key| InitialChainState {
+            key,
+            record,
+            receipt,
+            height_jump,
+            hold: cosigner_core::provenance::Hold::default(),
+        });
 
         let options = EngineOptions {
             me: self.home.member,

@@ -75,6 +75,7 @@ pub fn precommit(
         record: Some(record),
         receipt: Some(receipt),
         height_jump: JumpLimit::default(),
+        hold: cosigner_core::provenance::Hold::default(),
     };
     let current = StateCurrent::standalone([], &BTreeMap::new(), &BTreeMap::new()).ok();
     let hedge = HedgeSecret::random(&mut SysRng).unwrap();

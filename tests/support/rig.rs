@@ -132,6 +132,17 @@ impl Rig {
         self.wait_all(|chain| chain["key_state"] == state);
     }
 
+    /// Waits until a field of `chain_check` in a cosigner's status has this value.
+    #[track_caller]
+    pub fn wait_check(&self, id: usize, field: &str, value: impl Into<Value>) {
+        let value = value.into();
+        let what = || format!("{field} = {value}: {}\n{}", self.status(id), self.cluster.log(id));
+        let status = || Some(self.status(id)).filter(Value::is_object);
+        wait::until(TIMEOUT, what, || {
+            status().is_some_and(|own| own["chain_check"][field] == value)
+        });
+    }
+
     /// Waits until all running cosigners have checked the blocks up to `height`.
     pub fn wait_compared(&self, height: i64) {
         self.wait_all(|chain| chain["compared_height"].as_i64() >= Some(height));

@@ -18,13 +18,13 @@ use super::cluster::{CHAIN, Cluster, edit};
 /// The state of a mock node: its chain, its faults and the commits that were requested.
 #[derive(Default)]
 pub struct Chain {
-    /// The validator's vote at each height from 1: `c` for commit, `n` for nil, `a` for absent, and
-    /// `-` if it is not in the validator set.
+    /// The validator's vote at each height from 1: `c` for commit, `n` for nil, `a` for absent, `g`
+    /// for part of an aggregated commit, and `-` if it is not in the validator set.
     pub letters: String,
     pub is_catching_up: bool,
     /// Accepts connections, but never answers.
     pub hangs: bool,
-    /// The heights for which `/commit` was requested, in order.
+    /// The heights whose final commit was requested, in order.
     pub commits_asked: Vec<usize>,
     /// The validator's precommits by height. Other blocks with `c` name it without a signature.
     pub votes: BTreeMap<usize, SignedVote>,
@@ -44,6 +44,20 @@ pub struct Chain {
     pub block_time: Option<SystemTime>,
     /// How long each answer takes.
     pub latency: Duration,
+    /// Answers that a proxy gives instead of the node. It gets the path and the query.
+    pub proxy: Option<Proxy>,
+    /// Uses Sei's forms of votes and evidence, without a JSON-RPC envelope.
+    pub is_sei: bool,
+    /// The size of the transactions in each block with evidence, after base64.
+    pub transaction_bytes: usize,
+}
+
+pub type Proxy = Box<dyn FnMut(&str) -> Option<(u16, Arc<str>)> + Send>;
+
+/// A cached commit that was not final yet, and so lacks the validator's vote.
+pub fn unfinished_commit() -> (u16, Arc<str>) {
+    let commit = json!({ "canonical": false, "signed_header": { "commit": { "signatures": [] } } });
+    (200, json!({ "result": commit }).to_string().into())
 }
 
 #[derive(Clone, Debug)]
@@ -107,7 +121,7 @@ fn serve_connection(mut stream: TcpStream, chain: &Mutex<Chain>, address: &str) 
     let path = head.first().and_then(|line| line.split(' ').nth(1));
 
     let mut chain = chain.lock().unwrap();
-    let hangs = chain.hangs || (chain.is_busy && path == Some("/consensus_state"));
+    let hangs = chain.hangs || (chain.is_busy && path.is_some_and(is_consensus_state));
     let Some(path) = path.filter(|_| !hangs) else {
         drop(chain);
         // Hold the connection open until the client gives up.
@@ -115,15 +129,19 @@ fn serve_connection(mut stream: TcpStream, chain: &Mutex<Chain>, address: &str) 
         return;
     };
 
-    let body = json!({ "result": answer(&mut chain, path, address) });
-    let path_failure = chain.fails_at.filter(|prefix| path.starts_with(prefix)).map(|_| 502);
-    let status = chain.fails_with.or(path_failure).unwrap_or(200);
+    let (status, body) = chain.proxy.as_mut().and_then(|proxy| proxy(path)).unwrap_or_else(|| {
+        let result = answer(&mut chain, path, address);
+        let body = if chain.is_sei { result } else { json!({ "result": result }) };
+        let path_failure = chain.fails_at.filter(|prefix| path.starts_with(prefix)).map(|_| 502);
+        (chain.fails_with.or(path_failure).unwrap_or(200), body.to_string().into())
+    });
     let latency = chain.latency;
     drop(chain);
 
     thread::sleep(latency);
     // The cosigner may have been stopped.
-    let _ = stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\n{body}").as_bytes());
+    let head = format!("HTTP/1.0 {status} X\r\n\r\n");
+    let _ = stream.write_all(head.as_bytes()).and_then(|()| stream.write_all(body.as_bytes()));
 }
 
 /// Sets `rpc` in a cosigner's settings.
@@ -131,13 +149,20 @@ pub fn set_rpc(cluster: &Cluster, id: usize, url: &str) {
     edit(cluster, id, |text| text.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
 }
 
+fn is_consensus_state(path: &str) -> bool {
+    path.starts_with("/consensus_state")
+}
+
 fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     let latest = chain.letters.len();
-    if path == "/consensus_state" {
+    if is_consensus_state(path) {
+        let voter = match chain.is_sei {
+            true => format!("index=0:{address}"),
+            false => format!("0:{}", address.get(..12).unwrap()),
+        };
         let summary = |(height, round)| {
             format!(
-                "Vote{{0:{} {height}/{round:02}/SIGNED_MSG_TYPE_PREVOTE(Prevote) 00 00 @ 0}}",
-                address.get(..12).unwrap()
+                "Vote{{{voter} {height}/{round:02}/SIGNED_MSG_TYPE_PREVOTE(Prevote) 00 00 @ 0}}"
             )
         };
         let prevote = chain.open_prevote.map_or("nil-Vote".to_owned(), summary);
@@ -167,7 +192,9 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     if path.starts_with("/block") {
         let [first, second] = chain.evidence[&height].each_ref().map(|vote| vote.to_json(address));
         let evidence = [json!({ "value": { "vote_a": first, "vote_b": second } })];
-        return json!({ "block": { "evidence": { "evidence": evidence } } });
+        let evidence = if chain.is_sei { json!(evidence) } else { json!({ "evidence": evidence }) };
+        let transactions = vec!["A".repeat(100_000); chain.transaction_bytes / 100_000];
+        return json!({ "block": { "data": { "txs": transactions }, "evidence": evidence } });
     }
 
     if path.starts_with("/validators") {
@@ -175,9 +202,12 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         return json!({ "validators": [{ "address": address }], "total": "1" });
     }
 
-    chain.commits_asked.push(height);
+    if height < latest {
+        chain.commits_asked.push(height);
+    }
     let own = match letter {
         b'c' => json!({ "block_id_flag": 2, "validator_address": address }),
+        b'g' => json!({ "block_id_flag": 5, "validator_address": address }),
         b'n' => json!({ "block_id_flag": 3, "validator_address": address }),
         _ => json!({ "block_id_flag": 1, "validator_address": "" }),
     };

@@ -128,6 +128,7 @@ impl Participant {
         for (&member, &incarnation) in &request.asked {
             preconditions::check_signer(key, &local, member, incarnation)?;
         }
+        preconditions::check_hold(state, &request.fields)?;
 
         let computing = self.computing.get(&(caller, request.chain.clone()));
         if state.is_busy(caller) || computing >= Some(&MAX_BACKGROUND_COMPUTATIONS) {

@@ -4,13 +4,13 @@
 //! The *setup* hash identifies one generation of key shares. A *signing set* is the t cosigners
 //! that sign together. An *incarnation* is a version of a cosigner's identity that rises with each
 //! state recovery, so a process with a lower one may be running on a stale disk.
-//! [`Failure::Fenced`] means that this cosigner's own disk is not known to be current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{ChainState, Participant};
 use crate::key::ChainKey;
+use crate::privval::Fields;
 use crate::protocol::{Failure, SigningSet};
 use crate::state_current::StateCurrent;
 use crate::types::{Incarnation, KeyId, MemberId, SetupHash};
@@ -61,6 +61,14 @@ pub(super) fn check_split_key<'s>(
 ) -> Result<(StateCurrent, &'s Arc<ChainKey>), Failure> {
     let (state_current, key) = check_key(state, local, key_id, setup)?;
     if key.is_whole() { Err(Failure::Malformed) } else { Ok((state_current, key)) }
+}
+
+/// Checks that the chain check is not withholding signatures.
+pub(super) fn check_hold(state: &ChainState, fields: &Fields) -> Result<(), Failure> {
+    match state.hold.withholds(&state.record, fields.hrs().height) {
+        Some(_) => Err(Failure::Fenced),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a named signer is a member, and that its incarnation is not superseded as far as

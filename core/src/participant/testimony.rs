@@ -1,12 +1,12 @@
-//! A cosigner's part in the chain check: testifying about a vote, and suspending and resuming its
-//! key.
+//! A cosigner's part in the chain check: testifying about a vote, withholding signatures, and
+//! suspending and resuming its key.
 //!
 //! The *chain check* looks for *foreign votes*: votes on the chain with this key that the cluster
 //! did not sign. A *claim* describes a vote, and each cosigner *testifies* whether it agreed to
 //! that vote. If a threshold deny it, the key is suspended and signs nothing until it is resumed.
 
 use super::Participant;
-use crate::provenance::{Claim, ForeignVote, Statement, Testimony};
+use crate::provenance::{Claim, ForeignVote, Hold, Statement, Testimony, Withheld};
 use crate::types::{ChainId, Height, UnixMillis};
 use crate::watermark::{Event, Transition, transition};
 
@@ -34,6 +34,19 @@ impl Participant {
         })
     }
 
+    /// Replaces what the chain check withholds.
+    pub fn set_hold(&mut self, chain: &ChainId, hold: Hold) {
+        if let Some(state) = self.chains.get_mut(chain) {
+            state.hold = hold;
+        }
+    }
+
+    /// Why the chain check withholds signatures at this height, if it does.
+    pub fn withholds(&self, chain: &ChainId, height: Height) -> Option<Withheld> {
+        let state = self.chains.get(chain)?;
+        state.hold.withholds(&state.record, height)
+    }
+
     /// Suspends an active key. Returns the record to write.
     pub fn suspend(
         &mut self,
@@ -56,7 +69,7 @@ impl Participant {
         Some(next)
     }
 
-    /// Lets a suspended key sign above a height. Returns the record to write.
+    /// Lifts all suspensions up to a height, and signs only above it. Returns the record to write.
     pub fn resume(
         &mut self,
         chain: &ChainId,

@@ -1,14 +1,10 @@
 //! Tests what a cosigner testifies about a vote, and when a vote is judged foreign.
 //!
-//! Asked about a vote on the chain (a *claim*), a cosigner answers `Agreed` if it remembers
-//! agreeing to it, `Covered` if it may have forgotten or another signer was meant to sign, and
-//! otherwise `Denied`. A vote is *foreign*, not signed by this cluster, if a threshold deny it.
-//! `setup` identifies a cosigner's generation of key shares. An *incarnation* is a version of its
-//! identity, and a higher one supersedes it.
+//! [`Testimony`] and [`Provenance`] define the terms.
 
 use ed25519_dalek::{Signer as _, SigningKey};
 
-use super::Testimony::{Agreed, Covered, Denied, Unknown};
+use super::Testimony::{Agreed, BeforeReset, Covered, Denied, Expected, Unknown};
 use super::*;
 use crate::privval::{Vote, VoteKind};
 use crate::types::{Algorithm, Height, PublicKey, Round, Timestamp, UnixMillis};
@@ -78,11 +74,11 @@ fn a_timestamp_that_is_not_signed_is_not_compared() {
 fn votes_expected_from_another_signer_are_not_denied() {
     let limited = after(&record(5), Event::SetCeiling(Some(height(7))));
     for (record, expected) in [
-        (Record::staged(NOW), [Covered, Covered]),
-        (after(&record(5), Event::HandOver), [Covered, Covered]),
-        (after(&record(5), Event::LeaveOut), [Covered, Covered]),
-        (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Covered]),
-        (limited, [Denied, Covered]),
+        (Record::staged(NOW), [Expected, Expected]),
+        (after(&record(5), Event::HandOver), [Expected, Expected]),
+        (after(&record(5), Event::LeaveOut), [Expected, Expected]),
+        (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Expected]),
+        (limited, [Denied, Expected]),
     ] {
         let agreements = Agreements::above(None);
         let testimonies =
@@ -96,15 +92,16 @@ fn votes_of_the_chain_before_a_reset_are_not_denied() {
     let reset = after(&record(900), Event::Reset);
     let agreements = Agreements::above(None);
     let testimonies = [-5, 60, 61].map(|later| agreements.testify(&reset, &claim(900, later)));
-    assert_eq!(testimonies, [Covered, Covered, Denied]);
+    assert_eq!(testimonies, [BeforeReset, BeforeReset, Denied]);
 }
 
 #[test]
-fn a_step_without_content_is_denied_only_above_the_watermark() {
-    let agreements = Agreements::above(None);
+fn a_step_without_content_is_denied_only_if_nothing_was_signed_there() {
+    let mut agreements = Agreements::above(record(4).hrs());
+    [vote(5, 0), vote(7, 0)].iter().for_each(|vote| agreements.add(vote));
     let testimonies =
-        [5, 6].map(|at| agreements.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
-    assert_eq!(testimonies, [Covered, Denied]);
+        [4, 5, 6, 8].map(|at| agreements.testify(&record(7), &Claim::Step(vote(at, 0).hrs())));
+    assert_eq!(testimonies, [Covered, Agreed, Denied, Denied]);
 }
 
 /// A statement from a member in its first incarnation, with a threshold of three.
@@ -136,9 +133,80 @@ fn a_vote_is_foreign_only_if_a_threshold_with_the_same_shares_deny_it() {
 
     assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 1), (Agreed, 1)]), Provenance::Foreign);
     assert_eq!(judged(Unknown, &[(Denied, 1); 3]), Provenance::Foreign);
-    assert_eq!(judged(Denied, &[(Denied, 1), (Covered, 1)]), Provenance::Explained);
+    assert_eq!(judged(Denied, &[(Denied, 1), (Covered, 1)]), Provenance::Unconfirmed);
     assert_eq!(judged(Denied, &[(Denied, 1), (Unknown, 1)]), Provenance::Undecided);
     assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 2)]), Provenance::Undecided);
+}
+
+#[test]
+fn cannot_tell_counts_only_with_a_threshold_of_cosigners_that_could_sign() {
+    let judged = |others: &[Testimony]| {
+        let others = (2..).zip(others).map(|(id, testimony)| statement(id, *testimony, 1));
+        judge(&statement(1, Denied, 1), &others.map(|other| (other.member, other)).collect())
+    };
+
+    assert_eq!([Agreed, BeforeReset].map(|other| judged(&[other])), [Provenance::Explained; 2]);
+    assert_eq!(judged(&[Covered, Covered]), Provenance::Unconfirmed);
+    for others in [&[Covered][..], &[Covered, Expected], &[Denied, Expected], &[Covered, Unknown]] {
+        assert_eq!(judged(others), Provenance::Undecided, "{others:?}");
+    }
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Seen(Fields);
+
+impl AsRef<Fields> for Seen {
+    fn as_ref(&self) -> &Fields {
+        &self.0
+    }
+}
+
+fn seen(at: i64) -> Seen {
+    Seen(vote(at, 0))
+}
+
+#[test]
+fn clearing_one_unexplained_vote_clears_no_other() {
+    let mut votes = SeenVotes::default();
+    (5..=100).for_each(|at| votes.record(&seen(at), Denied, Provenance::Undecided));
+    assert_eq!((votes.unexplained().len(), votes.highest()), (32, Some(&seen(100))));
+
+    (6..=100).rev().for_each(|at| votes.record(&seen(at), Denied, Provenance::Explained));
+    assert_eq!((votes.unexplained(), votes.highest()), (&[seen(5)][..], Some(&seen(5))));
+}
+
+#[test]
+fn answered_and_expected_votes_are_kept_but_not_unexplained() {
+    for (own, verdict, is_kept, is_unexplained) in [
+        (Denied, Provenance::Foreign, true, false),
+        (Denied, Provenance::Unconfirmed, true, false),
+        (Expected, Provenance::Undecided, true, false),
+        (Unknown, Provenance::Foreign, true, true),
+        (Covered, Provenance::Undecided, false, false),
+        (Expected, Provenance::Explained, false, false),
+    ] {
+        let mut votes = SeenVotes::default();
+        [9, 7].into_iter().for_each(|at| votes.record(&seen(at), own, verdict));
+        assert_eq!(votes.highest(), is_kept.then_some(&seen(9)), "{own:?} {verdict:?}");
+        assert_eq!(!votes.unexplained().is_empty(), is_unexplained, "{own:?} {verdict:?}");
+    }
+}
+
+#[test]
+fn first_check_expires_with_an_activation_or_the_end_of_a_pause() {
+    let checked = record(5);
+    let hold = Hold { required: Some(FirstCheck(Some(checked.epochs()))), ..Hold::default() };
+    let paused = after(&checked, Event::SetCeiling(Some(height(9))));
+    let handed_over = after(&checked, Event::HandOver);
+    for record in [&checked, &paused, &handed_over] {
+        assert_eq!(hold.withholds(record, height(8)), None, "{record:?}");
+    }
+
+    let last = Mark::signed(vote(7, 0));
+    let activated = after(&handed_over, Event::Activate { last: &last, active: &[] });
+    for record in [after(&paused, Event::SetCeiling(None)), activated] {
+        assert_eq!(hold.withholds(&record, height(8)), Some(Withheld::Unchecked), "{record:?}");
+    }
 }
 
 #[test]

@@ -12,6 +12,9 @@
 //! one at a time, fewer than a threshold are without it. With wrong clocks, a limit that only some
 //! hold can be kept too long, or be ignored by a threshold that does not hold it.
 //!
+//! A suspension needs no epoch: heights order it against its lifting ([`Record::resumed_through`]).
+//! One lifting supersedes it, because one operator can resume the key anyway.
+//!
 //! A peer that is *left out* does not sign for the chain, but has not handed the key over either.
 //! `own` is the local cosigner's record.
 
@@ -69,6 +72,7 @@ pub(super) fn without_superseded_limits(
     reports: &[PeerReport],
     needed: usize,
 ) -> Vec<PeerReport> {
+    let reports = without_lifted_suspensions(own, reports);
     let serving = reports.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
     let active: Vec<&Record> =
         own.into_iter().chain(serving).filter(|record| record.state().is_active()).collect();
@@ -76,6 +80,27 @@ pub(super) fn without_superseded_limits(
     let current = |peer: &PeerReport| PeerReport {
         record: without_lifted(&peer.record, &active, needed),
         is_served: peer.is_served,
+    };
+    reports.iter().map(current).collect()
+}
+
+/// The reports without the suspensions that any of these cosigners has seen lifted. A peer that
+/// missed the lifting counts as active, as it was before, but not as signing.
+pub(super) fn without_lifted_suspensions(
+    own: Option<&Record>,
+    reports: &[PeerReport],
+) -> Vec<PeerReport> {
+    let records = reports.iter().map(|peer| &peer.record).chain(own);
+    let resumed_through = records.filter_map(Record::resumed_through).max();
+
+    let current = |peer: &PeerReport| {
+        if peer.record.suspended_at().is_none_or(|height| Some(height) > resumed_through) {
+            return peer.clone();
+        }
+        // A suspension hides whether the chain was also removed from the settings.
+        let reason = (!peer.is_served).then_some(InactiveReason::LeftOut);
+        let record = peer.record.clone().with_inactive_reason(None).with_inactive_reason(reason);
+        PeerReport { record, is_served: false }
     };
     reports.iter().map(current).collect()
 }

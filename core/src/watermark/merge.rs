@@ -174,6 +174,12 @@ fn merged_inactive_reason(
         return Some(InactiveReason::HandedOver);
     }
 
+    // No operator sets a suspension on all cosigners, so an active peer may just have missed it.
+    let suspended = inactive.iter().filter(|record| record.suspended_at().is_some());
+    if is_confirmed(suspended.count()) {
+        return Some(InactiveReason::LeftOut);
+    }
+
     // An inactive key stays inactive. A cosigner that has lost its state may have been staged or
     // left out too, so it is inactive if any peer is. A peer's higher watermark does not prove that
     // the cluster has signed.
@@ -217,6 +223,7 @@ pub fn merge<'m>(
     let record = Record::at_mark(mark, now).with_min_generation(min_generation);
     let record = record.with_ceiling(own.and_then(Record::configured_ceiling));
     let record = record.with_epochs(own.map(Record::epochs).unwrap_or_default());
+    let record = record.with_resumed_through(own.and_then(Record::resumed_through));
     Some(record.with_inactive_reason(own.and_then(Record::inactive_reason)))
 }
 

@@ -105,6 +105,8 @@ pub struct Record {
     min_generation: u32,
     /// The height of the foreign vote. Peers and older releases see a suspended key as left out.
     suspended_at: Option<Height>,
+    /// An operator has lifted every suspension at or below this height.
+    resumed_through: Option<Height>,
     /// The time of the last `state reset`.
     reset_at: Option<UnixMillis>,
 }
@@ -198,13 +200,15 @@ impl Record {
         self.state() == KeyState::Staged
     }
 
-    /// Whether the key may be used. A file stores a staged key as an inactive key with the lowest
+    /// Whether the key may be used. A file stores a staged key as a left-out key with the lowest
     /// floor, so that every release refuses to sign with it.
     pub fn state(&self) -> KeyState {
         match (self.inactive_reason, self.ceiling) {
             (None, None) => KeyState::Active,
             (None, Some(ceiling)) => KeyState::ActiveUpTo(ceiling),
-            (Some(_), _) if self.mark == Self::staged(self.at).mark => KeyState::Staged,
+            (Some(InactiveReason::LeftOut), _) if self.mark == Self::staged(self.at).mark => {
+                KeyState::Staged
+            }
             (Some(InactiveReason::LeftOut), _) => {
                 self.suspended_at.map_or(KeyState::LeftOut, KeyState::Suspended)
             }
@@ -230,6 +234,7 @@ impl Record {
             epochs,
             min_generation,
             suspended_at: None,
+            resumed_through: None,
             reset_at: None,
         }
     }
@@ -260,6 +265,7 @@ impl Record {
             epochs: Epochs::NONE,
             min_generation: 0,
             suspended_at: None,
+            resumed_through: None,
             reset_at: None,
         }
     }
@@ -291,7 +297,8 @@ impl Record {
     }
 
     /// The same record with all limits of `previous` but the handover, so no write lifts them. It
-    /// keeps the lower ceiling, the higher minimum generation, and the later epochs and reset time.
+    /// keeps the lower ceiling, the higher minimum generation, and the later epochs, resumption and
+    /// reset time.
     ///
     /// A handover is not carried over. A caller that writes an active record after a handover must
     /// know what was signed since.
@@ -300,8 +307,10 @@ impl Record {
         let ceiling = previous.ceiling.into_iter().chain(self.ceiling).min();
         let epochs = self.epochs.latest(previous.epochs);
         let reset_at = self.reset_at.max(previous.reset_at);
+        let resumed_through = self.resumed_through.max(previous.resumed_through);
         let record = self
             .with_ceiling(ceiling)
+            .with_resumed_through(resumed_through)
             .with_min_generation(previous.min_generation)
             .with_epochs(epochs);
         record.with_reset_at(reset_at)
@@ -325,6 +334,17 @@ impl Record {
     /// The height of the foreign vote that caused the suspension, if the key is suspended.
     pub const fn suspended_at(&self) -> Option<Height> {
         self.suspended_at
+    }
+
+    pub(crate) const fn with_resumed_through(mut self, height: Option<Height>) -> Self {
+        self.resumed_through = height;
+        self
+    }
+
+    /// The height up to which an operator has lifted all suspensions. Heights order suspensions and
+    /// their lifting without a clock, because a later suspension needs a later vote.
+    pub const fn resumed_through(&self) -> Option<Height> {
+        self.resumed_through
     }
 
     pub(super) const fn with_reset_at(mut self, reset_at: Option<UnixMillis>) -> Self {
@@ -438,6 +458,7 @@ impl Record {
             epochs: self.epochs,
             min_generation: self.min_generation,
             suspended_at: self.suspended_at,
+            resumed_through: self.resumed_through,
             reset_at: self.reset_at,
         }))
     }

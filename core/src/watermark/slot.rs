@@ -11,9 +11,9 @@
 //! Their checksum covers those limits but not the watermark, so they survive the interrupted write
 //! of a vote. If the checksum does not match, the limits have no epochs.
 //!
-//! Two *notes* follow in the same way: the height at which another signer's vote suspended the key,
-//! and the time of the last reset. Without them, a suspended key reads as left out, and still signs
-//! nothing. The rest of the slot is zero.
+//! Three *notes* follow in the same way: the height at which another signer's vote suspended the
+//! key, the time of the last reset, and the height of the last resumption. Without them, a
+//! suspended key reads as left out, and still signs nothing. The rest of the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -41,6 +41,8 @@
 //! | 560..568 | the height at which a key that is left out was suspended; 0 for none |
 //! | 568..576 | time of the last `state reset`, milliseconds since the Unix epoch; 0 for none |
 //! | 576..608 | SHA-256 of bytes 560..576 |
+//! | 608..616 | the height up to which suspensions were lifted; 0 for none |
+//! | 616..648 | SHA-256 of bytes 608..616 |
 //!
 //! For an inactive key, one of the two highest bits of the credit field gives the reason, and the
 //! other bits hold the configured ceiling. Releases that do not know these bits still obey the
@@ -128,8 +130,10 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
     let sum: [u8; SUM_BYTES] = Sha256::digest(&body).into();
     let epochs = epoch_bytes(&stored.record).unwrap_or([0; EPOCH_BYTES]);
     let notes = note_bytes(stored.record.suspended_at(), stored.record.reset_at());
+    let notes = notes.unwrap_or([0; NOTE_BYTES]);
+    let resumption = stored.record.resumed_through().map(resumption_bytes).unwrap_or_default();
 
-    let content = body.iter().chain(&sum).chain(&epochs).chain(notes.iter().flatten());
+    let content = body.iter().chain(&sum).chain(&epochs).chain(&notes).chain(&resumption);
     for (to, from) in slot.iter_mut().zip(content) {
         *to = *from;
     }
@@ -162,6 +166,8 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, DecodeError> {
     stored.record = with_stored_epochs(stored.record, trailer);
     stored.record =
         with_stored_notes(stored.record, trailer.get(EPOCH_BYTES..).unwrap_or_default());
+    let resumption = trailer.get(EPOCH_BYTES + NOTE_BYTES..).and_then(read_resumption);
+    stored.record = stored.record.with_resumed_through(resumption);
 
     match encode_body(&stored) {
         Ok(reencoded) if reencoded == body_bytes => Ok(stored),
@@ -238,6 +244,18 @@ fn with_stored_notes(record: Record, bytes: &[u8]) -> Record {
 
     // An interrupted write can leave the notes of an older record behind a newer one.
     record.suspended_if_left_out(suspended_at).with_reset_at(reset_at)
+}
+
+/// The height of a resumption with its checksum.
+fn resumption_bytes(height: Height) -> Vec<u8> {
+    let height = height.get().to_be_bytes();
+    height.into_iter().chain(Sha256::digest(height)).collect()
+}
+
+/// Reads the height at the start of `bytes`, if its checksum matches.
+fn read_resumption(bytes: &[u8]) -> Option<Height> {
+    let height = Height::new(i64::from_be_bytes(*bytes.first_chunk()?)).ok()?;
+    bytes.starts_with(&resumption_bytes(height)).then_some(height)
 }
 
 /// Applies the stored ceiling to a record, and decodes the flags and the configured ceiling that an

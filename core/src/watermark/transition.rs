@@ -135,7 +135,7 @@ pub enum Refusal {
     /// The key is staged, left out, handed over or suspended.
     #[error("the key is not active")]
     Inactive,
-    /// Only a suspended key can be resumed.
+    /// A key that is inactive for another reason than a suspension cannot be resumed.
     #[error("the key is not suspended")]
     NotSuspended,
     /// The event would activate a key that is already active.
@@ -214,7 +214,7 @@ impl Transition {
 ///
 /// Whatever the event, retired generations of shares stay retired. Only [`Event::SetCeiling`] and
 /// [`Event::Reset`] lift a ceiling, and only [`Event::Reset`] lowers the watermark. Only an
-/// operator's command ends a suspension.
+/// operator's command ends a suspension, here or on a peer.
 ///
 /// # Errors
 /// [`Refusal`] if the event does not apply to the key in its current state.
@@ -223,6 +223,10 @@ pub fn transition(
     event: Event<'_>,
     now: UnixMillis,
 ) -> Result<Transition, Refusal> {
+    let lifted = own.and_then(|own| suspension::lifted_by_peers(own, event));
+    let stored = own;
+    let own = lifted.as_ref().or(own);
+
     let existing = own.ok_or(Refusal::NoRecord);
     let record = match event {
         Event::SetCeiling(ceiling) => commands::set_ceiling(existing?, ceiling)?,
@@ -263,6 +267,8 @@ pub fn transition(
         next.record = suspension::carry_over(own, next.applied_to(own), event);
     }
 
-    let epochs = epochs::after_event(own, &next.record, event, now);
-    Ok(Transition { record: next.record.with_epochs(epochs), lifts })
+    let epochs = epochs::after_event(stored, &next.record, event, now);
+    let resumed_through = suspension::resumed_through(stored, &next.record, event);
+    let record = next.record.with_epochs(epochs).with_resumed_through(resumed_through);
+    Ok(Transition { record, lifts })
 }

@@ -70,22 +70,36 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              permanently, then run this command without that flag"
         )));
     }
-    if let Some(height) = args.height.filter(|height| height.get() <= suspended_at) {
-        return Err(Failure::refused(format!(
-            "--height {height}: block {suspended_at} already exists and contains the vote that \
-             suspended the key. Use a height that has no block yet. Nothing was changed"
-        )));
+    let reports = || before.holders.iter().filter_map(|(_, report)| *report);
+    if let Some(height) = reports().filter_map(|report| report.double_sign_height).max() {
+        note(format_args!(
+            "WARNING: a block has evidence that this key double-signed at height {height}. If the \
+             validator was tombstoned, it can never vote again"
+        ));
     }
+
+    let seen = reports().filter_map(|report| report.seen_height).fold(suspended_at, i64::max);
+    let check_unseen = |height: Height| {
+        if height.get() > seen {
+            return Ok(height);
+        }
+        Err(Failure::refused(format!(
+            "cannot resume above height {height}: block {seen} already exists and contains a vote \
+             that the cosigners have no record of. Use a height that has no block yet, or a node \
+             that is not lagging. Nothing was changed"
+        )))
+    };
+    let given_height = args.height.map(check_unseen).transpose()?;
 
     let above = match (
         active_quorum_height(&before),
-        args.height,
+        given_height,
         ChainRpc::find(home, &chain, &key, &args.rpc)?,
     ) {
         (Some(signed), None, _) => signed,
         (_, Some(height), Some(rpc)) => run_requests(check_height(&rpc, height))?,
         (_, Some(height), None) => height.get(),
-        (None, None, Some(rpc)) => run_requests(rpc.wait_until_unused())?.get(),
+        (None, None, Some(rpc)) => check_unseen(run_requests(rpc.wait_until_unused())?)?.get(),
         (None, None, None) => {
             return Err(Failure::usage("no `rpc` is configured for this chain. Add --rpc URL"));
         }

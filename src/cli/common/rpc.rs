@@ -2,6 +2,7 @@
 //! other signer is using a key.
 
 use std::ffi::OsStr;
+use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};
 
 use clap::builder::TypedValueParser;
@@ -17,14 +18,14 @@ use crate::rpc::{
 };
 use crate::types::{ChainId, Height, PublicKey};
 
-/// How long each call keeps retrying a rate-limited RPC.
+/// How long each call keeps retrying after transient errors.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A key counts as unused when this many new blocks in a row lack its vote.
 const QUIET_BLOCKS: i64 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_COMMITS_PER_POLL: usize = 100;
-/// How long to wait for each new block.
+/// How long to wait for each new block, and for an RPC that has started to fail.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A height that is further ahead of the chain is probably a typing error.
@@ -105,76 +106,133 @@ impl ChainRpc {
     /// Waits until several new blocks in a row lack the key's vote. Returns a height above the one
     /// that is being decided.
     pub(in crate::cli) async fn wait_until_unused(&self) -> Result<Height, Failure> {
-        let started_at = SystemTime::now();
-        let nodes = self.reader.ask_nodes(|node| async { node }).await;
-        let is_usable = |node: &Node| check_following(node).is_ok() && node.open_vote.is_ok();
-        let node =
-            nodes.and_then(|nodes| most_current(nodes, |node| node.status.latest, is_usable));
-
         note(format_args!(
             "waiting for {QUIET_BLOCKS} new blocks in a row without a vote from this validator"
         ));
-        let latest = async { quiet_height(node?, started_at).await }.await;
+
+        let latest = self.quiet_height().await.map_err(|error| self.failure(error))?;
         // Add one for the height that is being decided, and one in case the node is a block behind.
-        Height::new(latest.map_err(|error| self.failure(error))?.saturating_add(2))
-            .map_err(|error| self.failure(error))
+        Height::new(latest.saturating_add(2)).map_err(|error| self.failure(error))
+    }
+
+    /// Polls a node until its blocks show that the key is unused. Returns its latest height at that
+    /// time. The validator is down meanwhile, so errors after the first answer are retried.
+    async fn quiet_height(&self) -> Result<i64, RpcError> {
+        let started_at = SystemTime::now();
+        let mut node = self.best_node().await?;
+        let mut count = QuietBlocks::new(&node, started_at);
+        let mut last_block_at = Instant::now();
+
+        loop {
+            let searched = count.searched;
+            let polled = count.poll(&node).await;
+            if let Ok(Some(latest)) = polled {
+                return Ok(latest);
+            }
+            if polled.is_ok() && count.searched > searched {
+                last_block_at = Instant::now();
+            }
+            if last_block_at.elapsed() > BLOCK_TIMEOUT {
+                polled?;
+                return Err(RpcError::Failed(NO_NEW_BLOCKS_MESSAGE.to_owned()));
+            }
+
+            sleep(POLL_INTERVAL).await;
+            let refreshed = async { polled.map(|_| node)?.refreshed().await };
+            node = match refreshed.await {
+                Ok(node) => node,
+                Err(error) => self.node_after(error, last_block_at + BLOCK_TIMEOUT).await?,
+            };
+            // The absence of a vote counts only within one node's blocks.
+            if node.reader.client.url() != count.url {
+                count = QuietBlocks::new(&node, started_at);
+            }
+        }
+    }
+
+    /// Asks all URLs until one of them has a usable node.
+    async fn node_after(&self, error: RpcError, deadline: Instant) -> Result<Node, RpcError> {
+        note(format_args!("the RPC has failed ({error}). Trying again"));
+        loop {
+            match self.best_node().await {
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                node => return node,
+            }
+        }
+    }
+
+    async fn best_node(&self) -> Result<Node, RpcError> {
+        let nodes = self.reader.ask_nodes(|node| async { node }).await?;
+        let is_usable = |node: &Node| check_following(node).is_ok() && node.open_vote.is_ok();
+        let node = most_current(nodes, |node| node.status.latest, is_usable)?;
+        check_following(&node).map(|()| node)
     }
 }
 
-/// Polls a node until its blocks show that the key is unused. Returns its latest height at that
-/// time.
-async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, RpcError> {
-    // The block that is being decided may have been signed before this command started.
-    let mut searched = node.status.latest;
-    let mut quiet_since = node.status.latest;
-    let mut last_block_at = Instant::now();
+/// Counts one node's consecutive blocks without the validator's vote.
+struct QuietBlocks {
+    url: String,
+    started_at: SystemTime,
+    searched: i64,
+    quiet_since: i64,
+}
 
-    loop {
-        check_following(&node)?;
+impl QuietBlocks {
+    fn new(node: &Node, started_at: SystemTime) -> Self {
+        // The block that is being decided may have been signed before this command started.
+        let latest = node.status.latest;
+        Self { url: node.reader.client.url(), started_at, searched: latest, quiet_since: latest }
+    }
+
+    /// Reads the node's new blocks. Returns its latest height if the key is unused.
+    async fn poll(&mut self, node: &Node) -> Result<Option<i64>, RpcError> {
+        check_following(node)?;
         let latest = node.status.latest;
         // A lagging node delivers old blocks as if they were new, so they must not count as quiet.
-        if node.status.latest_time.is_some_and(|time| time < started_at) {
-            quiet_since = latest;
+        if node.status.latest_time.is_some_and(|time| time < self.started_at) {
+            self.quiet_since = latest;
         }
 
         // Skip the latest commit, which is not final yet.
-        let commits: Vec<_> = node
-            .reader
-            .commits(searched.saturating_add(1)..latest)
-            .take(MAX_COMMITS_PER_POLL)
-            .collect()
-            .await;
-        for (height, commit) in commits {
-            if commit?.ok_or(RpcError::Pruned)?.in_block.is_some() {
+        let heights = (self.searched.saturating_add(1)..latest).take(MAX_COMMITS_PER_POLL);
+        let mut commits = pin!(node.reader.commits(heights, latest));
+        while let Some((height, commit)) = commits.next().await {
+            let has_vote = match commit {
+                Ok(Some(commit)) => commit.in_block.is_some(),
+                // An unknown block may have a vote, but must not block the later ones.
+                unknown => {
+                    (self.searched, self.quiet_since) = (latest - 1, latest);
+                    return Err(unknown.err().unwrap_or(RpcError::Pruned));
+                }
+            };
+            if has_vote {
                 note(format_args!(
                     "block {height} has a vote from this validator: another signer is still running"
                 ));
-                quiet_since = quiet_since.max(height);
+                self.quiet_since = self.quiet_since.max(height);
             }
-            searched = height;
-            last_block_at = Instant::now();
+            self.searched = height;
         }
 
-        if searched.saturating_sub(quiet_since) >= QUIET_BLOCKS && searched >= latest - 1 {
-            match node.open_vote.clone() {
-                Ok(None) | Err(RpcError::Unsupported(_)) => {
-                    return Ok(node.reader.status().await?.latest.max(latest));
-                }
-                Ok(Some(vote)) => {
-                    note(format_args!(
-                        "this validator has voted at {vote}, in the height that is being decided"
-                    ));
-                    quiet_since = latest;
-                }
-                Err(error) => return Err(error),
+        let quiet_blocks = self.searched.saturating_sub(self.quiet_since);
+        if quiet_blocks < QUIET_BLOCKS || self.searched < latest - 1 {
+            return Ok(None);
+        }
+        match node.open_vote.clone() {
+            Ok(Some(vote)) => {
+                note(format_args!(
+                    "this validator has voted at {vote}, in the height that is being decided"
+                ));
+                self.quiet_since = latest;
+                return Ok(None);
             }
+            Ok(None) => {}
+            Err(RpcError::Unsupported(reason)) => {
+                note(format_args!("WARNING: the open height was not checked: {reason}"));
+            }
+            Err(error) => return Err(error),
         }
-
-        if last_block_at.elapsed() > BLOCK_TIMEOUT {
-            return Err(RpcError::Failed(NO_NEW_BLOCKS_MESSAGE.to_owned()));
-        }
-        sleep(POLL_INTERVAL).await;
-        node = node.refreshed().await?;
+        Ok(Some(node.reader.status().await?.latest.max(latest)))
     }
 }
 

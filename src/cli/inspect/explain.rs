@@ -115,7 +115,7 @@ fn format_missed(missed: &MissedVotes) -> String {
     for (label, ranges) in [
         ("in the block as nil votes", &missed.nil),
         ("not in the validator set", &missed.not_in_set),
-        ("unknown, because the node has pruned them", &missed.unknown),
+        ("unknown, because they were pruned or could not be read", &missed.unknown),
     ] {
         if !ranges.is_empty() {
             let _ = writeln!(

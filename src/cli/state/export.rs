@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::history_check::check_export;
 use super::{
     check_unambiguous_chain, describe_hrs, is_valid_signature, now, open_disk, select_key,
     watermark_failure,
@@ -136,7 +137,7 @@ pub(in crate::cli) fn hand_over(
 }
 
 /// Opens a disk that is proven to be current, or that is merely unverified and that the operator
-/// vouches for. An export from a stale disk would make the next signer start too low.
+/// vouches for. An export from a stale disk, or below another signer's vote, would make the next signer start too low.
 pub(in crate::cli) fn open_current<'t>(
     home: &'t Home,
     locked: &'t LockedState,
@@ -152,6 +153,7 @@ pub(in crate::cli) fn open_current<'t>(
         check_holder(home, locked, chain)?;
         check_generation(home, chain)?;
     }
+    check_export(home, locked, chain)?;
 
     let reason = match disk.verdict() {
         verdict if verdict.proves(chain) => return Ok(disk),

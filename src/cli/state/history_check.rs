@@ -1,4 +1,5 @@
-//! Checks a state that the operator provides against the cosigner's history.
+//! Checks a state that the operator provides against the cosigner's history, and against the votes
+//! of other signers that the chain check has stored.
 //!
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
@@ -9,9 +10,10 @@
 use super::export::last_replicated;
 use crate::cli::Failure;
 use crate::history::Event;
-use crate::home::{Home, LockedState};
+use crate::home::{Home, LockedState, SeenVotesFile};
 use crate::rollback::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
+use crate::watermark::{Record, peek};
 
 /// Refuses to create or raise a standalone signer's watermark to less than its history records. A
 /// standalone signer has no peers that know what it has signed.
@@ -40,12 +42,58 @@ pub(super) fn check_votes_seen(
 ) -> Result<(), Failure> {
     // Replicated signatures are the cluster's own, so they are no evidence of another signer.
     let replicated = locked.keys.get(chain).and_then(|key| last_replicated(locked, chain, key));
-    match history_of(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
+    let last = last.max(replicated);
+    let listed = history_of(home, chain, key)?.blocks(chain).vote_after(last);
+
+    let record = peek(&home.watermarks(), chain, key).ok().map(|stored| stored.record);
+    let verified = highest_seen(home, (chain, key), record.as_ref())?;
+    let verified = verified.filter(|seen| Some(*seen) > last);
+    match listed.max(verified.map(|seen| seen.height.get())) {
         Some(height) => {
             Err(refusal(home, chain, &format!("block {height} has a vote from this validator")))
         }
         None => Ok(()),
     }
+}
+
+/// Refuses to export a state that ends before a vote that this cosigner has seen. The history does
+/// not count here, because it also lists the votes that the peers signed without this cosigner.
+pub(super) fn check_export(
+    home: &Home,
+    locked: &LockedState,
+    chain: &ChainId,
+) -> Result<(), Failure> {
+    let Some(key) = locked.keys.get(chain) else { return Ok(()) };
+    // An export refuses an unreadable or staged watermark with a better reason.
+    let record = peek(&home.watermarks(), chain, &key.id()).ok().map(|stored| stored.record);
+    let Some(record) = record.filter(|record| !record.is_staged()) else { return Ok(()) };
+
+    let last = record.hrs().max(last_replicated(locked, chain, key));
+    match highest_seen(home, (chain, &key.id()), Some(&record))? {
+        Some(seen) if Some(seen) > last => Err(Failure::refused(format!(
+            "chain {chain}: this cosigner has seen a vote from the key at {seen}, which is later \
+             than its own state. Use the state of the signer that made that vote, or give the next \
+             signer a height that the chain has not reached. Nothing was exported"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The highest verified vote that is not known to be the cosigners' own.
+fn highest_seen(
+    home: &Home,
+    (chain, key): (&ChainId, &KeyId),
+    record: Option<&Record>,
+) -> Result<Option<Hrs>, Failure> {
+    let file = SeenVotesFile::new(home, chain, key);
+    let votes = file.read(record).map_err(|error| {
+        Failure::refused(format!(
+            "chain {chain}: cannot read which votes of another signer were seen: {}: {error}. Make \
+             sure that no other signer has voted, then delete that file. Nothing was changed",
+            file.path().display()
+        ))
+    })?;
+    Ok(votes.highest())
 }
 
 fn refusal(home: &Home, chain: &ChainId, evidence: &str) -> Failure {
@@ -54,7 +102,7 @@ fn refusal(home: &Home, chain: &ChainId, evidence: &str) -> Failure {
          since. Permanently stop every other signer of the key. Then run `cosigner state raise \
          --height H` with a height that the chain has not reached (`cosigner state init --height \
          H` if there is no watermark). Only if this is a test network that is restarting from its \
-         first block, delete {}/history-* instead. Nothing was changed",
+         first block, delete history-* and seen-votes-* in {} instead. Nothing was changed",
         home.state().display()
     ))
 }

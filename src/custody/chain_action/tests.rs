@@ -18,6 +18,7 @@ fn report(state: HolderState, height: i64) -> HolderReport {
         state,
         ceiling: None,
         watermark,
+        seen: None,
         setup,
         may_begin: false,
         approved: None,

@@ -4,17 +4,19 @@
 //! *checking* that the cosigners signed each such vote. The cosigners take turns to spare the RPC.
 //! The lowest turn number goes first.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cosigner_core::provenance::{Provenance, precedes_reset};
+use futures_util::future::join_all;
 use tokio::time::sleep;
-use tracing::{error, warn};
 
-use super::{ChainChecker, WatchedChain};
+use super::{ChainChecker, WatchedChain, unix_millis};
 use crate::config::ChainCheck;
-use crate::history::{HeightRange, History};
+use crate::history::{Author, Blocks, HeightRange};
 use crate::ops::View;
-use crate::privval::FieldsDiff;
-use crate::rpc::{ChainReader, Commit, Comparison, ComparisonStep};
+use crate::rpc::{ChainReader, Commit, Comparison, ComparisonStep, UnverifiedVote};
+use crate::types::{Height, Hrs, Step};
 
 /// The delay between two polls adapts within these bounds, and settles at about half the block
 /// time.
@@ -34,38 +36,46 @@ pub(super) struct Turn {
 
 impl WatchedChain {
     /// Starts or stops following the blocks. All cosigners derive the same turn from their views.
-    pub(in crate::node) fn take_turn(&self, view: &View) {
-        let statuses = view.chain_statuses(self.id.as_str()).map(|(_, chain)| chain);
+    pub(super) fn take_turn(&self, view: &View, last_signed_height: Option<i64>) {
         let id = self.id.as_str();
         let me = Some(view.me.get());
         let counts_blocks = view.rpc_caller(id) == me;
-        let turn = Turn {
-            only_checks: !counts_blocks,
-            last_signed_height: statuses
-                .clone()
-                .filter_map(|chain| Some(chain.last_signed.as_ref()?.height))
-                .max(),
-            last_turn: statuses
-                .filter_map(|chain| Some(chain.rpc.as_ref()?.turn))
-                .max()
-                .unwrap_or(0),
-        };
+        let turns = view.chain_statuses(id).filter_map(|(_, chain)| Some(chain.rpc.as_ref()?.turn));
+        let last_turn = turns.max().unwrap_or(0);
+        let turn = Turn { last_signed_height, last_turn, only_checks: !counts_blocks };
 
         let is_own_turn = counts_blocks || view.chain_checker(id) == me;
+        // A cosigner that only checks starts at the counted height, and then keeps its own place.
+        let checked_only = (is_own_turn && turn.only_checks).then(|| self.checked_blocks());
+        self.observations().checked_only = checked_only;
         self.turn.send_replace(is_own_turn.then_some(turn));
     }
 
-    fn record(&self, step: &ComparisonStep, turn: Turn, history: &History) {
-        let counted = if turn.only_checks { &[] } else { step.heights.as_slice() };
-        for &(heights, vote) in counted {
-            history.update_blocks(&self.id, |blocks| blocks.record(heights, vote));
+    fn record(&self, step: &ComparisonStep, authors: &BTreeMap<i64, Author>, turn: Turn) {
+        let add_step = |blocks: &mut Blocks| {
+            step.heights.iter().for_each(|&(heights, vote)| blocks.record(heights, vote));
+            if let Some((height, vote)) = step.retried {
+                blocks.amend(height, vote, Author::Unremarkable);
+            }
+            for (&height, &author) in authors {
+                blocks.amend(height, blocks.at(height), author);
+            }
+        };
+        if !turn.only_checks {
+            self.history.update_blocks(&self.id, add_step);
         }
 
         let mut observations = self.observations();
-        for &(HeightRange { from, to }, vote) in counted {
-            let count = observations.counts.entry(vote).or_default();
-            *count = count.saturating_add(to.abs_diff(from).saturating_add(1));
+        if turn.only_checks {
+            observations.checked_only.iter_mut().for_each(add_step);
+        } else {
+            let retried = step.retried.map(|(at, vote)| (HeightRange { from: at, to: at }, vote));
+            for &(HeightRange { from, to }, vote) in step.heights.iter().chain(&retried) {
+                let count = observations.counts.entry(vote).or_default();
+                *count = count.saturating_add(to.abs_diff(from).saturating_add(1));
+            }
         }
+        observations.latest = step.latest;
         observations.rpc.backlog = step.backlog;
         observations.rpc.silent = step.error.as_ref().map(ToString::to_string);
 
@@ -77,29 +87,20 @@ impl WatchedChain {
 }
 
 impl ChainChecker {
-    pub(super) async fn follow(
-        &self,
-        chain: &WatchedChain,
-        reader: &ChainReader,
-        history: &History,
-    ) {
+    pub(super) async fn follow(&self, chain: &WatchedChain, reader: &ChainReader) {
         let mut turns = chain.turn.subscribe();
         let mut comparison = Comparison::default();
         let mut delay = MAX_POLL_INTERVAL / 2;
-        let mut checked_height = None;
+        let mut last_own_vote = None;
 
         while let Ok(Some(turn)) = turns.wait_for(Option::is_some).await.map(|turn| *turn) {
-            let counted = history.blocks(&chain.id).compared().map(|heights| heights.to);
-            let compared = if turn.only_checks { checked_height } else { counted };
-            let step = comparison.step(reader, compared, turn.last_signed_height).await;
-            checked_height = step.heights.last().map(|(heights, _)| heights.to).or(compared);
-
-            if chain.mode != ChainCheck::Off {
-                for (height, commit) in &step.commits {
-                    self.check_block(chain, reader, *height, commit).await;
-                }
-            }
-            chain.record(&step, turn, history);
+            let blocks = chain.checked_blocks();
+            let step = comparison.step(reader, &blocks, turn.last_signed_height).await;
+            let authors = match chain.mode {
+                ChainCheck::Off => BTreeMap::new(),
+                _ => self.check_blocks(chain, &step.commits, &mut last_own_vote).await,
+            };
+            chain.record(&step, &authors, turn);
 
             delay = if step.heights.is_empty() { delay * 4 / 3 } else { delay * 3 / 4 };
             delay = delay.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
@@ -109,41 +110,60 @@ impl ChainChecker {
         }
     }
 
+    /// Checks the blocks concurrently, because each may wait for a peer. Returns the authors of the
+    /// votes that are not known to be the cosigners' own. Each vote is read twice, in the newest and
+    /// in the final commit, so `last_own_vote` spares the second inquiry.
+    async fn check_blocks(
+        &self,
+        chain: &WatchedChain,
+        commits: &[(i64, Commit)],
+        last_own_vote: &mut Option<UnverifiedVote>,
+    ) -> BTreeMap<i64, Author> {
+        let with_evidence = commits.iter().filter(|(_, commit)| commit.has_evidence);
+        with_evidence.for_each(|(height, _)| chain.queue_evidence(*height));
+
+        let is_new =
+            |(_, commit): &&(i64, Commit)| commit.vote.is_none() || commit.vote != *last_own_vote;
+        let commits: Vec<&(i64, Commit)> = commits.iter().filter(is_new).collect();
+        let checks =
+            commits.iter().map(|(height, commit)| self.check_block(chain, *height, commit));
+        let outcomes = join_all(checks).await;
+
+        let mut authors = BTreeMap::new();
+        for ((height, commit), outcome) in commits.into_iter().zip(outcomes) {
+            match outcome {
+                Some((Provenance::Explained, _)) => last_own_vote.clone_from(&commit.vote),
+                Some((_, author)) => drop(authors.insert(*height, author)),
+                None => {}
+            }
+        }
+        authors
+    }
+
+    /// Returns `None` if the block has no vote to ask about.
     async fn check_block(
         &self,
         chain: &WatchedChain,
-        reader: &ChainReader,
         height: i64,
         commit: &Commit,
-    ) {
+    ) -> Option<(Provenance, Author)> {
+        commit.in_block?;
         if let Some(vote) = commit.vote.as_ref().and_then(|vote| chain.verify(vote)) {
-            self.examine(chain, &vote).await;
-        }
-        if !commit.has_evidence {
-            return;
+            let inquiry = self.examine(chain, &vote).await?;
+            return Some((inquiry.verdict(), inquiry.author()));
         }
 
-        let pairs = reader.evidence(height).await.unwrap_or_else(|error| {
-            warn!(chain = %chain.id, height, %error, "cannot read the evidence in a block");
-            Vec::new()
-        });
-        for [first, second] in pairs {
-            let Some((first, second)) = chain.verify(&first).zip(chain.verify(&second)) else {
-                continue;
-            };
-            let hrs = first.fields().hrs();
-            // An RPC could present any two genuine votes as evidence.
-            if hrs != second.fields().hrs()
-                || first.fields().diff(second.fields()) != FieldsDiff::Different
-            {
-                continue;
-            }
-            if chain.observations().evidence.replace(hrs.height) != Some(hrs.height) {
-                error!(chain = %chain.id, block = height, %hrs,
-                    "a block contains evidence that this key has double-signed");
-            }
-            self.examine(chain, &first).await;
-            self.examine(chain, &second).await;
+        // An aggregated commit has no signature to verify, so it can only be reported.
+        let record = chain.gate.record()?;
+        if !commit.is_canonical || precedes_reset(&record, unix_millis(commit.time)) {
+            return None;
         }
+        let hrs =
+            Hrs { height: Height::new(height).ok()?, round: commit.round?, step: Step::Precommit };
+        let inquiry = self.examine_step(chain, hrs).await?;
+        if inquiry.verdict() == Provenance::Foreign {
+            chain.report_unverified(hrs);
+        }
+        Some((inquiry.verdict(), inquiry.author()))
     }
 }

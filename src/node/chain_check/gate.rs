@@ -1,31 +1,38 @@
 //! Holds back a node's signing requests until the initial chain check has ended. That check
-//! searches the chain for votes that another signer has made with the same key.
+//! searches the chain for votes that another signer has made with the same key. Each activation
+//! of the key closes the gate again.
 //!
 //! Requests for the public key pass, because the RPC often belongs to the same node, which starts
 //! only after it has the key.
 
 use std::time::Duration;
 
-use tokio::sync::mpsc::UnboundedSender;
+use cosigner_core::provenance::FirstCheck;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::WatchedChain;
-use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls;
 use crate::signing::Verdict;
 use crate::types::Height;
+use crate::watermark::Record;
 
 /// A node drops a signer that is silent for 5 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) struct Gate(watch::Sender<State>);
+pub(super) struct Gate {
+    /// Without an enforced check, the gate is always open.
+    can_close: bool,
+    state: watch::Sender<State>,
+}
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct State {
+    /// The record when the state or the limits of the key last changed.
+    record: Option<Record>,
     is_open: bool,
     /// An initial check has succeeded, here or on a peer that vouches for it.
-    is_checked: bool,
+    first_check: FirstCheck,
     /// A node has asked for a signature while the gate was closed.
     is_requested: bool,
     /// The key has voted at this height, but the cosigners have no record of that vote. Requests
@@ -33,62 +40,123 @@ struct State {
     held: Option<Height>,
 }
 
-impl Gate {
-    pub(super) fn new(is_closed: bool) -> Self {
-        Self(watch::Sender::new(State { is_open: !is_closed, ..State::default() }))
+impl State {
+    /// Whether a check that began with `began` still concerns the key as it is now.
+    fn is_current(&self, began: &Record) -> bool {
+        let check = FirstCheck(Some(began.epochs()));
+        let is_current = |record: &Record| record.state().is_active() && check.is_valid_for(record);
+        self.record.as_ref().is_some_and(is_current)
     }
 
-    pub(super) fn open_checked(&self) {
-        self.0.send_modify(|state| *state = State { is_open: true, is_checked: true, ..*state });
+    fn is_suspended(&self) -> bool {
+        self.record.as_ref().and_then(Record::suspended_at).is_some()
+    }
+}
+
+impl Gate {
+    pub(super) fn new(is_closed: bool) -> Self {
+        let state = State { is_open: !is_closed, ..State::default() };
+        Self { can_close: is_closed, state: watch::Sender::new(state) }
+    }
+
+    /// Closes the gate if the last check no longer counts. Returns whether the state or the limits
+    /// of the key have changed, which a vote never does.
+    pub(super) fn note_record(&self, record: &Record) -> bool {
+        self.state.send_if_modified(|state| {
+            let limits = |record: &Record| (record.state(), record.epochs());
+            if state.record.as_ref().map(limits) == Some(limits(record)) {
+                return false;
+            }
+
+            let previous = state.record.replace(record.clone());
+            if previous.is_some_and(|previous| !state.is_current(&previous)) {
+                state.is_open = !self.can_close;
+                state.first_check = FirstCheck::default();
+            }
+            true
+        })
+    }
+
+    pub(super) fn record(&self) -> Option<Record> {
+        self.state.borrow().record.clone()
+    }
+
+    pub(super) fn is_suspended(&self) -> bool {
+        self.state.borrow().is_suspended()
+    }
+
+    /// Waits until the key is active, and returns its record.
+    pub(super) async fn active_record(&self) -> Option<Record> {
+        let is_active =
+            |state: &State| state.record.as_ref().is_some_and(|own| state.is_current(own));
+        self.state.subscribe().wait_for(is_active).await.ok()?.record.clone()
+    }
+
+    /// Waits until a check that began with this record no longer counts.
+    pub(super) async fn expired(&self, began: &Record) {
+        // The sender is `self`, so the channel stays open.
+        let _ = self.state.subscribe().wait_for(|state| !state.is_current(began)).await;
+    }
+
+    pub(super) fn open_checked(&self, began: &Record) {
+        self.state.send_modify(|state| {
+            if state.is_current(began) {
+                state.first_check = FirstCheck(Some(began.epochs()));
+                state.is_open = true;
+                state.is_requested = false;
+            }
+        });
+    }
+
+    pub(super) fn first_check(&self) -> FirstCheck {
+        self.state.borrow().first_check
     }
 
     pub(super) fn hold(&self, height: Height) {
-        self.0.send_modify(|state| state.held = state.held.max(Some(height)));
+        self.state.send_modify(|state| state.held = state.held.max(Some(height)));
     }
 
     /// Opens the gate without a successful check. Returns whether it was closed.
     pub(super) fn open_unchecked(&self) -> bool {
-        self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_open, true))
+        self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_open, true))
     }
 
     pub(super) fn is_checked(&self) -> bool {
-        self.0.borrow().is_checked
+        self.first_check() != FirstCheck::default()
     }
 
     pub(super) fn is_waiting(&self) -> bool {
-        !self.0.borrow().is_open
+        !self.state.borrow().is_open
     }
 
     pub(super) fn is_requested(&self) -> bool {
-        self.0.borrow().is_requested
+        self.state.borrow().is_requested
     }
 
     pub(super) fn held(&self) -> Option<Height> {
-        self.0.borrow().held
+        self.state.borrow().held
     }
 
     pub(super) async fn first_request(&self) {
         // The sender is `self`, so the channel stays open.
-        let _ = self.0.subscribe().wait_for(|state| state.is_requested).await;
+        let _ = self.state.subscribe().wait_for(|state| state.is_requested).await;
     }
 
-    /// Returns whether the gate has opened in time.
+    /// Returns whether the gate has opened in time, or the check has suspended the key.
     async fn wait(&self) -> bool {
-        self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_requested, true));
-        let mut state = self.0.subscribe();
-        timeout(REQUEST_TIMEOUT, state.wait_for(|state| state.is_open)).await.is_ok()
+        self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_requested, true));
+        let mut state = self.state.subscribe();
+        timeout(REQUEST_TIMEOUT, state.wait_for(|state| state.is_open || state.is_suspended()))
+            .await
+            .is_ok()
     }
 }
 
 impl WatchedChain {
     /// Lets a request for a vote or a proposal pass, or returns the answer for the node.
-    pub(in crate::node) async fn admit(
-        &self,
-        height: Height,
-        events: &UnboundedSender<Event>,
-    ) -> Result<(), Verdict> {
+    pub(in crate::node) async fn admit(&self, height: Height) -> Result<(), Verdict> {
         // Requests for an inactive key pass, so that the engine denies them with the real reason.
-        if self.gate.is_waiting() && !self.is_inactive(events).await && !self.gate.wait().await {
+        if self.gate.is_waiting() && !self.is_inactive().await && !self.gate.wait().await {
             let reason = self
                 .observations()
                 .unchecked
@@ -108,8 +176,8 @@ impl WatchedChain {
         Ok(())
     }
 
-    async fn is_inactive(&self, events: &UnboundedSender<Event>) -> bool {
-        let Ok(status) = peer_calls::status(events).await else { return false };
+    async fn is_inactive(&self) -> bool {
+        let Ok(status) = peer_calls::status(&self.events).await else { return false };
         let record = status.snapshot.chains.get(&self.id).and_then(|chain| chain.record.as_ref());
         // During state recovery, a cosigner forwards requests regardless of its own record.
         status.snapshot.recovery.is_none()

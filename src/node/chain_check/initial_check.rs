@@ -6,23 +6,25 @@
 //! in a block suspends the key. A vote at the open height cannot be verified, so an unexplained one
 //! only holds back that height. A peer that has already checked the chain can vouch for it instead.
 //!
-//! Unless the mode is `required`, signing starts without the check if the RPC fails or is slow.
+//! Unless the mode is `required`, signing starts without the check if the RPC fails or is slow. With
+//! `required`, the cosigner also refuses its peers' requests until then.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use cosigner_core::provenance::{Provenance, SignedVote, precedes_reset};
 use futures_util::StreamExt as _;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::inquiry::{CheckCall, CheckReply};
-use super::{ChainChecker, WatchedChain};
+use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::inquiry::Inquiry;
+use super::{ChainChecker, WatchedChain, unix_millis};
 use crate::config::ChainCheck;
 use crate::rpc::{ChainReader, Node, RpcError, most_current};
-use crate::types::{Height, Hrs, UnixMillis};
+use crate::types::{Height, Hrs};
 use crate::watermark::{Record, is_floor};
 
 /// How long the first request waits for an RPC.
@@ -44,35 +46,37 @@ const BLOCKS_ABOVE_WATERMARK: i64 = 2;
 enum CheckError {
     #[error(transparent)]
     Rpc(#[from] RpcError),
-    #[error(
-        "the chain has a vote above this cosigner's watermark, and too few cosigners can confirm \
-         who signed it"
-    )]
+    #[error("the chain has a vote from this key, and too few cosigners can confirm who signed it")]
     Undecided,
 }
 
 impl ChainChecker {
-    pub(super) async fn run_initial_check(&self, chain: &WatchedChain, reader: &ChainReader) {
+    /// Runs a check at the start, and after each activation of the key or removal of its ceiling.
+    pub(super) async fn run_initial_checks(&self, chain: &WatchedChain, reader: &ChainReader) {
         if chain.mode == ChainCheck::Off {
             return;
         }
 
         // While the key is inactive, the votes of another signer prove nothing.
-        let record = loop {
-            let Some((_, own)) = self.snapshot(&chain.id).await else { return };
-            match own.record.filter(|record| record.state().is_active()) {
-                Some(record) => break record,
-                None => sleep(POLL_INTERVAL).await,
+        while let Some(record) = chain.gate.active_record().await {
+            chain.observations().unchecked = None;
+            tokio::select! {
+                () = self.run_initial_check(chain, reader, &record) => {}
+                () = chain.gate.expired(&record) => {}
             }
-        };
+            chain.gate.expired(&record).await;
+        }
+    }
 
+    async fn run_initial_check(&self, chain: &WatchedChain, reader: &ChainReader, record: &Record) {
         tokio::select! {
-            () = self.retry_until_checked(chain, reader, &record) => {}
+            () = self.retry_until_checked(chain, reader, record) => {}
             held = self.wait_for_peer_check(chain) => held.into_iter().for_each(|height| hold(chain, height)),
             never = self.open_after_timeout(chain) => match never {},
         }
         info!(chain = %chain.id, "the chain was checked for another signer");
-        chain.gate.open_checked();
+        chain.gate.open_checked(record);
+        chain.update_hold();
     }
 
     async fn retry_until_checked(
@@ -117,7 +121,7 @@ impl ChainChecker {
                 && !matches!(error, CheckError::Undecided)
                 && self.can_sign(chain).await
             {
-                open_unchecked(chain);
+                self.open_unchecked(chain).await;
             }
 
             tokio::select! {
@@ -140,8 +144,21 @@ impl ChainChecker {
             .observations()
             .unchecked
             .get_or_insert_with(|| "the RPC did not answer in time".to_owned());
-        open_unchecked(chain);
+        self.open_unchecked(chain).await;
         pending().await
+    }
+
+    async fn open_unchecked(&self, chain: &WatchedChain) {
+        if chain.mode == ChainCheck::Required || !chain.gate.is_waiting() {
+            return;
+        }
+
+        // A peer may have seen a vote while the RPC was still answering.
+        self.fetch_sightings(chain).await;
+        if chain.gate.open_unchecked() {
+            let reason = chain.observations().unchecked.clone();
+            warn!(chain = %chain.id, why = reason, "signing without the chain check: another signer would not be noticed");
+        }
     }
 
     /// Checks one node, and acts on any vote that it shows, even if the check is incomplete.
@@ -157,29 +174,28 @@ impl ChainChecker {
         let open = open_vote(chain, node, record);
 
         for _ in 0..MAX_INQUIRIES {
-            let open_provenance = match open {
-                Ok(Some(hrs)) => Some((hrs.height, self.examine_step(chain, hrs).await)),
-                _ => None,
-            };
-            if let Some((height, Provenance::Foreign)) = open_provenance {
-                hold(chain, height);
+            let mut inquiries = Vec::new();
+            if let Ok(Some(hrs)) = open {
+                let inquiry = self.examine_step(chain, hrs).await.ok_or(CheckError::Undecided)?;
+                if inquiry.verdict() == Provenance::Foreign {
+                    hold(chain, hrs.height);
+                }
+                inquiries.push(inquiry);
+            }
+            if let Ok(Some(vote)) = &in_block {
+                let inquiry = self.examine(chain, vote).await.ok_or(CheckError::Undecided)?;
+                if inquiry.verdict() == Provenance::Foreign {
+                    return Ok(());
+                }
+                inquiries.push(inquiry);
             }
 
-            let block_provenance = match &in_block {
-                Ok(Some(vote)) => self.examine(chain, vote).await,
-                _ => Provenance::Explained,
-            };
-
-            match (block_provenance, open_provenance) {
-                (Provenance::Foreign, _) => return Ok(()),
-                (Provenance::Undecided, _) | (_, Some((_, Provenance::Undecided))) => {}
-                _ => {
-                    // A node that lacks the block before our last vote cannot show a later one. A
-                    // floor is a watermark that was set to a height, and is not a vote.
-                    let signed = record.hrs().filter(|hrs| !is_floor(*hrs));
-                    let reached = node.check_reached(signed.map_or(0, |hrs| hrs.height.get() - 1));
-                    return Ok(in_block.and(reached).and(open).map(drop)?);
-                }
+            if !inquiries.iter().any(Inquiry::is_open) {
+                // A node that lacks the block before our last vote cannot show a later one. A floor
+                // is a watermark that was set to a height, and is not a vote.
+                let signed = record.hrs().filter(|hrs| !is_floor(*hrs));
+                let reached = node.check_reached(signed.map_or(0, |hrs| hrs.height.get() - 1));
+                return Ok(in_block.and(reached).and(open).map(drop)?);
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -209,7 +225,7 @@ impl ChainChecker {
             let call = CheckCall::Vouch(chain.id.clone());
             let mut replies = self.ask_holders(chain, &call).await;
             while let Some((_, reply)) = replies.next().await {
-                if let Some(CheckReply::Vouched { held }) = reply {
+                if let PeerReply::Given(CheckReply::Vouched { held }) = reply {
                     return held.and_then(|height| Height::new(height).ok());
                 }
             }
@@ -255,8 +271,8 @@ async fn latest_vote(
         signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
     let above_watermark = lowest..=last_above_watermark.min(first_recent - 1).min(status.latest);
 
-    let mut commits =
-        pin!(node.reader.commits(above_watermark.chain(first_recent..=status.latest).rev()));
+    let heights = above_watermark.chain(first_recent..=status.latest).rev();
+    let mut commits = pin!(node.reader.commits(heights, status.latest));
     while let Some((_, commit)) = commits.next().await {
         if let Some(vote) = commit?.and_then(|commit| chain.verify(&commit.vote?)) {
             return Ok(Some(vote));
@@ -268,12 +284,9 @@ async fn latest_vote(
 /// Returns the height, round and step of the validator's vote at the open height, if the node shows
 /// one.
 fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Option<Hrs>, RpcError> {
-    let time = node.status.latest_time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-    let time = UnixMillis(time.and_then(|time| time.as_millis().try_into().ok()).unwrap_or(0));
-
     match &node.open_vote {
         // The node may still be serving the previous chain.
-        _ if precedes_reset(record, time) => Ok(None),
+        _ if precedes_reset(record, unix_millis(node.status.latest_time)) => Ok(None),
         Err(RpcError::Unsupported(reason)) => {
             warn!(chain = %chain.id, why = reason, "the chain check cannot see votes at the current height");
             Ok(None)
@@ -291,12 +304,6 @@ fn hold(chain: &WatchedChain, height: Height) {
     );
     if chain.mode.is_enforced() {
         chain.gate.hold(height);
-    }
-}
-
-fn open_unchecked(chain: &WatchedChain) {
-    if chain.mode != ChainCheck::Required && chain.gate.open_unchecked() {
-        let reason = chain.observations().unchecked.clone();
-        warn!(chain = %chain.id, why = reason, "signing without the chain check: another signer would not be noticed");
+        chain.update_hold();
     }
 }

@@ -1,120 +1,134 @@
-//! Asks the holders of a key whether they signed a vote, and answers the same calls from peers.
+//! Asks the holders of a key whether they signed a vote, and acts on the verdict.
 //!
-//! The *holders* are the cosigners that sign with the key. Each *testifies* with a statement on
-//! whether it agreed to the vote. The vote is *foreign* if enough holders deny it, *explained* if
-//! the statements account for it, and otherwise *undecided*. A suspended key signs nothing until
-//! `cosigner resume`.
+//! [`Testimony`] lists the answers, and [`Provenance`] the verdicts.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 use cosigner_core::provenance::{
     Claim, ForeignVote, Provenance, SignedVote, Statement, Testimony, judge,
 };
 use futures_util::StreamExt as _;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
-use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::{ChainChecker, FOREIGN_REPORT_TIMEOUT, WatchedChain};
-use crate::config::ChainCheck;
-use crate::custody::Bytes;
-use crate::node::control::KeyReport;
+use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::{ChainChecker, WatchedChain};
+use crate::history::Author;
 use crate::node::runtime::event::Event;
-use crate::privval::{parse_sign_bytes, sign_bytes};
-use crate::rpc::UnverifiedVote;
 use crate::signing::Input;
-use crate::types::{ChainId, Height, Hrs, MemberId};
-
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than [`ANSWER_TIMEOUT`], because a peer that receives a foreign vote first asks all
-/// holders itself.
-const SUSPEND_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// A call between cosigners. Older releases refuse these calls, and so give no statement.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum CheckCall {
-    Testify(ChainId, SentVote),
-    /// Like `Testify`, for a vote of which only the height, round and step are known.
-    TestifyStep(ChainId, Hrs),
-    /// The caller has found this vote to be foreign. The receiver verifies that independently.
-    Suspend(ChainId, SentVote),
-    /// Asks whether the receiver's initial check has succeeded and its key is active.
-    Vouch(ChainId),
-    /// Resume above this height, if one is given, and report the state of the key.
-    Resume(ChainId, Option<i64>),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum CheckReply {
-    Statement(Statement),
-    /// The peer's initial check has succeeded. `held` is a height that it refuses to sign.
-    Vouched {
-        held: Option<i64>,
-    },
-    Key(KeyReport),
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(in crate::node) struct SentVote {
-    /// Always in the standard encoding, regardless of the chain's vote encoding.
-    sign_bytes: Bytes,
-    signature: Bytes,
-}
-
-impl SentVote {
-    fn new(chain: &ChainId, vote: &SignedVote) -> Self {
-        let signature = Bytes(vote.signature().as_bytes().to_vec());
-        Self { sign_bytes: Bytes(sign_bytes(chain, vote.fields())), signature }
-    }
-
-    fn verify(self, chain: &WatchedChain) -> Option<SignedVote> {
-        let (_, fields) = parse_sign_bytes(&self.sign_bytes.0).ok()?;
-        chain.verify(&UnverifiedVote { fields, signature: self.signature.0 })
-    }
-}
-
-type Replies<'c> = FuturesUnordered<BoxFuture<'c, (MemberId, Option<CheckReply>)>>;
+use crate::types::{Hrs, MemberId};
 
 /// This cosigner's statement, and the peers' statements that were needed for a verdict.
-type Statements = (Statement, BTreeMap<MemberId, Statement>);
+pub(super) struct Inquiry {
+    own: Statement,
+    others: BTreeMap<MemberId, Statement>,
+}
+
+impl Inquiry {
+    pub(super) fn verdict(&self) -> Provenance {
+        judge(&self.own, &self.others)
+    }
+
+    /// Whether this cosigner could sign at the vote's height, and still lacks answers.
+    pub(super) fn is_open(&self) -> bool {
+        self.verdict() == Provenance::Undecided && self.own.testimony != Testimony::Expected
+    }
+
+    /// Who made the vote, for the history. Unlike the verdict, this includes expected votes.
+    pub(super) fn author(&self) -> Author {
+        let did_not_sign = self.count(Testimony::Denied) + self.count(Testimony::Expected);
+        match self.verdict() {
+            Provenance::Explained => Author::Unremarkable,
+            _ if did_not_sign >= self.own.threshold.into() => Author::Other,
+            _ if self.own.testimony == Testimony::Covered => Author::Unremarkable,
+            _ => Author::Unconfirmed,
+        }
+    }
+
+    fn count(&self, testimony: Testimony) -> usize {
+        let all = self.others.values().chain([&self.own]);
+        all.filter(|statement| statement.testimony == testimony).count()
+    }
+}
 
 impl ChainChecker {
-    /// Determines who signed a vote. A foreign vote suspends the key, here and on the other
-    /// holders.
-    pub(super) async fn examine(&self, chain: &WatchedChain, vote: &SignedVote) -> Provenance {
-        let provenance = self.suspend_if_foreign(chain, vote).await;
-        if provenance == Provenance::Foreign {
-            let call = CheckCall::Suspend(chain.id.clone(), SentVote::new(&chain.id, vote));
-            self.ask_holders(chain, &call).await.count().await;
+    /// Determines who signed a vote, and passes it on if it is not explained. The peers then judge
+    /// it themselves, so it does not matter whether this cosigner's own share or key can be used.
+    pub(super) async fn examine(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {
+        let inquiry = self.examine_here(chain, vote).await?;
+
+        let is_denied = |statement: &Statement| statement.testimony == Testimony::Denied;
+        if inquiry.verdict() != Provenance::Explained && inquiry.others.values().any(is_denied) {
+            self.pass_on(chain, vote).await;
         }
-        provenance
+        Some(inquiry)
     }
 
-    /// Determines whether the cosigners can account for a vote whose signature cannot be verified.
-    pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Provenance {
+    async fn pass_on(&self, chain: &WatchedChain, vote: &SignedVote) {
+        let call = CheckCall::Examine(chain.id.clone(), chain.encode(vote));
+        self.ask_holders(chain, &call).await.count().await;
+    }
+
+    /// Takes a vote that a peer could not explain.
+    pub(super) async fn adopt(&self, chain: &WatchedChain, vote: &SignedVote) {
+        match self.testify(chain, vote.claim()).await.map(|own| own.testimony) {
+            Some(Testimony::Denied | Testimony::Unknown) if !chain.gate.is_suspended() => {
+                let knows_foreign_vote = || chain.observations().foreign.height().is_some();
+                let knew = knows_foreign_vote();
+                self.examine_here(chain, vote).await;
+
+                // The peer that sent the vote may not reach all cosigners that this one reaches.
+                if !knew && knows_foreign_vote() {
+                    self.pass_on(chain, vote).await;
+                }
+            }
+            Some(Testimony::Denied | Testimony::Unknown | Testimony::Expected) => {
+                chain.update_sightings(|sightings| sightings.votes.settle(vote));
+            }
+            Some(Testimony::Agreed | Testimony::BeforeReset | Testimony::Covered) | None => {}
+        }
+    }
+
+    /// Asks about a vote whose signature cannot be verified. The verdict can suspend no key.
+    pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Option<Inquiry> {
         let call = CheckCall::TestifyStep(chain.id.clone(), hrs);
-        let statements = self.collect(chain, Claim::Step(hrs), &call).await;
-        self.conclude(chain, hrs, statements.as_ref()).await
+        self.collect(chain, Claim::Step(hrs), &call, |_| {}).await
     }
 
-    async fn suspend_if_foreign(&self, chain: &WatchedChain, vote: &SignedVote) -> Provenance {
+    async fn examine_here(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {
         let hrs = vote.fields().hrs();
-        let sent_vote = SentVote::new(&chain.id, vote);
-        let call = CheckCall::Testify(chain.id.clone(), sent_vote);
-        let statements = self.collect(chain, vote.claim(), &call).await;
-        let proof =
-            statements.as_ref().and_then(|(own, others)| ForeignVote::prove(vote, own, others));
-        let Some(proof) = proof else {
-            return self.conclude(chain, hrs, statements.as_ref()).await;
+        let is_known = chain.sightings.borrow().votes.settled() == Some(vote);
+        let record = |inquiry: &Inquiry| {
+            let (own, verdict) = (inquiry.own.testimony, inquiry.verdict());
+            chain.update_sightings(|sightings| sightings.votes.record(vote, own, verdict));
         };
 
-        let previous = chain.observations().foreign.replace((hrs.height, Instant::now()));
-        if previous.is_none_or(|(_, at)| at.elapsed() > FOREIGN_REPORT_TIMEOUT) {
+        // A slow peer may still prove the vote foreign, but signing must not wait for it.
+        let end_waiting = |inquiry: &Inquiry| {
+            if inquiry.verdict() == Provenance::Unconfirmed {
+                record(inquiry);
+            }
+        };
+        let call = CheckCall::Testify(chain.id.clone(), chain.encode(vote));
+        let inquiry = self.collect(chain, vote.claim(), &call, end_waiting).await?;
+
+        if inquiry.own.testimony == Testimony::Denied {
+            match ForeignVote::prove(vote, &inquiry.own, &inquiry.others) {
+                Some(proof) => self.suspend(chain, proof),
+                None if inquiry.verdict() == Provenance::Unconfirmed && !is_known => {
+                    chain.report_unconfirmed(hrs);
+                }
+                None => {}
+            }
+        }
+        // The engine gets the suspension first, so that it signs nothing in between.
+        record(&inquiry);
+        Some(inquiry)
+    }
+
+    fn suspend(&self, chain: &WatchedChain, proof: ForeignVote) {
+        let hrs = proof.vote().fields().hrs();
+        if chain.observations().foreign.note(hrs.height) {
             error!(
                 chain = %chain.id, %hrs, chain_check = %chain.mode,
                 "the chain has a vote from this key that the cosigners did not sign: another \
@@ -128,116 +142,52 @@ impl ChainChecker {
             let _ =
                 self.events.send(Event::Input(Input::Suspend(chain.id.clone(), Box::new(proof))));
         }
-        Provenance::Foreign
     }
 
-    async fn conclude(
-        &self,
-        chain: &WatchedChain,
-        hrs: Hrs,
-        statements: Option<&Statements>,
-    ) -> Provenance {
-        let verdict = statements.map_or(Provenance::Undecided, |(own, others)| judge(own, others));
-        if verdict != Provenance::Undecided {
-            return verdict;
-        }
-
-        // A peer on an older release gives no statement, but it reports its watermark.
-        let Some((engine, _)) = self.snapshot(&chain.id).await else { return verdict };
-        let peers_without_statement = engine.reachable.iter().filter(|(member, peer)| {
-            peer.state_current && statements.is_none_or(|(_, others)| !others.contains_key(member))
-        });
-        let highest =
-            peers_without_statement.filter_map(|(_, peer)| peer.watermarks.get(&chain.id)).max();
-        if highest >= Some(&hrs) { Provenance::Explained } else { verdict }
-    }
-
-    /// Collects statements until further ones could not change the verdict.
+    /// Collects statements until further ones could not change the verdict. `on_progress` sees the
+    /// inquiry whenever it has to wait for more.
     async fn collect(
         &self,
         chain: &WatchedChain,
         claim: Claim,
         call: &CheckCall,
-    ) -> Option<Statements> {
-        let own = self.testify(chain, claim).await?;
-        let mut others = BTreeMap::new();
-        if own.testimony == Testimony::Agreed {
-            return Some((own, others));
+        on_progress: impl Fn(&Inquiry),
+    ) -> Option<Inquiry> {
+        let mut inquiry =
+            Inquiry { own: self.testify(chain, claim).await?, others: BTreeMap::new() };
+        if inquiry.own.testimony == Testimony::Agreed {
+            return Some(inquiry);
         }
 
         let mut replies = self.ask_holders(chain, call).await;
         while let Some((member, reply)) = replies.next().await {
-            if let Some(CheckReply::Statement(statement)) = reply {
-                others.insert(member, statement);
-            }
+            let statement = match reply {
+                PeerReply::Given(CheckReply::Statement(statement)) => Some(statement),
+                // It can sign, so waiting for it to answer would stop the cluster.
+                PeerReply::UnknownCall => Some(Statement {
+                    member,
+                    incarnations: BTreeMap::new(),
+                    testimony: Testimony::Covered,
+                    ..inquiry.own
+                }),
+                PeerReply::Given(_) | PeerReply::Missing => None,
+            };
+            inquiry.others.extend(statement.map(|statement| (member, statement)));
 
-            let denials = others
-                .values()
-                .chain([&own])
-                .filter(|statement| statement.testimony == Testimony::Denied);
-            let can_be_foreign = denials.count() + replies.len() >= own.threshold.into();
-            match judge(&own, &others) {
+            let possible_denials = inquiry.count(Testimony::Denied) + replies.len();
+            let can_be_foreign = possible_denials >= inquiry.own.threshold.into();
+            match inquiry.verdict() {
                 Provenance::Foreign => break,
-                Provenance::Explained if !can_be_foreign => break,
-                _ => {}
+                Provenance::Explained | Provenance::Unconfirmed if !can_be_foreign => break,
+                _ => on_progress(&inquiry),
             }
         }
-        Some((own, others))
+        Some(inquiry)
     }
 
-    async fn testify(&self, chain: &WatchedChain, claim: Claim) -> Option<Statement> {
+    pub(super) async fn testify(&self, chain: &WatchedChain, claim: Claim) -> Option<Statement> {
         let (reply, statement) = oneshot::channel();
         self.events.send(Event::Testify(chain.id.clone(), Box::new(claim), reply)).ok()?;
         statement.await.ok()?
-    }
-
-    /// Calls the other holders of the chain's key.
-    pub(super) async fn ask_holders<'c>(
-        &'c self,
-        chain: &WatchedChain,
-        call: &'c CheckCall,
-    ) -> Replies<'c> {
-        let Some(others) = &self.others else { return Replies::new() };
-        let holders =
-            self.snapshot(&chain.id).await.map(|(_, own)| own.holders).unwrap_or_default();
-        let call_timeout =
-            if matches!(call, CheckCall::Suspend(..)) { SUSPEND_TIMEOUT } else { ANSWER_TIMEOUT };
-
-        let ask = |member| -> BoxFuture<'c, _> {
-            Box::pin(async move {
-                (member, others.ask(member, call, call_timeout).await.ok().flatten())
-            })
-        };
-        holders.into_iter().filter(|member| *member != self.me).map(ask).collect()
-    }
-
-    pub(in crate::node) async fn answer(&self, call: CheckCall) -> Option<CheckReply> {
-        match call {
-            CheckCall::Testify(chain, vote) => {
-                let chain = self.chains.get(&chain)?;
-                self.testify(chain, vote.verify(chain)?.claim()).await.map(CheckReply::Statement)
-            }
-            CheckCall::TestifyStep(chain, hrs) => {
-                let chain = self.chains.get(&chain)?;
-                self.testify(chain, Claim::Step(hrs)).await.map(CheckReply::Statement)
-            }
-            CheckCall::Suspend(chain, vote) => {
-                let chain =
-                    self.chains.get(&chain).filter(|chain| chain.mode != ChainCheck::Off)?;
-                if self.report(chain).await?.is_active {
-                    self.suspend_if_foreign(chain, &vote.verify(chain)?).await;
-                }
-                self.report(chain).await.map(CheckReply::Key)
-            }
-            CheckCall::Vouch(chain) => {
-                // A cosigner that only warns has not acted on what it found.
-                let chain = self.chains.get(&chain).filter(|chain| chain.mode.is_enforced())?;
-                let can_vouch = chain.gate.is_checked() && self.report(chain).await?.is_active;
-                can_vouch.then(|| CheckReply::Vouched { held: chain.gate.held().map(Height::get) })
-            }
-            CheckCall::Resume(chain, above) => {
-                self.resume(self.chains.get(&chain)?, above).await.map(CheckReply::Key)
-            }
-        }
     }
 }

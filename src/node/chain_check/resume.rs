@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use futures_util::StreamExt as _;
 use tracing::warn;
 
-use super::inquiry::{CheckCall, CheckReply};
+use super::calls::{CheckCall, CheckReply, PeerReply};
 use super::{ChainChecker, WatchedChain};
 use crate::node::control::ControlReply;
 use crate::node::control::{KeyReport, KeyReports, ResumeRequest};
@@ -30,10 +30,13 @@ impl ChainChecker {
 
         let mut holders = BTreeMap::from([(self.me, self.resume(chain, above).await)]);
         let call = CheckCall::Resume(id, above);
-        let mut replies = self.ask_holders(chain, &call).await;
+        let mut replies = self.ask(own.holders, &call);
         while let Some((member, reply)) = replies.next().await {
-            let report =
-                if let Some(CheckReply::Key(report)) = reply { Some(report) } else { None };
+            let report = if let PeerReply::Given(CheckReply::Key(report)) = reply {
+                Some(report)
+            } else {
+                None
+            };
             holders.insert(member, report);
         }
 
@@ -55,7 +58,7 @@ impl ChainChecker {
 
         let after = self.report(chain).await?;
         if after.is_active {
-            chain.observations().foreign.take_if(|(height, _)| *height <= above);
+            chain.observations().foreign.clear_through(above);
         }
         if after.is_active && !before.is_active {
             warn!(chain = %chain.id, %above, "resumed the suspended key");
@@ -67,10 +70,13 @@ impl ChainChecker {
     pub(super) async fn report(&self, chain: &WatchedChain) -> Option<KeyReport> {
         let (engine, own) = self.snapshot(&chain.id).await?;
         let record = own.record.filter(|_| engine.recovery.is_none())?;
+        let sightings = chain.sightings.borrow();
         Some(KeyReport {
             is_active: record.state().is_active(),
             suspended_at: record.suspended_at().map(Height::get),
             height: record.hrs().map(|hrs| hrs.height.get()),
+            seen_height: sightings.highest().map(|hrs| hrs.height.get()),
+            double_sign_height: sightings.double_sign_height().map(Height::get),
         })
     }
 }

@@ -125,6 +125,12 @@ pub struct KeyReport {
     pub suspended_at: Option<i64>,
     /// The height of its watermark.
     pub height: Option<i64>,
+    /// The height of the highest vote that is not known to be the cosigners' own.
+    #[serde(default)]
+    pub seen_height: Option<i64>,
+    /// The height of a double sign for which a block has evidence.
+    #[serde(default)]
+    pub double_sign_height: Option<i64>,
 }
 
 /// The state of a chain's key on all its holders.

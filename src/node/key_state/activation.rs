@@ -28,8 +28,8 @@ use tracing::{error, info, warn};
 
 use crate::custody::{AbortCheck, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState};
 use crate::fs::sync;
-use crate::history::History;
 use crate::home::Home;
+use crate::node::chain_check::ChainChecker;
 use crate::node::control::CutoverRpc;
 use crate::node::control::{ActivationProgress, BeginRequest, Withdrawal};
 use crate::node::control::{Caller, ControlReply};
@@ -71,7 +71,7 @@ pub(in crate::node) struct BeginKeeper {
     /// The directory of the watermark files.
     watermarks: PathBuf,
     events: UnboundedSender<Event>,
-    history: History,
+    checker: Arc<ChainChecker>,
     /// `None` for a standalone signer.
     others: Option<PeerCaller>,
     /// Locked until an activation has been sent to the engine. A withdrawal therefore either
@@ -102,7 +102,7 @@ impl BeginKeeper {
         home: &Home,
         chains: impl Iterator<Item = &'s InitialChainState> + Clone,
         events: &UnboundedSender<Event>,
-        history: &History,
+        checker: &Arc<ChainChecker>,
         others: Option<PeerCaller>,
     ) -> Arc<Self> {
         let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
@@ -126,7 +126,7 @@ impl BeginKeeper {
             keys: chains.map(|chain| (chain.key.chain.clone(), chain.key.id)).collect(),
             watermarks: home.watermarks(),
             events: events.clone(),
-            history: history.clone(),
+            checker: Arc::clone(checker),
             others,
             approved: Mutex::default(),
             withdrawn_by: AtomicU64::new(0),
@@ -367,9 +367,7 @@ impl BeginKeeper {
         let has_begun = replies.has_begun(required_approvals(&own));
         // Check the blocks seen earlier, because the node that served them may have been the old
         // signer, and may have stopped.
-        if let Some(height) =
-            self.history.blocks(&chain).vote_after(Some(given)).filter(|_| !has_begun)
-        {
+        if let Some(height) = self.checker.vote_after(&chain, given).filter(|_| !has_begun) {
             return Err(format!(
                 "{given} is not approved: the cosigners have seen a vote from this validator in \
                  block {height}. Stop the old signer permanently, then copy its state again"

@@ -26,6 +26,7 @@ use crate::custody::{
     Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports, SecretJson,
 };
 use crate::home::Home;
+use crate::node::chain_check::ChainChecker;
 use crate::node::chains::KeyFacts;
 use crate::node::control::ControlReply;
 use crate::node::control::{ChainReply, ChainRequest};
@@ -65,6 +66,7 @@ pub(in crate::node) struct ChainActions {
     others: Option<PeerCaller>,
     reloader: Reloader,
     activations: Arc<BeginKeeper>,
+    checker: Arc<ChainChecker>,
     approvals: Mutex<ChainApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
@@ -79,6 +81,7 @@ impl ChainActions {
         others: Option<PeerCaller>,
         reloader: &Reloader,
         activations: &Arc<BeginKeeper>,
+        checker: &Arc<ChainChecker>,
     ) -> Self {
         Self {
             me,
@@ -87,6 +90,7 @@ impl ChainActions {
             others,
             reloader: reloader.clone(),
             activations: Arc::clone(activations),
+            checker: Arc::clone(checker),
             approvals: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
@@ -266,6 +270,7 @@ impl ChainActions {
             state: record.state().into(),
             ceiling: record.configured_ceiling().map(Height::get),
             watermark: record.hrs(),
+            seen: self.checker.highest_seen(chain),
             setup: own.settled_setup.map(|setup| setup.0),
             may_begin: may_begin && !record.state().is_active(),
             approved: self.approvals().approved(chain, Instant::now()).cloned(),

@@ -69,7 +69,7 @@ impl CutoverWatch {
         self.searched_at = Instant::now();
 
         match found {
-            Ok(Ok(LaterVote::None | LaterVote::NoneInBlocks)) => SearchOutcome::Clear,
+            Ok(Ok(LaterVote::None | LaterVote::NoneInBlocks(_))) => SearchOutcome::Clear,
             Ok(Ok(LaterVote::InBlock(hrs) | LaterVote::AtOpenHeight(hrs))) => {
                 SearchOutcome::Found(hrs)
             }
@@ -89,12 +89,12 @@ impl CutoverWatch {
         let found = match search.found {
             // CometBFT does not report the open height while it waits for its signer. That is
             // expected once the old signer has stopped, so the blocks must suffice.
-            Err(RpcError::Busy) if !self.must_respond => LaterVote::NoneInBlocks,
+            Err(RpcError::Busy) if !self.must_respond => LaterVote::NoneInBlocks(RpcError::Busy),
             // This node answered a moment ago, so an error must not count as `NoNode`.
             found => found.map_err(|error| RpcError::Failed(error.to_string()))?,
         };
 
-        if matches!(found, LaterVote::None | LaterVote::NoneInBlocks) {
+        if matches!(found, LaterVote::None | LaterVote::NoneInBlocks(_)) {
             // The newest commit is not final, and may still gain the vote.
             self.searched_through_height =
                 self.searched_through_height.max(search.status.latest - 1);

@@ -189,8 +189,15 @@ mod tests {
 
         let facts = KeyFacts {
             settings: BTreeMap::new(),
-            watched: WatchedChain::new(&settings.chains[0], &PublicKey::ed25519(base_point))
-                .unwrap(),
+            watched: WatchedChain::new(
+                &settings.chains[0],
+                &PublicKey::ed25519(base_point),
+                None,
+                &crate::home::Home::new(Path::new("/h")),
+                &crate::history::History::default(),
+                &tokio::sync::mpsc::unbounded_channel().0,
+            )
+            .unwrap(),
             public_key: PublicKey::ed25519([7; 32]),
             initial_threshold: Threshold::new(2, 3).unwrap(),
             backend: "threshold",

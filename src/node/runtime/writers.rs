@@ -20,8 +20,8 @@ use tracing::error;
 use crate::node::runtime::event::Event;
 use crate::rollback::WritableWatermark;
 use crate::signing::Input;
-use crate::types::{ChainId, Hrs};
-use crate::watermark::{BootRecordSlot, Transition};
+use crate::types::ChainId;
+use crate::watermark::{BootRecordSlot, Record, Transition};
 
 /// Writes the records of one chain, in order. Of several queued records, only the newest is
 /// written, because its receipt covers the others. A slow disk therefore does not fall behind.
@@ -48,7 +48,7 @@ impl Writer {
         chain: ChainId,
         mut file: WritableWatermark,
         events: UnboundedSender<Event>,
-        observe: impl Fn(Option<Hrs>, Duration) + Send + 'static,
+        observe: impl Fn(&Record, Duration) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         // Linux limits thread names to 15 bytes.
@@ -59,8 +59,8 @@ impl Writer {
             while let Some(job) = next_job(&queue, &mut lookahead) {
                 let chain = chain.clone();
                 let started = Instant::now();
-                let (written, hrs) = match job {
-                    Job::Write(next) => (file.commit(&next).map(Some), next.record().hrs()),
+                let (written, next) = match job {
+                    Job::Write(next) => (file.commit(&next).map(Some), Some(next)),
                     Job::AttachSlot(slot) => (file.prove(slot).map(|()| None), None),
                     Job::Flush(done) => {
                         // The caller may have stopped waiting.
@@ -82,7 +82,9 @@ impl Writer {
                 if events.send(Event::Input(input)).is_err() {
                     return;
                 }
-                observe(hrs, ended.saturating_duration_since(started));
+                if let Some(next) = next {
+                    observe(next.record(), ended.saturating_duration_since(started));
+                }
             }
         })?;
 
@@ -142,8 +144,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::types::{Height, Round, Step, UnixMillis};
-    use crate::watermark::{self, BootRecord, Mark, Record, Tag, transition};
+    use crate::types::{Height, Hrs, Round, Step, UnixMillis};
+    use crate::watermark::{self, BootRecord, Mark, Tag, transition};
 
     #[test]
     fn a_record_that_lifts_a_ceiling_is_never_skipped() {

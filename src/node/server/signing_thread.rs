@@ -181,8 +181,7 @@ impl Sign for Signer {
 
     async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
         if let Some(facts) = self.chains.get(&chain)
-            && let Err(verdict) =
-                facts.watched.admit(request.fields.hrs().height, &self.events).await
+            && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
         {
             return verdict;
         }

@@ -115,10 +115,11 @@ impl StartupState {
         let watched = parts.facts.values().map(|facts| Arc::clone(&facts.watched));
 
         let Some(member) = &mut self.member else {
-            let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
-            let checker = ChainChecker::start(me, watched, events, &parts.history, None);
+            let checker = ChainChecker::start(me, watched, events, None);
+            let begins = BeginKeeper::start(me, home, chains, events, &checker, None);
             let reloader = Reloader::new(origin, None);
-            let actions = Arc::new(ChainActions::new(me, home, events, None, &reloader, &begins));
+            let actions =
+                Arc::new(ChainActions::new(me, home, events, None, &reloader, &begins, &checker));
             return Ok(Keepers::standalone(begins, checker, actions, reloader));
         };
 
@@ -152,14 +153,19 @@ impl StartupState {
         let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
         let others = PeerCaller { channels: member.channels.clone(), events: events.clone() };
 
-        let begins =
-            BeginKeeper::start(me, home, chains, events, &parts.history, Some(others.clone()));
-        let checker =
-            ChainChecker::start(me, watched, events, &parts.history, Some(others.clone()));
+        let checker = ChainChecker::start(me, watched, events, Some(others.clone()));
+        let begins = BeginKeeper::start(me, home, chains, events, &checker, Some(others.clone()));
         let members = ReloadPeers { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
-        let actions =
-            Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader, &begins));
+        let actions = Arc::new(ChainActions::new(
+            me,
+            home,
+            events,
+            Some(others.clone()),
+            &reloader,
+            &begins,
+            &checker,
+        ));
 
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
         let members = MemberListUpdater::new(Arc::clone(&maker), Arc::clone(setup));

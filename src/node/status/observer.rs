@@ -55,7 +55,7 @@ impl Observer {
             view.own()
                 .into_iter()
                 .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
-            self.source.chains.values().for_each(|facts| facts.watched.take_turn(&view));
+            self.source.chains.values().for_each(|facts| facts.watched.observe(&view));
         }
     }
 

@@ -16,9 +16,17 @@ const MAX_BACKLOG_BLOCKS: u64 = 50;
 const FIND_THE_SIGNER: &str = "find the other signer that uses this key and stop it permanently. \
                                If there is none, the cosigners' state was rolled back";
 
-pub(super) fn findings(view: &View, chain: &str) -> Vec<Finding> {
+pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
+    let chain = own.id.as_str();
     let foreign = suspended(view, chain).or_else(|| foreign(view, chain));
-    let found = [foreign, evidence(view, chain), held(view, chain), backlog(view, chain)];
+    let found = [
+        foreign.or_else(|| unexplained(view, chain)).or_else(|| unconfirmed(view, chain)),
+        evidence(view, chain),
+        held(view, chain),
+        unverified(view, chain),
+        blind(view, own),
+        backlog(view, chain),
+    ];
     let unchecked =
         view.chain_statuses(chain).filter_map(|(member, status)| unchecked(member, status));
     found.into_iter().flatten().chain(unchecked).map(|finding| finding.with_chain(chain)).collect()
@@ -40,9 +48,13 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
         1 => String::new(),
         _ => format!(" on {}", name_members(&members)),
     };
+    let latest = highest(view, chain, |status| status.chain_check.seen_height)
+        .filter(|latest| *latest > height)
+        .map(|latest| format!(". The latest such vote is in block {latest}"))
+        .unwrap_or_default();
     let text = format!(
         "chain {chain}: the key is suspended{place}, because block {height} contains a vote by \
-         this key that the cosigners have no record of"
+         this key that the cosigners have no record of{latest}"
     );
 
     let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
@@ -58,6 +70,84 @@ fn foreign(view: &View, chain: &str) -> Option<Finding> {
     let remedy =
         format!("stop the validator's node now. Then {FIND_THE_SIGNER}. See docs/chain-check.md");
     Some(Finding::warning("foreign_vote", text, remedy).problem_if(true))
+}
+
+fn unexplained(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.unexplained_height)?;
+    let text = format!(
+        "chain {chain}: block {height} contains a vote by this key, and too few cosigners have \
+         answered whether they signed it"
+    );
+    let remedy = "stop any other signer that uses this key before you start or reconnect the \
+                  missing cosigners. Signing continues if the vote is theirs, and the key is \
+                  suspended if it is not";
+    Some(Finding::warning("vote_unexplained", text, remedy).problem_if(true))
+}
+
+fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.unconfirmed_height)?;
+    let text = format!(
+        "chain {chain}: the cosigners cannot confirm that they signed the vote in block {height}, \
+         and are signing only above it"
+    );
+    let remedy = "this is expected after several cosigners have restarted, or while one runs an \
+                  earlier release. Otherwise make sure that no other signer uses this key";
+    Some(Finding::warning("vote_unconfirmed", text, remedy))
+}
+
+fn unverified(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.unverified_height)?;
+    let text = format!(
+        "chain {chain}: block {height} lists a vote from this validator that no cosigner signed. \
+         It has no signature that can be verified, so the key is not suspended"
+    );
+    let remedy = "make sure that no other signer uses this key. If there is none, check `rpc` and \
+                  `vote_encoding` in cosigner.toml";
+    Some(Finding::warning("vote_unverified", text, remedy))
+}
+
+/// Reports that another signer would currently go unnoticed.
+fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
+    const CHECK_THE_RPC: &str = "check the node behind `rpc` and any proxy or cache in front of \
+                                 it, or add another URL to `rpc` in cosigner.toml";
+
+    let chain = own.id.as_str();
+    view.chain_checker(chain)?;
+    let has_no_check = |(member, status): (u16, &ChainStatus)| {
+        own.able.contains(&member) && status.chain_check_mode().is_none()
+    };
+    let older = view.chain_statuses(chain).filter(|status| has_no_check(*status)).count();
+    let judges = own.able.len().saturating_sub(older);
+
+    let (reason, remedy) = if let Some(height) =
+        highest(view, chain, |status| status.chain_check.stalled_height)
+    {
+        (
+            format!("it has read no block above height {height} while the chain is moving"),
+            CHECK_THE_RPC,
+        )
+    } else if let Some(height) =
+        highest(view, chain, |status| status.chain_check.unread_evidence_height)
+    {
+        (
+            format!("block {height} has evidence of a double sign, which cannot be read"),
+            CHECK_THE_RPC,
+        )
+    } else if judges < own.threshold.into() {
+        let reason =
+            format!("{judges} of the required {} cosigners can judge a vote", own.threshold);
+        (
+            reason,
+            "make sure that no other signer uses this key, then start or upgrade the other cosigners",
+        )
+    } else {
+        let height = highest(view, chain, |status| status.chain_check.unread_height)?;
+        (format!("the commit of block {height} cannot be read"), CHECK_THE_RPC)
+    };
+
+    let text =
+        format!("chain {chain}: the chain check could miss another signer, because {reason}");
+    Some(Finding::warning("chain_check_blind", text, remedy))
 }
 
 fn evidence(view: &View, chain: &str) -> Option<Finding> {
@@ -109,12 +199,12 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     let check = &status.chain_check;
     let chain = &status.id;
     let reason = check.unchecked.as_ref()?;
-    let is_required = status.settings.get("chain_check").is_some_and(|mode| mode == "\"required\"");
+    let is_required = status.chain_check_mode() == Some("required");
 
     // Until a node asks for a vote, its RPC may simply not have started.
     let effect = match (check.is_waiting, is_required) {
         (false, _) => "is signing without having checked for another signer",
-        (true, true) => "is not signing for its nodes until it has checked for another signer",
+        (true, true) => "is not signing until it has checked for another signer",
         (true, false) => return None,
     };
 

@@ -13,10 +13,11 @@ const HEADLINES = {
 const KINDS = {
   signed: "signed", late: "late", asked_late: "late", nil: "nil", denied: "denied",
   forgotten: "unknown", not_reached: "unknown", not_in_set: "unknown", behind: "late",
+  other_signer: "unknown", unconfirmed: "unknown",
 };
 const NAMES = {
   missed: "missed", denied: "denied", late: "late", nil: "nil",
-  unknown: "not due, or handled by a cosigner that is offline or has restarted",
+  unknown: "not due, or handled by another signer or by a cosigner that is offline or has restarted",
 };
 const STEPS = { 1: "proposal", 2: "prevote", 3: "precommit" };
 // The connection counts as lost after this long without a message.

@@ -145,9 +145,22 @@ impl ChainStatus {
             return ceiling.map_or(KeyState::Active, KeyState::ActiveUpTo);
         }
 
-        let is_staged =
-            self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX);
+        let is_staged = match &self.key_state {
+            Some(code) => code == KeyState::Staged.code(),
+            None => self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX),
+        };
         if is_staged { KeyState::Staged } else { KeyState::HandedOver }
+    }
+
+    /// The `chain_check` setting. Releases without the check have none.
+    pub fn chain_check_mode(&self) -> Option<&str> {
+        // Settings are reported in serialized form, so a string includes its quotes.
+        self.settings.get("chain_check").map(|mode| mode.trim_matches('"'))
+    }
+
+    /// Whether the cosigner searches blocks for other signers when it is its turn.
+    pub fn checks_blocks(&self) -> bool {
+        self.rpc.is_some() && self.chain_check_mode().is_some_and(|mode| mode != "off")
     }
 
     /// Whether the key is staged. The old signer is still signing, so the nodes are not dialled.

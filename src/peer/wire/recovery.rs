@@ -192,6 +192,7 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
         ceiling_epoch: known.epochs.ceiling.0,
         handover_epoch: known.epochs.handover.0,
         suspended_at: known.suspended_at.map_or(0, Height::get),
+        resumed_through: known.resumed_through.map_or(0, Height::get),
         mark,
     }
 }
@@ -215,22 +216,21 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
     let elsewhere = known.elsewhere.map(|state| {
         if state.left_out { InactiveReason::LeftOut } else { InactiveReason::HandedOver }
     });
-    let ceiling = (ceiling != 0).then(|| Height::new(ceiling)).transpose()?;
+    let unless_zero = |height: i64| (height != 0).then(|| Height::new(height)).transpose();
 
     let chain = ChainId::new(known.chain)?;
     let epochs =
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
-    let suspended_at =
-        (known.suspended_at != 0).then(|| Height::new(known.suspended_at)).transpose()?;
 
     Ok(KnownWatermark {
         chain,
         key,
         mark,
-        ceiling,
+        ceiling: unless_zero(ceiling)?,
         elsewhere,
-        suspended_at,
+        suspended_at: unless_zero(known.suspended_at)?,
+        resumed_through: unless_zero(known.resumed_through)?,
         epochs,
         min_generation: known.lowest,
         is_idle: known.idle,

@@ -1,5 +1,6 @@
 //! Tests of the RPC client against mock servers on loopback.
 
+use std::io::Write as _;
 use std::net::TcpListener;
 use std::sync::atomic::AtomicU32;
 
@@ -28,7 +29,8 @@ async fn requests_carry_the_path_and_the_credentials_and_share_a_connection() {
     }
 
     let request = mock.requests().remove(0);
-    assert_eq!(request[0], "GET /hub/status?key=k HTTP/1.1");
+    let (start, end) = ("GET /hub/status?nocache=", "&key=k HTTP/1.1");
+    assert!(request[0].starts_with(start) && request[0].ends_with(end), "{request:?}");
     assert!(request.contains(&"authorization: Basic YTpi".to_owned()), "{request:?}");
     // A request may open a spare connection while the previous one is returning to the pool.
     assert!(mock.connections() < 10, "{}", mock.connections());
@@ -37,11 +39,11 @@ async fn requests_carry_the_path_and_the_credentials_and_share_a_connection() {
 #[tokio::test]
 async fn a_result_without_an_envelope_is_read() {
     let mock = Mock::serve(|path| match path {
-        "/status" => Reply::new(200, status("c")),
+        _ if path.starts_with("/status") => Reply::new(200, status("c")),
         _ => Reply::new(200, json!({ "code": -32603, "message": "height 3 is not available" })),
     });
     assert_eq!(mock.reader().status().await.unwrap().latest, 9);
-    assert!(mock.reader().commit(3).await.unwrap().is_none());
+    assert!(mock.reader().final_commit(3).await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -66,24 +68,83 @@ async fn rpc_is_unreachable_only_if_no_url_accepts_a_connection() {
     assert!(matches!(reader(&urls[..1]).status().await, Err(RpcError::Unreachable(_))));
     assert!(matches!(reader(&urls).status().await, Err(RpcError::Failed(_))));
 
-    let broken = Mock::serve(|_| Reply::new(502, "<html>"));
+    let broken = Mock::serve(|_| Reply::new(500, "<html>"));
     let error = reader(&[CLOSED.to_owned(), broken.url()]).status().await.unwrap_err();
-    assert_eq!(error, RpcError::Failed("HTTP 502 Bad Gateway".to_owned()));
+    assert_eq!(error, RpcError::Failed("HTTP 500 Internal Server Error".to_owned()));
 }
 
 #[tokio::test]
-async fn client_retries_after_a_rate_limit_or_a_lagging_backend() {
+async fn client_retries_after_a_rate_limit_a_lagging_backend_or_a_failing_proxy() {
     let count = AtomicU32::new(0);
     let mock = Mock::serve(move |_| match count.fetch_add(1, Ordering::Relaxed) {
         0 => Reply { headers: "Retry-After: 1\r\n".to_owned(), ..Reply::new(429, "") },
         1 => Reply::error("height 9 must be less than or equal to the current blockchain height 8"),
+        2 => Reply::new(502, "<html>"),
+        3 => Reply::new(503, r#"{"error":"slow down"}"#),
         _ => Reply::result(&status("c")),
     });
 
     let started = Instant::now();
     mock.reader().status().await.unwrap();
     assert!(started.elapsed() >= Duration::from_secs(1));
-    assert_eq!(mock.paths().len(), 3);
+    assert_eq!(mock.paths().len(), 5);
+}
+
+fn commit(height: &str, is_final: bool) -> Reply {
+    let commit = json!({ "height": height, "signatures": [] });
+    Reply::result(&json!({ "canonical": is_final, "signed_header": { "commit": commit } }))
+}
+
+#[tokio::test]
+async fn cached_commit_is_requested_past_the_cache_and_on_every_url() {
+    let cache = Mock::serve(|path| commit("3", path.contains("nocache=")));
+    assert!(cache.reader().final_commit(3).await.unwrap().unwrap().is_canonical);
+
+    let unfinished = Mock::serve(|_| commit("3", false));
+    let other_height = Mock::serve(|_| commit("2", true));
+    let mut urls = vec![unfinished.url(), other_height.url()];
+    assert_eq!(reader(&urls).final_commit(3).await.unwrap_err(), RpcError::Unfinished(3));
+    urls.push(cache.url());
+    assert!(reader(&urls).final_commit(3).await.is_ok());
+}
+
+#[tokio::test]
+async fn newest_commit_never_enters_a_cache_under_its_usual_url() {
+    let mock = Mock::serve(|_| commit("3", false));
+    mock.reader().newest_commit(3).await.unwrap();
+    assert!(mock.paths()[0].starts_with("/commit?height=3&nocache="), "{:?}", mock.paths());
+}
+
+#[tokio::test]
+async fn missing_route_is_named_and_a_failing_one_is_not_taken_for_a_busy_node() {
+    for code in [401, 410, 501, 502] {
+        let mock = Mock::serve(move |path| match path {
+            _ if path.starts_with("/status") => Reply::result(&status("c")),
+            _ => Reply::new(code, ""),
+        });
+        let open_votes = mock.reader().ask_nodes(|node| async { node.open_vote }).await.unwrap();
+        match &open_votes[0] {
+            Err(RpcError::Unsupported(text)) => {
+                assert!(text.contains("/consensus_state"), "{text}")
+            }
+            other => assert_eq!(*other, Err(RpcError::Unavailable(StatusCode::BAD_GATEWAY))),
+        }
+        assert_eq!(code == 502, open_votes[0].as_ref().is_err_and(RpcError::is_transient));
+    }
+}
+
+#[tokio::test]
+async fn https_to_a_plain_server_is_explained() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
+        std::io::copy(&mut stream, &mut std::io::sink())
+    });
+
+    let error = reader(&[url]).status().await.unwrap_err().to_string();
+    assert!(error.contains("does not speak TLS"), "{error}");
 }
 
 #[tokio::test]
@@ -108,7 +169,7 @@ async fn invalid_response_is_reported_without_url_secrets() {
         (|_| Reply::new(200, r#"{"result":{}}"#), "latest_block_height"),
         (|_| Reply::result(&status("d")), "a different chain (d)"),
         (|path| Reply::error(&format!("busy with {path}")), "busy with /…/status"),
-        (|path| Reply::new(404, path), "HTTP 404"),
+        (|path| Reply::new(404, path), "does not offer /status (HTTP 404"),
         (|_| Reply::new(200, " ".repeat(9 << 20)), "has more than 8388608 bytes"),
         (|_| Reply::new(301, ""), "redirects to https://rpc.example/…"),
     ];

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::ChainReader;
 use crate::rpc::client::Answer;
-use crate::rpc::{NodeStatus, RpcError, answers};
+use crate::rpc::{NodeStatus, RpcError, answers, route};
 use crate::types::Hrs;
 
 /// Nodes that follow the same chain differ by this many blocks at most.
@@ -40,11 +40,17 @@ impl Node {
             Ok(status)
         };
 
-        let (open, mut status) = tokio::select! {
+        // Only a request that hangs shows a busy node, so the timeout must not include retries.
+        let call = reader.current(&route::CONSENSUS_STATE);
+        let (mut open, mut status) = tokio::select! {
             // If the open height is committed meanwhile, this later status includes its block.
-            open = reader.client.call("/consensus_state", read) => (open, reader.status().await?),
+            open = reader.client.call_once(&call, &read) => (open, reader.status().await?),
             status = status_after_timeout => (Err(RpcError::Busy), status?),
         };
+        if open.as_ref().is_err_and(RpcError::is_transient) {
+            open = reader.client.call(&call, read).await;
+            status = reader.status().await?;
+        }
 
         // Before its first block a chain reports height 0, whatever its initial height is.
         if let (0, Ok((_, Some(initial)))) = (status.latest, &open) {

@@ -26,8 +26,8 @@ pub enum LaterVote {
     /// The block at this height could contain a later vote, but was not searched. The node has
     /// pruned it, or it is more than [`MAX_SEARCHED_BLOCKS`] old.
     NotSearched(i64),
-    /// No block contains a later vote, and the node does not expose the open height.
-    NoneInBlocks,
+    /// No block contains a later vote, and the node does not show the open height, for this reason.
+    NoneInBlocks(RpcError),
     None,
 }
 
@@ -54,7 +54,7 @@ impl ChainReader {
         }
 
         let is_clear = |outcome: &Search| {
-            matches!(outcome.found, Ok(LaterVote::None | LaterVote::NoneInBlocks))
+            matches!(outcome.found, Ok(LaterVote::None | LaterVote::NoneInBlocks(_)))
         };
         most_current(searches, |outcome| outcome.status.latest, is_clear)
     }
@@ -67,7 +67,8 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
     let first = last.height.get().saturating_add(is_floor(last).into());
     let first = first.max(searched.saturating_add(1)).max(1);
 
-    let mut commits = pin!(node.reader.commits((first.max(oldest)..=status.latest).rev()));
+    let heights = (first.max(oldest)..=status.latest).rev();
+    let mut commits = pin!(node.reader.commits(heights, status.latest));
     while let Some((height, commit)) = commits.next().await {
         let Some(commit) = commit? else { return Ok(LaterVote::NotSearched(height)) };
         if commit.in_block.is_none() {
@@ -91,7 +92,7 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
     let found = match node.open_vote.clone() {
         Ok(Some(open)) if open > last => return Ok(LaterVote::AtOpenHeight(open)),
         Ok(_) => Ok(LaterVote::None),
-        Err(RpcError::Unsupported(_)) => Ok(LaterVote::NoneInBlocks),
+        Err(reason @ RpcError::Unsupported(_)) => Ok(LaterVote::NoneInBlocks(reason)),
         Err(error) => Err(error),
     };
 

@@ -38,8 +38,8 @@ const HANDED_OVER_ONLY_HERE: &str = "it has the chain marked as another signer's
     signer is permanently stopped, run `cosigner approve` on the affected cosigner, or \
     `cosigner begin --state-height H` with a height that the chain has not reached";
 
-const SUSPENDED_ONLY_HERE: &str =
-    "its key is suspended while other cosigners are active: run `cosigner resume`";
+const SUSPENDED_ONLY_HERE: &str = "its key is suspended while other cosigners are active: make \
+    sure that no other signer uses the key, then run `cosigner resume`";
 
 /// One cosigner's state, as every part of its engine sees it.
 pub(crate) struct Context {

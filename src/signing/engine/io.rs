@@ -26,7 +26,7 @@ use crate::watermark::{Mark, PeerReport, Record, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::InitialChainState;
 use cosigner_core::participant::KeyCommand;
-use cosigner_core::provenance::ForeignVote;
+use cosigner_core::provenance::{ForeignVote, Hold};
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 use cosigner_core::state_current::Start;
 
@@ -163,6 +163,8 @@ pub enum Input {
     Raise(ChainId, Mark),
     /// Peers are signing for a chain that is inactive here, and have sent these reports.
     Follow(ChainId, Vec<PeerReport>),
+    /// What the chain check withholds has changed.
+    Hold(ChainId, Hold),
     /// The chain contains a vote that a threshold of cosigners deny having signed.
     Suspend(ChainId, Box<ForeignVote>),
     /// An operator states that the other signer has stopped, and has signed nothing above this

@@ -508,7 +508,13 @@ impl Cluster {
         let height_jump = JumpLimit::default();
         let record = Some(record);
         let receipt = Some(receipt);
-        let initial_state = InitialChainState { key: Arc::new(key), record, receipt, height_jump };
+        let initial_state = InitialChainState {
+            key: Arc::new(key),
+            record,
+            receipt,
+            height_jump,
+            hold: cosigner_core::provenance::Hold::default(),
+        };
 
         let options = EngineOptions {
             me: member,

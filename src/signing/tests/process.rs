@@ -101,8 +101,13 @@ impl Process {
             Some(Damage::OneSlotReadable(best)) => (Some(*best.clone()), None),
         };
         let height_jump = JumpLimit::default();
-        let initial_state =
-            InitialChainState { key: Arc::clone(&key), record, receipt, height_jump };
+        let initial_state = InitialChainState {
+            key: Arc::clone(&key),
+            record,
+            receipt,
+            height_jump,
+            hold: cosigner_core::provenance::Hold::default(),
+        };
 
         let mut rng = TestRng(seed, 0);
         let replica = Arc::new(Mutex::new(None));

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use cosigner_core::provenance::{Claim, ForeignVote, SignedVote, Statement, Testimony};
+use cosigner_core::provenance::{Claim, ForeignVote, Hold, SignedVote, Statement, Testimony};
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use super::cluster::{Cluster, chain, id, precommit};
@@ -63,7 +63,8 @@ fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
     let disk = cluster.disk(id(1));
     cluster.crash(id(1));
     cluster.start_without_recovery(id(1), disk);
-    assert_eq!(testimony(&cluster, 5, 6), Testimony::Covered);
+    assert_eq!(testimony(&cluster, 5, 6), Testimony::Agreed, "the watermark has its content");
+    assert_eq!(testimony(&cluster, 4, 6), Testimony::Covered);
     assert_eq!(testimony(&cluster, 6, 6), Testimony::Denied);
 }
 
@@ -71,7 +72,7 @@ fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
 fn restored_cosigner_never_denies_a_vote_lost_in_the_rollback() {
     let mut cluster = Cluster::all_leaders(2, 3);
     let image = cluster.disk(id(1));
-    assert!(cluster.signs(id(1), precommit(5, 1, 6)));
+    assert!(cluster.signs(id(1), precommit(5, 1, 6)) && cluster.signs(id(1), precommit(6, 1, 6)));
 
     cluster.crash(id(1));
     cluster.start_with_recovery(id(1), id(1), image);
@@ -102,6 +103,36 @@ fn a_late_verdict_does_not_suspend_a_key_that_was_resumed_above_the_vote() {
 
     assert_eq!(state_after(&mut cluster, foreign_vote(10)), KeyState::Active);
     assert!(!state_after(&mut cluster, foreign_vote(21)).is_active());
+}
+
+fn hold_on(cluster: &mut Cluster, members: &[u64], hold: Hold) {
+    members.iter().for_each(|member| cluster.input(id(*member), Input::Hold(chain(), hold)));
+}
+
+#[test]
+fn unexplained_vote_withholds_shares_and_approvals_and_is_not_forwarded() {
+    let unexplained = Hold { unexplained: Height::new(4).ok(), ..Hold::default() };
+    for (mut cluster, holding, asked) in [
+        (Cluster::new(2, 3), &[2, 3][..], 1),
+        (Cluster::whole(3), &[2, 3], 1),
+        (Cluster::new(2, 3), &[2], 2),
+    ] {
+        hold_on(&mut cluster, holding, unexplained);
+        assert!(!cluster.signs(id(asked), precommit(5, 1, 6)), "{holding:?}");
+        hold_on(&mut cluster, holding, Hold::default());
+        assert!(cluster.signs(id(asked), precommit(6, 1, 6)), "{holding:?}");
+    }
+}
+
+#[test]
+fn nothing_is_signed_at_or_below_a_seen_vote_or_at_a_held_height() {
+    let mut cluster = Cluster::new(2, 3);
+    let highest_seen = Some(precommit(5, 1, 6).hrs());
+    let hold = Hold { highest_seen, held_height: Height::new(6).ok(), ..Hold::default() };
+    hold_on(&mut cluster, &[2, 3], hold);
+
+    let is_signed = [4, 5, 6, 7].map(|height| cluster.signs(id(1), precommit(height, 1, 6)));
+    assert_eq!(is_signed, [false, false, false, true]);
 }
 
 #[test]

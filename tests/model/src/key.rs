@@ -47,7 +47,7 @@ pub fn threshold(t: usize, n: usize) -> Threshold {
 }
 
 /// The model has one content at each height.
-fn vote(at: Height) -> Fields {
+pub fn vote(at: Height) -> Fields {
     Fields::Vote(Vote {
         kind: VoteKind::Precommit,
         height: height(at),

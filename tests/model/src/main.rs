@@ -27,6 +27,8 @@ mod search;
 mod small;
 mod state;
 mod steps;
+mod suspension;
+mod unexplained;
 
 use std::process::ExitCode;
 use std::time::Instant;
@@ -40,6 +42,8 @@ use properties::NOT_STUCK;
 use removal::Removal;
 use search::{Limits, Outcome, Summary, search};
 use small::{Cases as _, Runner};
+use suspension::Suspension;
+use unexplained::Unexplained;
 
 const HELP: &str = "\
 Searches every reachable state of a small cluster, in a model of the double-sign rule and state
@@ -60,6 +64,8 @@ These commands check one procedure, then disable each of its conditions in turn:
   removal       Removing a chain while machines reboot and are restored
   epochs        Lifting a handover or a ceiling on only some cosigners
   chain-check   Asking the cosigners whether a vote is their own
+  unexplained   Keeping a vote that too few cosigners have answered for
+  suspension    Suspending and resuming a key while disks are restored
 
 Options:
   --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
@@ -84,6 +90,8 @@ Additional properties:
   removal, epochs  The cluster never signs alongside the other signer, and reboots alone never
                    stop the chain
   chain-check      No own vote is judged foreign, and a vote above all watermarks always is
+  unexplained      A cosigner does not sign on after a foreign vote, and own votes never stop it
+  suspension       A restored disk neither loses a suspension nor brings one back
 
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
 a condition does not have the expected result. conditions.toml maps each condition to the code.
@@ -166,6 +174,8 @@ fn main() -> ExitCode {
                 Removal::check(runner);
                 epochs::Limits::check(runner);
                 ChainCheck::check(runner);
+                Unexplained::check(runner);
+                Suspension::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),
@@ -177,6 +187,8 @@ fn main() -> ExitCode {
         "removal" => run_small_models(&arguments, Removal::run),
         "epochs" => run_small_models(&arguments, epochs::Limits::run),
         "chain-check" => run_small_models(&arguments, ChainCheck::run),
+        "unexplained" => run_small_models(&arguments, Unexplained::run),
+        "suspension" => run_small_models(&arguments, Suspension::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -196,6 +208,8 @@ fn main() -> ExitCode {
         list::is_complete("removal", Removal::conditions()),
         list::is_complete("epochs", epochs::Limits::conditions()),
         list::is_complete("chain-check", ChainCheck::conditions()),
+        list::is_complete("unexplained", Unexplained::conditions()),
+        list::is_complete("suspension", Suspension::conditions()),
     ];
 
     let succeeded = passed && count > 0 && !are_listed.contains(&false);

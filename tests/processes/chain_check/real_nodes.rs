@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::support::cli::run_ok;
 use crate::support::cluster::{Cluster, ClusterSpec, edit};
 use crate::support::comet::{Comet, Signer};
+use crate::support::network::Network;
 use crate::support::wait::{self, TIMEOUT};
 use crate::support::{disk, holders, ports};
 
@@ -133,18 +134,23 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
 /// A validator with two nodes, whose cluster is disrupted repeatedly.
 struct Soak {
     cluster: Cluster,
+    network: Network,
     nodes: [Comet; 2],
     addresses: [String; 2],
     disruptions: usize,
 }
 
 impl Soak {
-    /// Lets the cosigners examine some blocks, and asserts that none was suspended.
+    /// Lets the cosigners examine some blocks, and asserts that none was suspended or is still
+    /// withholding signatures.
     fn observe(&mut self) {
         self.cluster.wait_all_ready();
         self.nodes[0].wait_blocks(20, TIMEOUT);
         for id in self.cluster.running() {
-            let status = chain_status(&self.cluster, id);
+            let is_explained =
+                |status: &Value| status["chain_check"]["unexplained_height"].is_null();
+            let status = || Some(chain_status(&self.cluster, id)).filter(is_explained);
+            let status = wait::some(TIMEOUT, || self.cluster.log(id), status);
             let check = &status["chain_check"];
             let has_no_alarm = status["suspended_height"].is_null()
                 && check["foreign_height"].is_null()
@@ -154,13 +160,22 @@ impl Soak {
         self.disruptions += 1;
     }
 
+    /// Cuts a cosigner off until it has read votes that the others signed without it.
+    fn partition(&mut self, id: usize) {
+        self.network.cut_off(id);
+        let compared = || chain_status(&self.cluster, id)["compared_height"].as_i64();
+        let height = self.nodes[0].height() + 10;
+        wait::until(TIMEOUT, || self.cluster.log(id), || compared() >= Some(height));
+    }
+
     /// Applies the disruption for this round: a restart, reboot, reload, reshare, rollback, power
-    /// cut, or change of members or threshold.
+    /// cut, change of members or threshold, partition, or loss of the quorum.
     fn disrupt(&mut self, round: usize) {
         let cluster = &mut self.cluster;
         let ids = [1, 2, 3];
-        let id = ids[round / 7 % 3];
-        match round % 7 {
+        let id = ids[round / 10 % 3];
+        let others = ids.into_iter().filter(|other| *other != id);
+        match round % 10 {
             0 => cluster.restart(id),
             1 => {
                 cluster.kill(id);
@@ -191,6 +206,26 @@ impl Soak {
                 ids.into_iter().for_each(|id| cluster.reboot(id));
                 ids.into_iter().for_each(|id| cluster.start(id));
             }
+            7 => {
+                self.partition(id);
+                self.network.heal(id);
+            }
+            // The signers of the votes that it has seen forget them, and one stays offline.
+            8 => {
+                self.partition(id);
+                others.clone().for_each(|other| self.cluster.kill(other));
+                self.network.heal(id);
+                for other in others {
+                    self.cluster.start(other);
+                    self.observe();
+                }
+            }
+            9 => {
+                others.clone().for_each(|other| cluster.kill(other));
+                let is_alone = || chain_status(cluster, id)["able"].as_array().unwrap().len() == 1;
+                wait::until(TIMEOUT, || cluster.log(id), is_alone);
+                others.for_each(|other| cluster.start(other));
+            }
             // Join only once: a second joiner would get the same member ID, which `Cluster` cannot
             // reuse.
             _ if round == 6 => {
@@ -208,7 +243,8 @@ impl Soak {
     }
 }
 
-/// Upgrades, restarts, rollbacks and reshares never cause a false suspension.
+/// Upgrades, restarts, rollbacks, reshares and partitions never cause a false suspension, and voting
+/// resumes without an operator after each.
 #[test]
 #[ignore = "needs Go, an earlier release and minutes; step: soak"]
 fn cluster_disruptions_never_cause_a_false_suspension() {
@@ -230,16 +266,20 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
     let spec = ClusterSpec::new(2, 3).made_by(&released_binary).key_file(nodes[0].take_key());
     let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster = Cluster::new(spec.shared_node(&addresses[0]).shared_node(&addresses[1]));
+    let network = Network::proxied(&cluster);
     cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released_binary));
     for (node, address) in nodes.iter_mut().zip(&addresses) {
         node.start(&Signer::Remote(address.clone()));
     }
 
-    let mut soak = Soak { cluster, nodes, addresses, disruptions: 0 };
+    let mut soak = Soak { cluster, network, nodes, addresses, disruptions: 0 };
     for id in [3, 1, 2] {
         soak.observe();
         soak.cluster.terminate(id);
         soak.cluster.start(id);
+        soak.observe();
+        soak.partition(id);
+        soak.network.heal(id);
     }
 
     for round in 0.. {

@@ -10,7 +10,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
 use crate::support::findings::{get, wait_finding};
 use crate::support::holders;
 use crate::support::rig::Rig;
@@ -50,6 +50,18 @@ fn rpc_url_reaches_dkg_keys_and_new_cosigners_without_leaking_secrets() {
     }
     outputs.push(run(cluster.home(1), &["doctor"], "").1);
     assert!(outputs.iter().all(|text| !text.contains("s3cret")), "{outputs:#?}");
+}
+
+#[test]
+fn new_cosigner_inherits_a_required_chain_check() {
+    let rig = Rig::new(ClusterSpec::new(2, 3));
+    let require = |text: String| text.replace("[[chain]]", "[[chain]]\nchain_check = \"required\"");
+    rig.cluster.ids().into_iter().for_each(|id| edit(&rig.cluster, id, require));
+    let mut rig = rig.started();
+    rig.cluster.wait_peers_connected();
+    let (new, _) = holders::join(&mut rig.cluster, &rig.mock_node.address());
+    assert_eq!(rig.status(new)["settings"]["chain_check"], "\"required\"");
+    rig.sign(4);
 }
 
 #[test]
@@ -135,5 +147,5 @@ fn https_rpc_requires_a_trusted_certificate() {
     assert!(text.contains("is at height 77"), "{text}");
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let text = doctor(other.cert.der());
-    assert!(text.contains("invalid peer certificate"), "{text}");
+    assert!(text.contains("is not from a trusted authority"), "{text}");
 }

@@ -173,8 +173,10 @@ fn foreign_votes_above_the_ceiling_do_not_suspend_the_key() {
     let mut rig = Rig::new(ClusterSpec::file(1));
     run_ok(rig.cluster.home(1), &["state", "ceiling", "--height", "6"], "");
     rig.start_all();
-    rig.sign_and_commit(2);
+    rig.sign_and_commit(6);
     rig.commit(rig.foreign(7, 9));
+    rig.wait_check(1, "seen_height", 7);
+    assert_eq!(rig.status(1)["key_state"], "active");
     rig.sign(6);
 }
 

@@ -313,6 +313,12 @@ fn each_alert_fires_on_its_fault() {
     );
     fired.insert(format!("{:?}", "CosignerForeignVote"));
 
+    // The RPC reports a later block, but none of the commits before it.
+    rig.chain().fails_at = Some("/commit");
+    rig.chain().letters.push_str("aaaaa");
+    wait_firing(&rig_prometheus, "CosignerChainCheckBlind", &[("chain_id", CHAIN)]);
+    fired.insert(format!("{:?}", "CosignerChainCheckBlind"));
+
     let is_complete = |alert: &Expression| selectors(&alert.text).into_iter().all(is_exported);
     let left =
         alert_expressions(&prometheus).into_iter().filter(is_complete).map(|alert| alert.place);

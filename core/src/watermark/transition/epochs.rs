@@ -42,7 +42,7 @@ fn is_handed_over(record: &Record) -> bool {
 }
 
 /// The records from which an event can adopt a limit.
-fn peer_records(event: Event<'_>) -> Vec<&Record> {
+pub(super) fn peer_records(event: Event<'_>) -> Vec<&Record> {
     match event {
         Event::Recover(reports) | Event::RecoverUnserved(reports) | Event::Follow(reports) => {
             reports.peer_reports.iter().map(|peer| &peer.record).collect()

@@ -5,11 +5,17 @@
 //!
 //! A foreign vote means that another signer has the key, or that the cosigners were rolled back.
 //! Either can cause a double sign, so only an operator can reactivate the key.
+//!
+//! Each record keeps the height up to which suspensions were lifted. State recovery adopts a
+//! suspension above that height, and drops one at or below it. A restored disk therefore neither
+//! loses a suspension nor brings one back.
 
+use super::epochs::peer_records;
 use super::{Event, Refusal, Reports};
 use crate::privval::Fields;
 use crate::types::{Height, UnixMillis};
-use crate::watermark::merge::highest;
+use crate::watermark::epoch::without_lifted_suspensions;
+use crate::watermark::merge::{PeerReport, highest};
 use crate::watermark::rule::{InactiveReason, Mark, Record};
 
 /// Suspends an active key. The watermark rises to the vote, so that no command can activate the key
@@ -26,19 +32,57 @@ pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Re
 }
 
 /// Activates a suspended key. The watermark moves to the end of `height`, or of its current height
-/// if that is greater.
+/// if that is greater. A key that missed the suspension rises too, unless it is signing at `height`.
 pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Record, Refusal> {
-    if own.suspended_at().is_none() {
+    let own_height = own.hrs().map(|hrs| hrs.height);
+    if own.state().is_active() && own_height >= Some(height) {
+        return Ok(own.clone());
+    }
+    if !own.state().is_active() && own.suspended_at().is_none() {
         return Err(Refusal::NotSuspended);
     }
-    Ok(Record::floor(own.hrs().map_or(height, |own| own.height.max(height)), now))
+    Ok(Record::floor(own_height.map_or(height, |own| own.max(height)), now))
+}
+
+/// The record without its suspension, if a peer that signs for the chain has seen it lifted. The
+/// recovery then merges that peer's watermark and all limits, as for any active key.
+pub(super) fn lifted_by_peers(own: &Record, event: Event<'_>) -> Option<Record> {
+    let (Event::Recover(reports), Some(height)) = (event, own.suspended_at()) else { return None };
+    let has_lifted = |peer: &PeerReport| {
+        peer.is_served
+            && peer.record.state().is_active()
+            && peer.record.resumed_through() >= Some(height)
+    };
+    reports.peer_reports.iter().any(has_lifted).then(|| own.clone().with_inactive_reason(None))
+}
+
+/// The height up to which suspensions are lifted in `next`, the record that `event` has produced.
+pub(super) fn resumed_through(
+    own: Option<&Record>,
+    next: &Record,
+    event: Event<'_>,
+) -> Option<Height> {
+    let ended = own.and_then(Record::suspended_at).filter(|_| next.state().is_active());
+    let vouched = match event {
+        Event::Reset => return None,
+        Event::Resume(height) => Some(height),
+        // The other signer's state can end within a height, so it covers only the earlier ones.
+        Event::Raise(..) | Event::Import(_) | Event::Activate { .. } => {
+            ended.and(next.hrs()).and_then(|hrs| Height::new(hrs.height.get() - 1).ok())
+        }
+        _ => None,
+    };
+
+    let known = peer_records(event).into_iter().chain(own).filter_map(Record::resumed_through);
+    known.chain(ended).chain(vouched).max()
 }
 
 /// The suspension height that peers report, or `None` if any record is inactive for another reason.
 /// `resume` lifts a suspension on another operator's approval, so a suspension must not hide that
 /// the chain was removed or handed over.
 pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Option<Height> {
-    let records = reports.peer_reports.iter().map(|peer| &peer.record).chain(own);
+    let current = without_lifted_suspensions(own, reports.peer_reports);
+    let records = current.iter().map(|peer| &peer.record).chain(own);
     let inactive = records.filter(|record| !record.state().is_active());
     inactive.map(Record::suspended_at).collect::<Option<Vec<Height>>>()?.into_iter().max()
 }
@@ -46,7 +90,10 @@ pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Opt
 /// Carries a suspension over to the next record, unless an operator has activated the key or it was
 /// handed over.
 pub(super) fn carry_over(own: &Record, next: Record, event: Event<'_>) -> Record {
-    let Some(height) = own.suspended_at() else { return next };
+    let Some(own_height) = own.suspended_at() else { return next };
+    // This suspension may have been lifted, so it must stand for any later one from now on.
+    let reported = peer_records(event).into_iter().filter_map(Record::suspended_at);
+    let height = reported.fold(own_height, Height::max);
     let is_command = matches!(
         event,
         Event::Resume(_)
@@ -135,6 +182,80 @@ mod tests {
         assert_eq!(recovered_state(None, &suspended()), KeyState::Suspended(height(9)));
         assert_eq!(recovered_state(Some(&active), &left_out), KeyState::LeftOut);
         assert_eq!(recovered_state(Some(&left_out), &suspended()), KeyState::LeftOut);
+    }
+
+    fn recovered(own: Option<&Record>, peers: [Record; 2]) -> Record {
+        let peer_reports = peers.map(PeerReport::from);
+        let threshold = Threshold::new(2, 3).unwrap();
+        let reports = Reports { peer_reports: &peer_reports, threshold, min_generation: 0 };
+        transition(own, Event::Recover(reports), NOW).unwrap().record().clone()
+    }
+
+    #[test]
+    fn restored_disk_adopts_a_suspension_that_one_peer_has_missed() {
+        let active = Record::floor(height(5), NOW);
+        let resumed_earlier = after(&active, Event::Resume(height(8))).unwrap();
+        let has_signed_on = Record::floor(height(12), NOW);
+        for other in [active.clone(), resumed_earlier, has_signed_on] {
+            let state = recovered(Some(&active), [suspended(), other]).state();
+            assert_eq!(state, KeyState::Suspended(height(9)));
+        }
+    }
+
+    #[test]
+    fn restored_disk_does_not_bring_back_a_lifted_suspension() {
+        let active = Record::floor(height(5), NOW);
+        let last = Mark::bytes_unknown(vote(9).hrs());
+        let lifters = [
+            after(&suspended(), Event::Resume(height(20))).unwrap(),
+            after(&suspended(), Event::Import(Some(&last))).unwrap(),
+            after(&active, Event::Resume(height(20))).unwrap(),
+        ];
+
+        for lifter in lifters {
+            for own in [None, Some(&active), Some(&suspended())] {
+                let next = recovered(own, [suspended(), lifter.clone()]);
+                assert_eq!((next.state(), next.hrs()), (KeyState::Active, lifter.hrs()));
+                assert_eq!(next.resumed_through(), lifter.resumed_through());
+            }
+        }
+    }
+
+    #[test]
+    fn earlier_suspension_is_replaced_by_a_later_one() {
+        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
+        let again = after(&resumed, Event::Suspend(&vote(30))).unwrap();
+        for other in [suspended(), resumed] {
+            let state = recovered(Some(&suspended()), [again.clone(), other]).state();
+            assert_eq!(state, KeyState::Suspended(height(30)));
+        }
+    }
+
+    #[test]
+    fn lifted_suspension_does_not_hide_that_the_chain_was_left_out() {
+        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
+        let left_out = after(&resumed, Event::LeaveOut).unwrap();
+        let stale = Record::floor(height(5), NOW);
+        assert!(!recovered(Some(&suspended()), [left_out, stale]).state().is_active());
+    }
+
+    #[test]
+    fn resume_does_not_cost_a_signing_key_its_current_height() {
+        let signing = Record::at_mark(Mark::signed(vote(20)), NOW);
+        assert_eq!(after(&signing, Event::Resume(height(20))).unwrap().mark(), signing.mark());
+    }
+
+    #[test]
+    fn resumption_is_stored_until_a_reset() {
+        let dir = tempfile::tempdir().unwrap();
+        let chain = ChainId::new("c").unwrap();
+        let key = KeyId::from_bytes([1; 32]);
+        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
+        WatermarkFile::create(dir.path(), &chain, &key, &resumed).unwrap();
+
+        let stored = peek(dir.path(), &chain, &key).unwrap().record;
+        assert_eq!(stored.resumed_through(), Some(height(20)));
+        assert_eq!(after(&stored, Event::Reset).unwrap().resumed_through(), None);
     }
 
     #[test]

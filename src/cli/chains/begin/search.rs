@@ -60,7 +60,7 @@ pub(super) fn check_chain(
 
     let found = match found {
         // The validator's own node is waiting for the old signer.
-        Err(RpcError::Busy) if !rpc.is_from_flag => LaterVote::NoneInBlocks,
+        Err(RpcError::Busy) if !rpc.is_from_flag => LaterVote::NoneInBlocks(RpcError::Busy),
         found => found.map_err(|error| rpc_failure(rpc, error))?,
     };
     refuse_later_vote(&found, last)?;
@@ -98,10 +98,10 @@ fn refuse_later_vote(found: &LaterVote, last: Hrs) -> Result<(), Failure> {
                  then run `cosigner begin --from-chain`. Nothing was approved"
             )));
         }
-        LaterVote::NoneInBlocks => {
+        LaterVote::NoneInBlocks(reason) => {
             note(format_args!(
                 "WARNING: the RPC does not show the open height, so votes at that height were not \
-                 checked"
+                 checked: {reason}"
             ));
         }
         LaterVote::None => {}

@@ -2,7 +2,7 @@
 //!
 //! The state file is written only when every share holder reports the handover, and it covers the
 //! highest of their watermarks. If the chain was already paused or handed over, another signer may
-//! have signed since. Only an RPC can reveal that, so the command also prints a warning.
+//! have signed since. Only the chain can reveal that, so the command also prints a warning.
 //!
 //! To *hand over* a key is to record durably that this cosigner no longer signs with it.
 
@@ -83,6 +83,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (holders, last_signed) = reports(home, &chain)?;
     let highest = holders.final_state().map_err(|error| export_failure(&chain, &error))?;
     let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
+    if let Some(vote) = holders.seen_after(hrs) {
+        return Err(later_vote_failure(&chain, vote));
+    }
     if !was_signing {
         check_no_later_vote(&chain, hrs, ChainRpc::find(home, &chain, &key, &[])?.as_ref())?;
     }
@@ -121,10 +124,7 @@ fn check_no_later_vote(
     rpc: Option<&ChainRpc>,
 ) -> Result<(), Failure> {
     if let Some(vote) = vote_after(rpc, exported)? {
-        return Err(Failure::refused(format!(
-            "chain {chain} is handed over, but its state was not exported, because another signer \
-             has since voted at {vote}. Use that signer's state"
-        )));
+        return Err(later_vote_failure(chain, vote));
     }
 
     note(format_args!(
@@ -132,6 +132,13 @@ fn check_no_later_vote(
          then, use that signer's state instead of this file."
     ));
     Ok(())
+}
+
+fn later_vote_failure(chain: &ChainId, vote: Hrs) -> Failure {
+    Failure::refused(format!(
+        "chain {chain} is handed over, but its state was not exported, because another signer has \
+         since voted at {vote}. Use that signer's state"
+    ))
 }
 
 fn wait_for_handover(

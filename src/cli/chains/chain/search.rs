@@ -18,7 +18,7 @@ pub(super) fn vote_after(
 
     match search.and_then(|Search { found, .. }| found) {
         Ok(LaterVote::InBlock(vote) | LaterVote::AtOpenHeight(vote)) => Ok(Some(vote)),
-        Ok(LaterVote::None | LaterVote::NoneInBlocks | LaterVote::NotSearched(_)) => Ok(None),
+        Ok(LaterVote::None | LaterVote::NoneInBlocks(_) | LaterVote::NotSearched(_)) => Ok(None),
         Err(error) => {
             note(format_args!(
                 "WARNING: could not check the chain for votes from another signer: {}: {error}",

@@ -2,8 +2,8 @@
 //!
 //! Another signer may have signed above the ceiling during the pause. Signing therefore resumes
 //! above a height that the operator gives or that the chain shows, unless the operator rules out
-//! another signer or the cluster never stopped signing. The final check for a later vote needs an
-//! RPC.
+//! another signer or the cluster never stopped signing. The final check for a later vote uses the
+//! votes that the cosigners have seen, and an RPC if there is one.
 
 use std::io::{self, IsTerminal as _};
 
@@ -127,7 +127,8 @@ pub(super) fn check_unused(
     // Up to the ceiling, the votes are the cosigners' own.
     let floor =
         Height::new(above.map_or(ceiling, |above| above.max(ceiling))).map_err(Failure::usage)?;
-    match vote_after(rpc, Record::floor(floor, now()).hrs().max(holders.highest()))? {
+    let last = Record::floor(floor, now()).hrs().max(holders.highest());
+    match holders.seen_after(last).map_or_else(|| vote_after(rpc, last), |seen| Ok(Some(seen)))? {
         None => Ok(()),
         Some(vote) => Err(Failure::refused(format!(
             "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \

@@ -42,9 +42,10 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     let reloader =
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
 
-    let begins = BeginKeeper::start(me, home, [].iter(), &events, &History::default(), None);
-    let checker = ChainChecker::start(me, std::iter::empty(), &events, &History::default(), None);
-    let actions = Arc::new(ChainActions::new(me, home, &events, None, &reloader, &begins));
+    let checker = ChainChecker::start(me, std::iter::empty(), &events, None);
+    let begins = BeginKeeper::start(me, home, [].iter(), &events, &checker, None);
+    let actions =
+        Arc::new(ChainActions::new(me, home, &events, None, &reloader, &begins, &checker));
     let keepers = Keepers {
         certificates: Some(certificates),
         ..Keepers::standalone(begins, checker, actions, reloader)

@@ -94,6 +94,7 @@ fn every_watermark() -> Vec<KnownWatermark> {
             ceiling: None,
             elsewhere: None,
             suspended_at: Height::new(9).ok(),
+            resumed_through: Height::new(4).ok(),
             epochs: Epochs { ceiling: Epoch(7), handover: Epoch(8) },
             min_generation: 0,
         })
@@ -120,6 +121,7 @@ fn longest_watermark() -> KnownWatermark {
         ceiling: None,
         elsewhere: None,
         suspended_at: Height::new(i64::MAX).ok(),
+        resumed_through: Height::new(i64::MAX).ok(),
         epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
         min_generation: 0,
     }

@@ -391,6 +391,7 @@ impl Cosigner {
             record: Some(record),
             receipt: Some(receipt),
             height_jump: JumpLimit::default(),
+            hold: cosigner_core::provenance::Hold::default(),
         };
 
         let mut rng = Rng(me.get().into());

@@ -1,0 +1,72 @@
+//! What the chain check keeps a cosigner from signing.
+//!
+//! The participant applies the hold to every vote and proposal, whichever cosigner coordinates it.
+//! A hold can only prevent signatures, so the double-sign rule does not depend on it.
+
+use crate::types::{Height, Hrs};
+use crate::watermark::{Denial, Epochs, KeyUse, Record};
+
+/// The restrictions on one key. The default restricts nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Hold {
+    /// The height of the highest vote that too few cosigners have answered for.
+    pub unexplained: Option<Height>,
+    /// The highest verified vote that is not known to be the cosigners' own.
+    pub highest_seen: Option<Hrs>,
+    /// The open height, if it has a vote that the cosigners have no record of.
+    pub held_height: Option<Height>,
+    /// `Some` if nothing may be signed without the first check.
+    pub required: Option<FirstCheck>,
+}
+
+/// The epochs that the key had when its first check succeeded, if it has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FirstCheck(pub Option<Epochs>);
+
+impl FirstCheck {
+    /// Whether the check still counts. Another signer may have had the key until it was activated
+    /// or its ceiling was removed, so both events need a new check.
+    pub fn is_valid_for(self, record: &Record) -> bool {
+        self.0.is_some_and(|checked| {
+            let current = record.epochs();
+            checked.handover == current.handover
+                && (checked.ceiling == current.ceiling || record.configured_ceiling().is_some())
+        })
+    }
+}
+
+/// Why a cosigner signs nothing for the time being.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Withheld {
+    /// See [`Hold::unexplained`].
+    #[error(
+        "block {0} has a vote from this key, and too few cosigners have answered whether they \
+         signed it"
+    )]
+    Unexplained(Height),
+    /// See [`Hold::required`].
+    #[error("the chain check has not succeeded yet")]
+    Unchecked,
+}
+
+impl Hold {
+    /// Why a request at this height must wait. A height that the key may not sign anyway does not
+    /// wait, so that the rule denies it with the real reason.
+    pub fn withholds(&self, record: &Record, height: Height) -> Option<Withheld> {
+        let is_unchecked = self.required.is_some_and(|check| !check.is_valid_for(record));
+        let unexplained = self.unexplained.map(Withheld::Unexplained);
+        let reason = unexplained.or(is_unchecked.then_some(Withheld::Unchecked));
+        reason.filter(|_| record.state().permits(KeyUse::Vote(height)))
+    }
+
+    /// Checks a step that would raise the watermark.
+    ///
+    /// # Errors
+    /// [`Denial::BytesUnknown`] if another signer may have signed that step.
+    pub fn check_advance(&self, hrs: Hrs) -> Result<(), Denial> {
+        if Some(hrs) <= self.highest_seen || Some(hrs.height) == self.held_height {
+            return Err(Denial::BytesUnknown { hrs });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,155 @@
+//! What the chain check reports about one chain, including where it is blind.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use tracing::warn;
+
+use super::WatchedChain;
+use crate::config::ChainCheck;
+use crate::history::{Blocks, InBlock};
+use crate::ops::{ChainCheckStatus, RpcStatus, View};
+use crate::types::{Height, Hrs};
+
+/// How long a vote that has not suspended the key is reported.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The height that is being signed is normally this far above the last final commit.
+const USUAL_LEAD_BLOCKS: i64 = 2;
+/// The check is stalled if it stays at one height for this long while the chain is further ahead.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A validator that is voting this many heights after a double sign has survived it.
+const EVIDENCE_REPORT_BLOCKS: i64 = 1000;
+
+#[derive(Default)]
+pub(super) struct ChainObservations {
+    pub(super) rpc: RpcStatus,
+    pub(super) counts: BTreeMap<InBlock, u64>,
+    /// The blocks that this cosigner has checked while another one was counting them.
+    pub(super) checked_only: Option<Blocks>,
+    /// The newest block that the RPC has reported.
+    pub(super) latest: Option<i64>,
+    /// Why the initial check has not succeeded.
+    pub(super) unchecked: Option<String>,
+    pub(super) foreign: RecentVote,
+    pub(super) unread_evidence: Option<i64>,
+    unconfirmed: RecentVote,
+    unverified: RecentVote,
+    /// The last height that the cluster has signed.
+    signed: Option<i64>,
+    /// The height at which the check is standing behind the chain, and since when.
+    behind: Option<(i64, Instant)>,
+    unread: Option<i64>,
+}
+
+/// The highest vote of some kind, while it is recent.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RecentVote(Option<(Height, Instant)>);
+
+impl RecentVote {
+    /// Returns whether this is the first such vote in a while, so that it should be logged.
+    pub(super) fn note(&mut self, height: Height) -> bool {
+        let previous = self.height();
+        self.0 = Some((previous.map_or(height, |previous| previous.max(height)), Instant::now()));
+        previous.is_none()
+    }
+
+    /// Forgets a vote that an operator has dealt with.
+    pub(super) fn clear_through(&mut self, height: Height) {
+        self.0.take_if(|(noted, _)| *noted <= height);
+    }
+
+    pub(super) fn height(self) -> Option<Height> {
+        self.0.filter(|(_, at)| at.elapsed() < REPORT_TIMEOUT).map(|(height, _)| height)
+    }
+}
+
+impl WatchedChain {
+    /// Takes the cluster's view, once a second.
+    pub(in crate::node) fn observe(&self, view: &View) {
+        let statuses = view.chain_statuses(self.id.as_str());
+        let signed = statuses.clone().filter_map(|(_, chain)| chain.last_signed.as_ref());
+        let signed = signed.map(|last| last.height).max();
+        self.take_turn(view, signed);
+        self.note_progress(signed);
+
+        if let Some((_, own)) = statuses.clone().find(|(member, _)| *member == view.me.get()) {
+            self.compare_sightings(view, own);
+        }
+    }
+
+    fn note_progress(&self, signed: Option<i64>) {
+        let blocks = self.checked_blocks();
+        let mut observations = self.observations();
+        observations.signed = observations.signed.max(signed);
+        if self.reader.is_none() || self.mode == ChainCheck::Off {
+            return;
+        }
+
+        let checked = blocks.compared().map_or(0, |heights| heights.to);
+        let is_behind =
+            signed.max(observations.latest) > Some(checked.saturating_add(USUAL_LEAD_BLOCKS));
+        let unchanged = observations.behind.filter(|(height, _)| *height == checked);
+        observations.behind = is_behind.then(|| unchanged.unwrap_or((checked, Instant::now())));
+        observations.unread = blocks.recent_unknown().last();
+    }
+
+    /// The blocks that the check has read, here or on a peer.
+    pub(super) fn checked_blocks(&self) -> Blocks {
+        let checked_only = self.observations().checked_only.clone();
+        checked_only.unwrap_or_else(|| self.history.blocks(&self.id))
+    }
+
+    pub(super) fn report_unconfirmed(&self, hrs: Hrs) {
+        if self.observations().unconfirmed.note(hrs.height) {
+            warn!(chain = %self.id, %hrs,
+                "the cosigners cannot confirm that they signed a vote on the chain; signing above it");
+        }
+    }
+
+    pub(super) fn report_unverified(&self, hrs: Hrs) {
+        if self.observations().unverified.note(hrs.height) {
+            warn!(chain = %self.id, %hrs,
+                "a block lists a vote from this validator at a height that no cosigner signed");
+        }
+    }
+
+    /// `None` without `rpc`.
+    pub(in crate::node) fn rpc_status(&self) -> Option<RpcStatus> {
+        Some(RpcStatus {
+            url: self.reader.as_ref()?.client.url(),
+            ..self.observations().rpc.clone()
+        })
+    }
+
+    /// Counts the blocks that this cosigner has compared, by outcome. `None` without `rpc`.
+    pub(in crate::node) fn counts(&self) -> Option<BTreeMap<InBlock, u64>> {
+        self.reader.as_ref().map(|_| self.observations().counts.clone())
+    }
+
+    pub(in crate::node) fn status(&self) -> ChainCheckStatus {
+        let sightings = self.sightings.borrow().clone();
+        let observations = self.observations();
+        let is_current = |height: &i64| {
+            observations.signed < Some(height.saturating_add(EVIDENCE_REPORT_BLOCKS))
+        };
+        let stalled = observations.behind.filter(|(_, since)| since.elapsed() >= STALL_TIMEOUT);
+
+        ChainCheckStatus {
+            is_checked: self.gate.is_checked(),
+            is_waiting: self.gate.is_waiting(),
+            unchecked: observations.unchecked.clone().filter(|_| !self.gate.is_checked()),
+            held_height: self.gate.held().map(Height::get),
+            foreign_height: observations.foreign.height().map(Height::get),
+            evidence_height: sightings.double_sign_height().map(Height::get).filter(is_current),
+            seen_height: sightings.highest().map(|hrs| hrs.height.get()),
+            unexplained_height: sightings.highest_unexplained().map(Height::get),
+            unconfirmed_height: observations.unconfirmed.height().map(Height::get),
+            unverified_height: observations.unverified.height().map(Height::get),
+            stalled_height: stalled.map(|(height, _)| height),
+            unread_height: observations.unread,
+            unread_evidence_height: observations.unread_evidence,
+        }
+    }
+}

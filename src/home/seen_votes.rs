@@ -1,5 +1,5 @@
 //! Stores the votes of a key that the chain check has seen, and that are not known to be the
-//! cosigners' own. Each chain and key has a JSON file in `state/`, which appears with its first vote.
+//! cosigners' own. Each chain and key gets a JSON file in `state/` with its first vote.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -21,6 +21,7 @@ mod gate;
 mod initial_check;
 mod inquiry;
 mod observations;
+mod progress;
 mod resume;
 mod seen;
 
@@ -131,9 +132,10 @@ impl WatchedChain {
 
         let held_height = self.gate.held();
         let required = (self.mode == ChainCheck::Required).then(|| self.gate.first_check());
+        let in_doubt = self.observations().in_doubt.iter().max().copied();
         let sightings = self.sightings.borrow();
         let unexplained = sightings.highest_unexplained();
-        Hold { unexplained, highest_seen: sightings.highest(), held_height, required }
+        Hold { unexplained, highest_seen: sightings.highest().max(in_doubt), held_height, required }
     }
 
     /// Sends the engine a changed hold. The lock keeps the messages in order.

@@ -232,10 +232,10 @@ pub struct ChainCheckStatus {
     /// A vote that the cosigners cannot tell about, for ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unconfirmed_height: Option<i64>,
-    /// A block that lists a vote without a valid signature, which no cosigner signed. For ten minutes.
+    /// A block that lists an unverifiable vote, which no cosigner signed. For ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unverified_height: Option<i64>,
-    /// The height at which the check is standing while the chain is moving. 0 if it has read no block.
+    /// The last height that was checked, if the check is not keeping up. 0 if it has read no block.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stalled_height: Option<i64>,
     /// The highest recent block whose commit could not be read.

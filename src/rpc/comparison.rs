@@ -103,7 +103,11 @@ impl Comparison {
         let last = latest - 1;
 
         let is_far_below = |height: i64| Some(height.saturating_add(RESTART_GAP_BLOCKS)) < compared;
-        let has_restarted = is_far_below(latest) && signed.is_some_and(is_far_below);
+        // A node at the height that is being signed is not lagging, so no later block exists.
+        let is_ahead = signed.is_some_and(|signed| {
+            signed.abs_diff(latest) <= 1 && compared > Some(signed.max(latest))
+        });
+        let has_restarted = is_ahead || (is_far_below(latest) && signed.is_some_and(is_far_below));
         let next = match compared {
             Some(height) if !has_restarted => height.saturating_add(1).max(1),
             _ => last.max(1),
@@ -308,6 +312,12 @@ mod tests {
 
         assert_eq!(compare("ccaac", None, 5).await.0, "4:a", "the past is not this cluster's");
         assert_eq!(compare("ccaac", Some(4), 5).await.0, "");
+    }
+
+    #[tokio::test]
+    async fn comparison_returns_from_heights_that_the_chain_has_not_reached() {
+        assert_eq!(compare("ccccc", Some(60), 6).await.0, "4:c");
+        assert_eq!(compare("ccccc", Some(20), 21).await.0, "", "the node is lagging");
     }
 
     #[tokio::test]

@@ -69,7 +69,7 @@ impl Participant {
         Some(next)
     }
 
-    /// Lifts all suspensions up to a height, and signs only above it. Returns the record to write.
+    /// Lifts all suspensions below a height, and signs only above it. Returns the record to write.
     pub fn resume(
         &mut self,
         chain: &ChainId,

@@ -92,7 +92,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let given_height = args.height.map(check_unseen).transpose()?;
 
     let above = match (
-        active_quorum_height(&before),
+        active_quorum_height(&before).filter(|signed| *signed >= seen),
         given_height,
         ChainRpc::find(home, &chain, &key, &args.rpc)?,
     ) {

@@ -137,7 +137,8 @@ pub(in crate::cli) fn hand_over(
 }
 
 /// Opens a disk that is proven to be current, or that is merely unverified and that the operator
-/// vouches for. An export from a stale disk, or below another signer's vote, would make the next signer start too low.
+/// vouches for. An export from a stale disk, or below another signer's vote, would make the next
+/// signer start too low.
 pub(in crate::cli) fn open_current<'t>(
     home: &'t Home,
     locked: &'t LockedState,

@@ -138,7 +138,8 @@ impl ChainChecker {
                 let chain = self.chains.get(&chain).filter(|chain| chain.mode.is_enforced())?;
                 let can_vouch = self.report(chain).await?.is_active
                     && chain.gate.is_checked()
-                    && chain.hold().unexplained.is_none();
+                    && chain.hold().unexplained.is_none()
+                    && chain.observations().in_doubt.is_empty();
                 can_vouch.then(|| CheckReply::Vouched { held: chain.gate.held().map(Height::get) })
             }
             CheckCall::Resume(chain, above) => {

@@ -3,12 +3,14 @@
 //! [`Testimony`] lists the answers, and [`Provenance`] the verdicts.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use cosigner_core::provenance::{
     Claim, ForeignVote, Provenance, SignedVote, Statement, Testimony, judge,
 };
 use futures_util::StreamExt as _;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 use tracing::error;
 
 use super::calls::{CheckCall, CheckReply, PeerReply};
@@ -17,6 +19,9 @@ use crate::history::Author;
 use crate::node::runtime::event::Event;
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
+
+/// Peers on any continent answer within this time. After it, the vote counts as unexplained.
+const USUAL_ANSWER_TIME: Duration = Duration::from_millis(500);
 
 /// This cosigner's statement, and the peers' statements that were needed for a verdict.
 pub(super) struct Inquiry {
@@ -48,6 +53,32 @@ impl Inquiry {
     fn count(&self, testimony: Testimony) -> usize {
         let all = self.others.values().chain([&self.own]);
         all.filter(|statement| statement.testimony == testimony).count()
+    }
+}
+
+/// Keeps this cosigner from signing at or below a vote while it asks its peers about it. Most such
+/// votes are the cluster's own, so later steps are withheld only if the answers are overdue.
+struct Doubt<'c> {
+    chain: &'c WatchedChain,
+    hrs: Hrs,
+}
+
+impl<'c> Doubt<'c> {
+    fn raise(chain: &'c WatchedChain, hrs: Hrs) -> Self {
+        chain.observations().in_doubt.push(hrs);
+        chain.update_hold();
+        Self { chain, hrs }
+    }
+}
+
+impl Drop for Doubt<'_> {
+    fn drop(&mut self) {
+        let mut observations = self.chain.observations();
+        if let Some(index) = observations.in_doubt.iter().position(|hrs| *hrs == self.hrs) {
+            observations.in_doubt.swap_remove(index);
+        }
+        drop(observations);
+        self.chain.update_hold();
     }
 }
 
@@ -92,7 +123,8 @@ impl ChainChecker {
     /// Asks about a vote whose signature cannot be verified. The verdict can suspend no key.
     pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Option<Inquiry> {
         let call = CheckCall::TestifyStep(chain.id.clone(), hrs);
-        self.collect(chain, Claim::Step(hrs), &call, |_| {}).await
+        let own = self.testify(chain, Claim::Step(hrs)).await?;
+        Some(self.collect(chain, own, &call, |_| {}).await)
     }
 
     async fn examine_here(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {
@@ -103,14 +135,12 @@ impl ChainChecker {
             chain.update_sightings(|sightings| sightings.votes.record(vote, own, verdict));
         };
 
-        // A slow peer may still prove the vote foreign, but signing must not wait for it.
-        let end_waiting = |inquiry: &Inquiry| {
-            if inquiry.verdict() == Provenance::Unconfirmed {
-                record(inquiry);
-            }
-        };
+        let own = self.testify(chain, vote.claim()).await?;
+        let is_in_doubt = matches!(own.testimony, Testimony::Denied | Testimony::Unknown);
+        let _doubt = is_in_doubt.then(|| Doubt::raise(chain, hrs));
+
         let call = CheckCall::Testify(chain.id.clone(), chain.encode(vote));
-        let inquiry = self.collect(chain, vote.claim(), &call, end_waiting).await?;
+        let inquiry = self.collect(chain, own, &call, record).await;
 
         if inquiry.own.testimony == Testimony::Denied {
             match ForeignVote::prove(vote, &inquiry.own, &inquiry.others) {
@@ -144,23 +174,27 @@ impl ChainChecker {
         }
     }
 
-    /// Collects statements until further ones could not change the verdict. `on_progress` sees the
-    /// inquiry whenever it has to wait for more.
+    /// Collects statements until further ones could not change the verdict. A slow peer may still
+    /// prove the vote foreign, so `on_interim` gets what is known before that peer answers.
     async fn collect(
         &self,
         chain: &WatchedChain,
-        claim: Claim,
+        own: Statement,
         call: &CheckCall,
-        on_progress: impl Fn(&Inquiry),
-    ) -> Option<Inquiry> {
-        let mut inquiry =
-            Inquiry { own: self.testify(chain, claim).await?, others: BTreeMap::new() };
+        on_interim: impl Fn(&Inquiry),
+    ) -> Inquiry {
+        let mut inquiry = Inquiry { own, others: BTreeMap::new() };
         if inquiry.own.testimony == Testimony::Agreed {
-            return Some(inquiry);
+            return inquiry;
         }
 
         let mut replies = self.ask_holders(chain, call).await;
-        while let Some((member, reply)) = replies.next().await {
+        loop {
+            let Ok(next) = timeout(USUAL_ANSWER_TIME, replies.next()).await else {
+                on_interim(&inquiry);
+                continue;
+            };
+            let Some((member, reply)) = next else { break };
             let statement = match reply {
                 PeerReply::Given(CheckReply::Statement(statement)) => Some(statement),
                 // It can sign, so waiting for it to answer would stop the cluster.
@@ -179,10 +213,11 @@ impl ChainChecker {
             match inquiry.verdict() {
                 Provenance::Foreign => break,
                 Provenance::Explained | Provenance::Unconfirmed if !can_be_foreign => break,
-                _ => on_progress(&inquiry),
+                Provenance::Explained | Provenance::Unconfirmed => on_interim(&inquiry),
+                Provenance::Undecided => {}
             }
         }
-        Some(inquiry)
+        inquiry
     }
 
     pub(super) async fn testify(&self, chain: &WatchedChain, claim: Claim) -> Option<Statement> {

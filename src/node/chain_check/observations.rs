@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::WatchedChain;
+use super::progress::{Progress, Sample};
 use crate::config::ChainCheck;
 use crate::history::{Blocks, InBlock};
 use crate::ops::{ChainCheckStatus, RpcStatus, View};
@@ -13,11 +14,6 @@ use crate::types::{Height, Hrs};
 
 /// How long a vote that has not suspended the key is reported.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// The height that is being signed is normally this far above the last final commit.
-const USUAL_LEAD_BLOCKS: i64 = 2;
-/// The check is stalled if it stays at one height for this long while the chain is further ahead.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A validator that is voting this many heights after a double sign has survived it.
 const EVIDENCE_REPORT_BLOCKS: i64 = 1000;
@@ -32,14 +28,15 @@ pub(super) struct ChainObservations {
     pub(super) latest: Option<i64>,
     /// Why the initial check has not succeeded.
     pub(super) unchecked: Option<String>,
+    /// The votes that this cosigner is asking its peers about, and does not know itself.
+    pub(super) in_doubt: Vec<Hrs>,
     pub(super) foreign: RecentVote,
     pub(super) unread_evidence: Option<i64>,
     unconfirmed: RecentVote,
     unverified: RecentVote,
     /// The last height that the cluster has signed.
     signed: Option<i64>,
-    /// The height at which the check is standing behind the chain, and since when.
-    behind: Option<(i64, Instant)>,
+    progress: Progress,
     unread: Option<i64>,
 }
 
@@ -88,10 +85,8 @@ impl WatchedChain {
         }
 
         let checked = blocks.compared().map_or(0, |heights| heights.to);
-        let is_behind =
-            signed.max(observations.latest) > Some(checked.saturating_add(USUAL_LEAD_BLOCKS));
-        let unchanged = observations.behind.filter(|(height, _)| *height == checked);
-        observations.behind = is_behind.then(|| unchanged.unwrap_or((checked, Instant::now())));
+        let tip = signed.max(observations.latest).unwrap_or(0);
+        observations.progress.note(Sample { at: Instant::now(), tip, checked });
         observations.unread = blocks.recent_unknown().last();
     }
 
@@ -134,7 +129,6 @@ impl WatchedChain {
         let is_current = |height: &i64| {
             observations.signed < Some(height.saturating_add(EVIDENCE_REPORT_BLOCKS))
         };
-        let stalled = observations.behind.filter(|(_, since)| since.elapsed() >= STALL_TIMEOUT);
 
         ChainCheckStatus {
             is_checked: self.gate.is_checked(),
@@ -147,7 +141,7 @@ impl WatchedChain {
             unexplained_height: sightings.highest_unexplained().map(Height::get),
             unconfirmed_height: observations.unconfirmed.height().map(Height::get),
             unverified_height: observations.unverified.height().map(Height::get),
-            stalled_height: stalled.map(|(height, _)| height),
+            stalled_height: observations.progress.stalled_height(),
             unread_height: observations.unread,
             unread_evidence_height: observations.unread_evidence,
         }

@@ -3,17 +3,18 @@
 //!
 //! Only verified votes enter, so neither a peer nor an RPC can invent one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cosigner_core::provenance::{SeenVotes, SignedVote};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::error;
 
 use super::calls::{CheckCall, CheckReply, PeerReply};
 use super::{ChainChecker, WatchedChain};
+use crate::backoff::{Backoff, BackoffPolicy};
 use crate::config::ChainCheck;
 use crate::home::StoredVotes;
 use crate::ops::{ChainStatus, View};
@@ -22,8 +23,12 @@ use crate::watermark::{KeyUse, Record};
 
 /// How often the peers are asked about an unexplained vote.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a vote is fetched again from peers that keep reporting it.
-const FETCH_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a vote is fetched again from peers that keep reporting it, or a failed write repeated.
+const RETRY_BACKOFF: BackoffPolicy = BackoffPolicy {
+    initial_delay: Duration::from_millis(200),
+    max_delay: Duration::from_secs(30),
+    reset_after: Duration::from_secs(10),
+};
 /// While another signer is expected to vote in every block, its votes are saved only this often.
 const SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -119,6 +124,7 @@ impl WatchedChain {
 
     async fn save_sightings(&self) {
         let mut saved = Sightings::default();
+        let mut backoff = Backoff::default();
         let mut current = self.sightings.subscribe();
         while let Ok(next) = current.wait_for(|next| *next != saved).await.map(|next| next.clone())
         {
@@ -133,7 +139,7 @@ impl WatchedChain {
             if let Ok(Err(error)) = spawn_blocking(move || file.write(&stored)).await {
                 error!(chain = %self.id, why = %error,
                     "cannot store which votes of another signer were seen");
-                sleep(FETCH_INTERVAL).await;
+                sleep_until(backoff.record_failure(RETRY_BACKOFF, Instant::now()).into()).await;
                 continue;
             }
             saved = next;
@@ -167,7 +173,7 @@ impl ChainChecker {
             .await
             .map(|sightings| unexplained(&sightings))
         {
-            // One vote shows whether enough peers answer, without a flood of calls while they do not.
+            // One vote shows whether enough peers answer, and spares a flood of calls.
             let Some(highest) = votes.pop() else { continue };
             let Some(inquiry) = self.examine(chain, &highest).await else { return };
             if !inquiry.is_open() {
@@ -179,10 +185,12 @@ impl ChainChecker {
 
     async fn fetch_when_behind(&self, chain: &WatchedChain) {
         let mut ahead = chain.peers_ahead.subscribe();
+        let mut backoff = Backoff::default();
         while ahead.wait_for(|ahead| *ahead != PeersAhead::default()).await.is_ok() {
             self.fetch_sightings(chain).await;
+            let retry_at = backoff.record_failure(RETRY_BACKOFF, Instant::now());
             // Either way, the loop checks again what the peers report.
-            let _ = timeout(FETCH_INTERVAL, ahead.changed()).await;
+            let _ = timeout_at(retry_at.into(), ahead.changed()).await;
         }
     }
 

@@ -117,7 +117,12 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
         own.able.contains(&member) && status.chain_check_mode().is_none()
     };
     let older = view.chain_statuses(chain).filter(|status| has_no_check(*status)).count();
-    let judges = own.able.len().saturating_sub(older);
+    // A suspended cosigner cannot sign, but still answers.
+    let is_suspended = |(member, status): &(u16, &ChainStatus)| {
+        !own.able.contains(member) && status.suspended_height.is_some()
+    };
+    let suspended = view.chain_statuses(chain).filter(is_suspended).count();
+    let judges = own.able.len().saturating_sub(older) + suspended;
 
     let (reason, remedy) = if let Some(height) =
         highest(view, chain, |status| status.chain_check.stalled_height)

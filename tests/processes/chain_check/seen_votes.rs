@@ -92,6 +92,21 @@ fn votes_seen_without_a_quorum_suspend_the_key_when_a_peer_returns() {
     }
 }
 
+#[test]
+fn vote_is_held_while_a_frozen_peer_is_being_asked() {
+    let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
+    set_rpc(&rig.cluster, 1, &rig.url);
+    let mut rig = checked(rig);
+    rig.cluster.kill(2);
+    rig.cluster.pause(3);
+
+    rig.chain().commit(rig.foreign(5, 9));
+    wait::until(TIMEOUT, || rig.cluster.log(1), || rig.chain().commits_asked.contains(&5));
+    erase_votes(&rig);
+    rig.cluster.start(2);
+    rig.refuses(5);
+}
+
 /// Cosigner 1 reads the blocks while it is cut off, and the others sign.
 fn partitioned() -> (Rig, Network) {
     let rig = Rig::without_rpc(ClusterSpec::new(2, 3));

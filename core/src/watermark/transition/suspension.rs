@@ -32,7 +32,7 @@ pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Re
 }
 
 /// Activates a suspended key. The watermark moves to the end of `height`, or of its current height
-/// if that is greater. A key that missed the suspension rises too, unless it is signing at `height`.
+/// if that is greater. A key that missed the suspension rises too, unless it is at `height`.
 pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Record, Refusal> {
     let own_height = own.hrs().map(|hrs| hrs.height);
     if own.state().is_active() && own_height >= Some(height) {
@@ -63,15 +63,16 @@ pub(super) fn resumed_through(
     event: Event<'_>,
 ) -> Option<Height> {
     let ended = own.and_then(Record::suspended_at).filter(|_| next.state().is_active());
-    let vouched = match event {
+    let continues_at = match event {
         Event::Reset => return None,
         Event::Resume(height) => Some(height),
-        // The other signer's state can end within a height, so it covers only the earlier ones.
         Event::Raise(..) | Event::Import(_) | Event::Activate { .. } => {
-            ended.and(next.hrs()).and_then(|hrs| Height::new(hrs.height.get() - 1).ok())
+            ended.and(next.hrs()).map(|hrs| hrs.height)
         }
         _ => None,
     };
+    // A cosigner that is within that height can still be suspended by a vote there.
+    let vouched = continues_at.and_then(|height| Height::new(height.get() - 1).ok());
 
     let known = peer_records(event).into_iter().chain(own).filter_map(Record::resumed_through);
     known.chain(ended).chain(vouched).max()
@@ -246,6 +247,18 @@ mod tests {
     }
 
     #[test]
+    fn suspension_at_the_height_of_a_repeated_resume_is_not_lost() {
+        let resume = Event::Resume(height(20));
+        let signing = after(&Record::at_mark(Mark::bytes_unknown(vote(20).hrs()), NOW), resume);
+        let signing = signing.unwrap();
+        let again = after(&signing, Event::Suspend(&vote(20))).unwrap();
+
+        let state =
+            recovered(Some(&signing), [again, after(&suspended(), resume).unwrap()]).state();
+        assert_eq!(state, KeyState::Suspended(height(20)));
+    }
+
+    #[test]
     fn resumption_is_stored_until_a_reset() {
         let dir = tempfile::tempdir().unwrap();
         let chain = ChainId::new("c").unwrap();
@@ -254,7 +267,7 @@ mod tests {
         WatermarkFile::create(dir.path(), &chain, &key, &resumed).unwrap();
 
         let stored = peek(dir.path(), &chain, &key).unwrap().record;
-        assert_eq!(stored.resumed_through(), Some(height(20)));
+        assert_eq!(stored.resumed_through(), Some(height(19)));
         assert_eq!(after(&stored, Event::Reset).unwrap().resumed_through(), None);
     }
 

@@ -11,13 +11,15 @@ use crate::support::wait;
 fn start_with_rpc() -> (Scenario, Arc<Mutex<Chain>>) {
     let scenario = Scenario::new(ClusterSpec::new(2, 3));
     let chain = Arc::<Mutex<Chain>>::default();
-    chain.lock().unwrap().letters.push_str("cc");
+    chain.lock().unwrap().letters.push('c');
     let url = serve(&chain, hex::encode_upper(scenario.cluster.public_key().address()));
     for id in scenario.cluster.ids() {
         set_rpc(&scenario.cluster, id, &url);
     }
 
     let scenario = scenario.started();
+    // The first commit becomes final only now, after its vote was signed.
+    chain.lock().unwrap().letters.push('c');
     wait_compared(&scenario, 1);
     let is_checked =
         |id| scenario.cluster.status(id)["chains"][0]["chain_check"]["is_checked"] == true;
@@ -99,11 +101,13 @@ fn signed_votes_absent_from_blocks_are_reported_as_missed_by_all_cosigners() {
 #[test]
 fn validator_outside_the_active_set_is_reported_without_missed_votes() {
     let (mut scenario, chain) = start_with_rpc();
+    scenario.sign_next();
     chain.lock().unwrap().letters.push_str("---");
     assert!(wait_finding(&scenario.cluster, 2, "not_in_set").contains("unjail it"));
     assert_eq!(missed_by_metric(&scenario), 0);
-    chain.lock().unwrap().letters.push_str("cc");
     scenario.height = 5;
+    scenario.sign_next();
+    chain.lock().unwrap().letters.push_str("cc");
     scenario.assert_healthy();
 }
 

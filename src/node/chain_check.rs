@@ -135,7 +135,7 @@ impl WatchedChain {
         let in_doubt = self.observations().in_doubt.iter().max().copied();
         let sightings = self.sightings.borrow();
         let unexplained = sightings.highest_unexplained();
-        Hold { unexplained, highest_seen: sightings.highest().max(in_doubt), held_height, required }
+        Hold { unexplained, highest_seen: sightings.highest(), in_doubt, held_height, required }
     }
 
     /// Sends the engine a changed hold. The lock keeps the messages in order.

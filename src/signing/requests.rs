@@ -228,7 +228,7 @@ impl Requests {
         let Some(pending) = self.pending.get(&ticket) else { return };
         let chain = pending.chain.clone();
         // The peers may not know the reason yet, so the request is not forwarded either.
-        if let Some(reason) = cx.participant.withholds(&chain, pending.fields.hrs().height) {
+        if let Some(reason) = cx.participant.delays(&chain, pending.fields.hrs()) {
             let verdict = Verdict::NotNow(reason.to_string());
             return self.conclude(cx, ticket, Ok(verdict), pending.trace(), cx.me);
         }

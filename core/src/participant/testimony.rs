@@ -7,7 +7,7 @@
 
 use super::Participant;
 use crate::provenance::{Claim, ForeignVote, Hold, Statement, Testimony, Withheld};
-use crate::types::{ChainId, Height, UnixMillis};
+use crate::types::{ChainId, Height, Hrs, UnixMillis};
 use crate::watermark::{Event, Transition, transition};
 
 impl Participant {
@@ -41,10 +41,10 @@ impl Participant {
         }
     }
 
-    /// Why the chain check withholds signatures at this height, if it does.
-    pub fn withholds(&self, chain: &ChainId, height: Height) -> Option<Withheld> {
+    /// Why the chain check delays a node's request, if it does.
+    pub fn delays(&self, chain: &ChainId, hrs: Hrs) -> Option<Withheld> {
         let state = self.chains.get(chain)?;
-        state.hold.withholds(&state.record, height)
+        state.hold.delays(&state.record, hrs)
     }
 
     /// Suspends an active key. Returns the record to write.

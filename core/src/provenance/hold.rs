@@ -13,6 +13,8 @@ pub struct Hold {
     pub unexplained: Option<Height>,
     /// The highest verified vote that is not known to be the cosigners' own.
     pub highest_seen: Option<Hrs>,
+    /// The highest verified vote that this cosigner does not know, and is asking its peers about.
+    pub in_doubt: Option<Hrs>,
     /// The open height, if it has a vote that the cosigners have no record of.
     pub held_height: Option<Height>,
     /// `Some` if nothing may be signed without the first check.
@@ -51,12 +53,24 @@ pub enum Withheld {
 
 impl Hold {
     /// Why a request at this height must wait. A height that the key may not sign anyway does not
-    /// wait, so that the rule denies it with the real reason.
+    /// wait, so that the rule denies it with the real reason. A suspended key does wait for an
+    /// unexplained vote, because the request would go to peers that may not know that vote yet.
     pub fn withholds(&self, record: &Record, height: Height) -> Option<Withheld> {
         let is_unchecked = self.required.is_some_and(|check| !check.is_valid_for(record));
         let unexplained = self.unexplained.map(Withheld::Unexplained);
+        if record.suspended_at().is_some() {
+            return unexplained;
+        }
+
         let reason = unexplained.or(is_unchecked.then_some(Withheld::Unchecked));
         reason.filter(|_| record.state().permits(KeyUse::Vote(height)))
+    }
+
+    /// Why a node's request must not go to any coordinator yet. The peers may not know the reason.
+    pub fn delays(&self, record: &Record, hrs: Hrs) -> Option<Withheld> {
+        let in_doubt = self.in_doubt.filter(|vote| hrs <= *vote);
+        self.withholds(record, hrs.height)
+            .or(in_doubt.map(|vote| Withheld::Unexplained(vote.height)))
     }
 
     /// Checks a step that would raise the watermark.
@@ -64,7 +78,8 @@ impl Hold {
     /// # Errors
     /// [`Denial::BytesUnknown`] if another signer may have signed that step.
     pub fn check_advance(&self, hrs: Hrs) -> Result<(), Denial> {
-        if Some(hrs) <= self.highest_seen || Some(hrs.height) == self.held_height {
+        let floor = self.highest_seen.max(self.in_doubt);
+        if Some(hrs) <= floor || Some(hrs.height) == self.held_height {
             return Err(Denial::BytesUnknown { hrs });
         }
         Ok(())

@@ -193,6 +193,14 @@ fn answered_and_expected_votes_are_kept_but_not_unexplained() {
 }
 
 #[test]
+fn suspended_key_still_waits_for_an_unexplained_vote() {
+    let suspended = after(&record(5), Event::Suspend(&vote(7, 0)));
+    let hold = Hold { unexplained: Some(height(7)), ..Hold::default() };
+    assert_eq!(hold.withholds(&suspended, height(8)), Some(Withheld::Unexplained(height(7))));
+    assert_eq!(Hold::default().withholds(&suspended, height(8)), None);
+}
+
+#[test]
 fn first_check_expires_with_an_activation_or_the_end_of_a_pause() {
     let checked = record(5);
     let hold = Hold { required: Some(FirstCheck(Some(checked.epochs()))), ..Hold::default() };

@@ -136,10 +136,9 @@ impl ChainChecker {
             CheckCall::Vouch(chain) => {
                 // A cosigner that only warns has not acted on what it found.
                 let chain = self.chains.get(&chain).filter(|chain| chain.mode.is_enforced())?;
-                let can_vouch = self.report(chain).await?.is_active
-                    && chain.gate.is_checked()
-                    && chain.hold().unexplained.is_none()
-                    && chain.observations().in_doubt.is_empty();
+                let is_checked = self.report(chain).await?.is_active && chain.gate.is_checked();
+                let hold = chain.hold();
+                let can_vouch = is_checked && hold.unexplained.is_none() && hold.in_doubt.is_none();
                 can_vouch.then(|| CheckReply::Vouched { held: chain.gate.held().map(Height::get) })
             }
             CheckCall::Resume(chain, above) => {

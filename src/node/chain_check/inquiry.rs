@@ -86,32 +86,21 @@ impl ChainChecker {
     /// Determines who signed a vote, and passes it on if it is not explained. The peers then judge
     /// it themselves, so it does not matter whether this cosigner's own share or key can be used.
     pub(super) async fn examine(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {
-        let inquiry = self.examine_here(chain, vote).await?;
-
         let is_denied = |statement: &Statement| statement.testimony == Testimony::Denied;
-        if inquiry.verdict() != Provenance::Explained && inquiry.others.values().any(is_denied) {
-            self.pass_on(chain, vote).await;
-        }
-        Some(inquiry)
-    }
-
-    async fn pass_on(&self, chain: &WatchedChain, vote: &SignedVote) {
-        let call = CheckCall::Examine(chain.id.clone(), chain.encode(vote));
-        self.ask_holders(chain, &call).await.count().await;
+        let concerns_peers = |inquiry: &Inquiry| {
+            inquiry.verdict() != Provenance::Explained && inquiry.others.values().any(is_denied)
+        };
+        self.inquire(chain, vote, concerns_peers).await
     }
 
     /// Takes a vote that a peer could not explain.
     pub(super) async fn adopt(&self, chain: &WatchedChain, vote: &SignedVote) {
         match self.testify(chain, vote.claim()).await.map(|own| own.testimony) {
             Some(Testimony::Denied | Testimony::Unknown) if !chain.gate.is_suspended() => {
+                // The peer that sent the vote may not reach all cosigners that this one reaches.
                 let knows_foreign_vote = || chain.observations().foreign.height().is_some();
                 let knew = knows_foreign_vote();
-                self.examine_here(chain, vote).await;
-
-                // The peer that sent the vote may not reach all cosigners that this one reaches.
-                if !knew && knows_foreign_vote() {
-                    self.pass_on(chain, vote).await;
-                }
+                self.inquire(chain, vote, |_| !knew && knows_foreign_vote()).await;
             }
             Some(Testimony::Denied | Testimony::Unknown | Testimony::Expected) => {
                 chain.update_sightings(|sightings| sightings.votes.settle(vote));
@@ -127,9 +116,16 @@ impl ChainChecker {
         Some(self.collect(chain, own, &call, |_| {}).await)
     }
 
-    async fn examine_here(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {
+    async fn inquire(
+        &self,
+        chain: &WatchedChain,
+        vote: &SignedVote,
+        should_pass_on: impl FnOnce(&Inquiry) -> bool,
+    ) -> Option<Inquiry> {
         let hrs = vote.fields().hrs();
-        let is_known = chain.sightings.borrow().votes.settled() == Some(vote);
+        let is_unexplained = || chain.sightings.borrow().votes.unexplained().contains(vote);
+        let was_unexplained = is_unexplained();
+        let was_settled = chain.sightings.borrow().votes.settled() == Some(vote);
         let record = |inquiry: &Inquiry| {
             let (own, verdict) = (inquiry.own.testimony, inquiry.verdict());
             chain.update_sightings(|sightings| sightings.votes.record(vote, own, verdict));
@@ -142,17 +138,28 @@ impl ChainChecker {
         let call = CheckCall::Testify(chain.id.clone(), chain.encode(vote));
         let inquiry = self.collect(chain, own, &call, record).await;
 
-        if inquiry.own.testimony == Testimony::Denied {
-            match ForeignVote::prove(vote, &inquiry.own, &inquiry.others) {
-                Some(proof) => self.suspend(chain, proof),
-                None if inquiry.verdict() == Provenance::Unconfirmed && !is_known => {
-                    chain.report_unconfirmed(hrs);
-                }
-                None => {}
-            }
+        let denies = inquiry.own.testimony == Testimony::Denied;
+        if denies && let Some(proof) = ForeignVote::prove(vote, &inquiry.own, &inquiry.others) {
+            self.suspend(chain, proof);
         }
-        // The engine gets the suspension first, so that it signs nothing in between.
-        record(&inquiry);
+        let is_news = (denies || was_unexplained) && !was_settled;
+        if is_news && inquiry.verdict() == Provenance::Unconfirmed {
+            chain.report_unconfirmed(hrs);
+        }
+
+        // A suspended cosigner forwards requests, so a foreign vote stays unexplained and withholds
+        // them until the peers are suspended too.
+        let waits_for_peers = inquiry.verdict() == Provenance::Foreign && is_unexplained();
+        if !waits_for_peers {
+            record(&inquiry);
+        }
+        if should_pass_on(&inquiry) {
+            let call = CheckCall::Examine(chain.id.clone(), chain.encode(vote));
+            self.ask_holders(chain, &call).await.count().await;
+        }
+        if waits_for_peers {
+            record(&inquiry);
+        }
         Some(inquiry)
     }
 
@@ -167,6 +174,10 @@ impl ChainChecker {
         }
 
         if chain.mode.is_enforced() {
+            // The suspension cancels a first check, which must not take the vote with it.
+            if !chain.gate.is_suspended() {
+                chain.update_sightings(|sightings| sightings.votes.add_unexplained(proof.vote()));
+            }
             // The send fails only if this process is stopping. The next process finds the vote
             // again.
             let _ =

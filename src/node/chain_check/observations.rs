@@ -85,6 +85,10 @@ impl WatchedChain {
         }
 
         let checked = blocks.compared().map_or(0, |heights| heights.to);
+        // A peer is reading on, so its RPC counts from now on.
+        if self.turn.borrow().is_none() && observations.progress.has_moved_to(checked) {
+            observations.latest = None;
+        }
         let tip = signed.max(observations.latest).unwrap_or(0);
         observations.progress.note(Sample { at: Instant::now(), tip, checked });
         observations.unread = blocks.recent_unknown().last();

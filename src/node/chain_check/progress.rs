@@ -30,6 +30,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn has_moved_to(&self, checked: i64) -> bool {
+        self.0.back().is_some_and(|last| last.checked != checked)
+    }
+
     /// The last height that was checked, if the check is not keeping up.
     pub(super) fn stalled_height(&self) -> Option<i64> {
         let (earlier, now) = self.0.front().zip(self.0.back())?;

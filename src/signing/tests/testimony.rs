@@ -125,6 +125,18 @@ fn unexplained_vote_withholds_shares_and_approvals_and_is_not_forwarded() {
 }
 
 #[test]
+fn vote_in_doubt_stops_only_the_steps_up_to_it() {
+    for (holding, asked) in [(&[2][..], 2), (&[2, 3], 1)] {
+        let mut cluster = Cluster::new(2, 3);
+        let in_doubt = Some(precommit(5, 1, 6).hrs());
+        hold_on(&mut cluster, holding, Hold { in_doubt, ..Hold::default() });
+
+        let is_signed = [5, 6].map(|height| cluster.signs(id(asked), precommit(height, 1, 6)));
+        assert_eq!(is_signed, [false, true], "{holding:?}");
+    }
+}
+
+#[test]
 fn nothing_is_signed_at_or_below_a_seen_vote_or_at_a_held_height() {
     let mut cluster = Cluster::new(2, 3);
     let highest_seen = Some(precommit(5, 1, 6).hrs());

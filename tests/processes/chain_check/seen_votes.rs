@@ -280,10 +280,14 @@ fn idle_cosigner_at_height_one_is_not_taken_for_staged_by_an_export() {
     let mut rig = Rig::without_rpc(ClusterSpec::new(2, 3).begin("--state-height", 1));
     rig.start_all();
     rig.cluster.wait_all_ready();
-    rig.cluster.kill(3);
-    rig.sign(4);
-    rig.cluster.start(3);
-    rig.cluster.wait_all_ready();
+
+    // A signature would be replicated, and cosigner 3 could catch up with it.
+    for id in [1, 2] {
+        rig.cluster.terminate(id);
+        run_ok(rig.cluster.home(id), &["state", "raise", "--height", "4"], "");
+        rig.cluster.start(id);
+        rig.cluster.wait_all_ready();
+    }
     rig.cluster.wait_peers_connected();
     assert_eq!(rig.status(3)["watermark"]["height"], 1);
 

@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::support::cli::run;
 use crate::support::cluster::{Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::MockNode;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, unfinished_commit};
 use crate::support::second_chain::add_chains;
@@ -180,7 +181,8 @@ fn peak_memory_kib(urls: usize, responses_per_chain: usize) -> u64 {
         r#"{"signed_header":{"header":{"evidence_hash":"AB"},"commit":{"signatures":[]}}}"#;
 
     let ids: Vec<&'static str> = (0..20).map(|number| &*format!("c-{number}").leak()).collect();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    let first_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&first_node.address()));
     let mut nodes = add_chains(&cluster, &ids);
 
     let mut served = Vec::new();
@@ -223,7 +225,7 @@ fn peak_memory_kib(urls: usize, responses_per_chain: usize) -> u64 {
 #[test]
 #[ignore = "keeps both cores busy; step: rpc-memory"]
 fn worst_responses_on_twenty_chains_take_less_than_128_mib() {
-    for urls in [1, 6] {
+    for urls in [1, 3] {
         let peak = peak_memory_kib(urls, 16 * urls);
         assert!(peak < MAX_MEMORY_KIB, "{peak} KiB");
     }

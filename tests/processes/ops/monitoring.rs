@@ -136,6 +136,9 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
         let ending = mock_node.ask(&NodeRequest::new(kind, 1, [1; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
     }
+    // The RPC does not follow, so the chain check falls behind.
+    mock_node.ask(&NodeRequest::new(Kind::Precommit, 8, [1; 32]), TIMEOUT);
+    wait_finding(&cluster, 1, "chain_check_blind");
     let prometheus =
         Prometheus::start(&fs::read_to_string(ALERTS).unwrap(), &ops_addresses(&cluster));
 

@@ -79,7 +79,8 @@ where
         }
     }
 
-    fn is_unexplained(&self, vote: &V) -> bool {
+    /// Whether a vote with these fields is waiting for answers.
+    pub fn is_unexplained(&self, vote: &V) -> bool {
         self.unexplained.iter().any(|other| other.as_ref() == vote.as_ref())
     }
 

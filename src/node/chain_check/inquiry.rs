@@ -123,7 +123,7 @@ impl ChainChecker {
         should_pass_on: impl FnOnce(&Inquiry) -> bool,
     ) -> Option<Inquiry> {
         let hrs = vote.fields().hrs();
-        let is_unexplained = || chain.sightings.borrow().votes.unexplained().contains(vote);
+        let is_unexplained = || chain.sightings.borrow().votes.is_unexplained(vote);
         let was_unexplained = is_unexplained();
         let was_settled = chain.sightings.borrow().votes.settled() == Some(vote);
         let record = |inquiry: &Inquiry| {

@@ -1,7 +1,7 @@
 //! Parses a JSON stream, and keeps only the parts that a [`Shape`] names.
 //!
 //! An RPC is not trusted, and a block has tens of megabytes. The memory that a reply takes
-//! therefore depends on its shape alone, and never on its size or content.
+//! is therefore bounded by its shape, whatever its size or content.
 
 mod bounded;
 

@@ -99,6 +99,7 @@ pub(super) fn without_lifted_suspensions(
         }
         // A suspension hides whether the chain was also removed from the settings.
         let reason = (!peer.is_served).then_some(InactiveReason::LeftOut);
+        // Activating the record first drops the height of its suspension.
         let record = peer.record.clone().with_inactive_reason(None).with_inactive_reason(reason);
         PeerReport { record, is_served: false }
     };

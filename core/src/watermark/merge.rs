@@ -174,7 +174,7 @@ fn merged_inactive_reason(
         return Some(InactiveReason::HandedOver);
     }
 
-    // No operator sets a suspension on all cosigners, so an active peer may just have missed it.
+    // Each cosigner suspends its key by itself, so an active peer may just have missed the vote.
     let suspended = inactive.iter().filter(|record| record.suspended_at().is_some());
     if is_confirmed(suspended.count()) {
         return Some(InactiveReason::LeftOut);

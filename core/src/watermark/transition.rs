@@ -135,7 +135,7 @@ pub enum Refusal {
     /// The key is staged, left out, handed over or suspended.
     #[error("the key is not active")]
     Inactive,
-    /// A key that is inactive for another reason than a suspension cannot be resumed.
+    /// A staged, left-out or handed-over key cannot be resumed.
     #[error("the key is not suspended")]
     NotSuspended,
     /// The event would activate a key that is already active.

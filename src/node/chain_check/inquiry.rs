@@ -20,7 +20,7 @@ use crate::node::runtime::event::Event;
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
 
-/// Peers on any continent answer within this time. After it, the vote counts as unexplained.
+/// Longer than a round trip between continents. After it, an undecided vote is unexplained.
 const USUAL_ANSWER_TIME: Duration = Duration::from_millis(500);
 
 /// This cosigner's statement, and the peers' statements that were needed for a verdict.
@@ -174,7 +174,7 @@ impl ChainChecker {
         }
 
         if chain.mode.is_enforced() {
-            // The suspension cancels a first check, which must not take the vote with it.
+            // Store the vote first, because the suspension cancels a first check in this inquiry.
             if !chain.gate.is_suspended() {
                 chain.update_sightings(|sightings| sightings.votes.add_unexplained(proof.vote()));
             }
@@ -208,7 +208,7 @@ impl ChainChecker {
             let Some((member, reply)) = next else { break };
             let statement = match reply {
                 PeerReply::Given(CheckReply::Statement(statement)) => Some(statement),
-                // It can sign, so waiting for it to answer would stop the cluster.
+                // An older release can sign but never answers, so it counts as unable to tell.
                 PeerReply::UnknownCall => Some(Statement {
                     member,
                     incarnations: BTreeMap::new(),

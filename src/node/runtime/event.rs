@@ -13,7 +13,7 @@ use crate::signing::{Input, RawVerdict, Snapshot, Verdict};
 use crate::types::{ChainId, Incarnation, MemberId};
 
 /// An event for the engine. Peer messages arrive on a separate channel.
-#[expect(clippy::large_enum_variant, reason = "boxing `Input` would allocate for each write")]
+#[expect(clippy::large_enum_variant, reason = "boxing `Input` would allocate for each input")]
 pub(in crate::node) enum Event {
     /// A node's signing request, with the channel for the verdict.
     Sign(ChainId, SignRequest, oneshot::Sender<Verdict>),

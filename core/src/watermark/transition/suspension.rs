@@ -32,7 +32,7 @@ pub(super) fn suspend(own: &Record, vote: &Fields, now: UnixMillis) -> Result<Re
 }
 
 /// Activates a suspended key. The watermark moves to the end of `height`, or of its current height
-/// if that is greater. A key that missed the suspension rises too, unless it is at `height`.
+/// if that is greater. An active key's watermark rises too, if it is below `height`.
 pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Record, Refusal> {
     let own_height = own.hrs().map(|hrs| hrs.height);
     if own.state().is_active() && own_height >= Some(height) {
@@ -71,7 +71,7 @@ pub(super) fn resumed_through(
         }
         _ => None,
     };
-    // A cosigner that is within that height can still be suspended by a vote there.
+    // Exclude that height: a cosigner that is signing it can still find a foreign vote there.
     let vouched = continues_at.and_then(|height| Height::new(height.get() - 1).ok());
 
     let known = peer_records(event).into_iter().chain(own).filter_map(Record::resumed_through);
@@ -92,7 +92,7 @@ pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Opt
 /// handed over.
 pub(super) fn carry_over(own: &Record, next: Record, event: Event<'_>) -> Record {
     let Some(own_height) = own.suspended_at() else { return next };
-    // This suspension may have been lifted, so it must stand for any later one from now on.
+    // Keep the latest suspension, so that the lifting of an earlier one cannot end it.
     let reported = peer_records(event).into_iter().filter_map(Record::suspended_at);
     let height = reported.fold(own_height, Height::max);
     let is_command = matches!(

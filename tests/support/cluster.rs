@@ -294,7 +294,7 @@ impl Cluster {
             let path = self.home(id).join("cosigner.toml");
             let mut text = fs::read_to_string(&path).unwrap().replace("validator = []\n", "");
             text.push_str(&format!(
-                "\n[[validator]]\nchain_id = \"{CHAIN}\"\naddress = \"{address}\"\n"
+                "\n[[validator]]\nchain_id = \"{chain}\"\naddress = \"{address}\"\n"
             ));
             fs::write(&path, text).unwrap();
         }
@@ -505,6 +505,15 @@ impl Cluster {
     pub fn wait_peers_connected(&self) {
         let all_linked = || self.ids().into_iter().all(|id| self.is_linked(id));
         wait::until(TIMEOUT, || "all members to be connected".into(), all_linked);
+    }
+
+    /// Waits until a cosigner has noticed that these peers are offline.
+    pub fn wait_offline(&self, id: usize, peers: &[usize]) {
+        let has_noticed = || {
+            let status = self.status(id);
+            peers.iter().all(|peer| status["members"][peer - 1]["connected"] == false)
+        };
+        wait::until(TIMEOUT, || format!("cosigner {id} to lose {peers:?}"), has_noticed);
     }
 
     /// Waits until all running cosigners agree on a running leader, and returns its ID.

@@ -33,8 +33,13 @@ pub struct Rig {
 impl Rig {
     /// Creates a stopped cluster without the `rpc` setting. The chain has one block.
     pub fn without_rpc(spec: ClusterSpec) -> Self {
+        Self::with_node(|address| spec.shared_node(address))
+    }
+
+    /// Like [`Self::without_rpc`]. `spec` gets the node's address, and decides who dials it.
+    pub fn with_node(spec: impl FnOnce(&str) -> ClusterSpec) -> Self {
         let mut mock_node = MockNode::listen();
-        let cluster = Cluster::new(spec.shared_node(&mock_node.address()));
+        let cluster = Cluster::new(spec(&mock_node.address()));
         mock_node.verify_with(cluster.public_key());
 
         let file = fs::read(cluster.directory().join("priv_validator_key.json")).unwrap();

@@ -107,13 +107,16 @@ fn vote_is_held_while_a_frozen_peer_is_being_asked() {
     rig.refuses(5);
 }
 
-/// Cosigner 1 reads the blocks while it is cut off, and the others sign.
+/// Cosigner 1 reads the blocks while it is cut off, and the others sign. It must not learn of their
+/// votes in another way: from the node, or from a link that delivers them when the cut heals.
 fn partitioned() -> (Rig, Network) {
-    let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
+    let rig = Rig::with_node(|node| ClusterSpec::new(2, 3).validator(2, node).validator(3, node));
     set_rpc(&rig.cluster, 1, &rig.url);
     let network = Network::proxied(&rig.cluster);
     let rig = checked(rig);
+
     network.cut_off(1);
+    rig.cluster.wait_offline(1, &[2, 3]);
     (rig, network)
 }
 

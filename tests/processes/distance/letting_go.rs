@@ -17,11 +17,7 @@ fn cut_off_standby_lets_go_of_the_node_every_time() {
     signs(&mut node, 1);
 
     sites.network.cut_off(2);
-    let has_noticed = || {
-        let members = cluster.status(2)["members"].as_array().unwrap().clone();
-        members.iter().all(|member| member["id"] == 2 || member["connected"] == false)
-    };
-    wait::until(TIMEOUT, || "cosigner 2 to lose its peers".into(), has_noticed);
+    cluster.wait_offline(2, &[1, 3]);
 
     for height in 2..=4 {
         force_holder(cluster, &mut node, 2);

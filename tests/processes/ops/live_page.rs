@@ -42,38 +42,35 @@ const CONTRAST: &str = "(() => {
 /// A mock node that votes continuously.
 struct VotingNode {
     should_stop: Arc<AtomicBool>,
-    /// Set this to make the node skip one height.
-    should_skip: Arc<AtomicBool>,
     thread: JoinHandle<()>,
 }
 
 impl VotingNode {
-    fn start(mut mock_node: MockNode) -> Self {
+    fn start(mut mock_node: MockNode, first_height: i64) -> Self {
         let should_stop = Arc::<AtomicBool>::default();
-        let should_skip = Arc::<AtomicBool>::default();
         let stop_flag = Arc::clone(&should_stop);
-        let skip_flag = Arc::clone(&should_skip);
 
         let votes = move || {
-            for height in (1..).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
-                if skip_flag.swap(false, Ordering::Relaxed) {
-                    continue;
-                }
-                for kind in [Kind::Prevote, Kind::Precommit] {
-                    // A vote may fail on a busy machine, which the page then shows.
-                    mock_node.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
-                }
-                thread::sleep(Duration::from_millis(40));
+            for height in (first_height..).take_while(|_| !stop_flag.load(Ordering::Relaxed)) {
+                vote(&mut mock_node, height);
             }
         };
 
-        Self { should_stop, should_skip, thread: thread::spawn(votes) }
+        Self { should_stop, thread: thread::spawn(votes) }
     }
 
     fn stop(self) {
         self.should_stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap();
     }
+}
+
+/// Runs one height. A vote may fail on a busy machine, which the page then shows.
+fn vote(mock_node: &mut MockNode, height: i64) {
+    for kind in [Kind::Prevote, Kind::Precommit] {
+        mock_node.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
+    }
+    thread::sleep(Duration::from_millis(40));
 }
 
 /// The page reports each problem while a cluster signs and loses cosigners.
@@ -95,24 +92,27 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
 
     // A cosigner without a node still shows the whole cluster.
     browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
-    let voting = VotingNode::start(mock_node);
-    let has_votes =
-        || browser.eval("document.querySelectorAll('.votes > .signed').length > 60") == true;
-    wait::until(TIMEOUT, || "60 votes".into(), has_votes);
-    browser.wait_shown(&["sends requests to cosigner 2", "votes signed, median"]);
+
+    // The page shows the last 100 heights. The chain stays below that until the gap has been
+    // examined, so that the gap cannot scroll away from a slow browser.
+    (1..=70).for_each(|height| vote(&mut mock_node, height));
+    let shows_route = || {
+        // A cosigner disconnects from a node that is silent for long.
+        mock_node.ask_public_key(TIMEOUT);
+        browser.eval("document.body.innerText.includes('sends requests to cosigner 2')") == true
+    };
+    wait::until(TIMEOUT, || "the route of a request".into(), shows_route);
+    browser.wait_shown(&["of 70 votes signed, median"]);
+    assert!(
+        browser.eval("document.querySelectorAll('.votes > .signed').length").as_u64() > Some(0)
+    );
     browser.screenshot("light");
 
-    voting.should_skip.store(true, Ordering::Relaxed);
-    browser.wait_shown(&["votes were missed", "Run cosigner explain"]);
+    (72..=80).for_each(|height| vote(&mut mock_node, height));
+    browser.wait_shown(&["votes were missed", "Run cosigner explain", "of 80 votes signed"]);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
 
     // Use only the keyboard to select the newest vote, move to an older one, and open its details.
-    // That vote must not be the skipped one.
-    let newest_are_signed =
-        "document.querySelectorAll('.votes > .signed:nth-last-child(-n + 5)').length";
-    let is_past_the_gap = || browser.eval(newest_are_signed) == 5;
-    wait::until(TIMEOUT, || "5 votes after the gap".into(), is_past_the_gap);
-
     while browser.eval("document.activeElement.parentNode.className") != "votes" {
         browser.press("Tab");
     }
@@ -124,6 +124,7 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     browser.press("Enter");
     browser.wait_shown(&["watermark written in"]);
 
+    let voting = VotingNode::start(mock_node, 81);
     browser.emulate_screen(1100, true);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);

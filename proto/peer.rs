@@ -190,6 +190,18 @@ pub struct Given {
     /// Releases without membership changes send 0, which never counts as agreement.
     #[prost(uint32, tag = "4")]
     pub signers: u32,
+    /// Absent if the sender cannot tell.
+    #[prost(message, optional, tag = "5")]
+    pub predecessor: ::core::option::Option<Predecessor>,
+}
+/// The incarnation that the sender had recorded for the receiver directly before the one that asks.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Predecessor {
+    #[prost(message, optional, tag = "1")]
+    pub incarnation: ::core::option::Option<Incarnation>,
+    /// The sender's current process was connected to that incarnation.
+    #[prost(bool, tag = "2")]
+    pub seen_running: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownWatermark {
@@ -257,6 +269,9 @@ pub struct Standing {
     /// The peer incarnations that the sender has recorded. Sent when a link comes up.
     #[prost(message, repeated, tag = "4")]
     pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
+    /// The sender reports `Given.predecessor`. Earlier releases do not.
+    #[prost(bool, tag = "5")]
+    pub confirms_stops: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ShareRequest {

@@ -34,7 +34,9 @@ pub use coordinator::{Coordinator, Origin};
 pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
 pub use cosigner_core::participant::{InitialChainState, Participant};
 pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
-pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
+pub use cosigner_core::state_current::{
+    DiskAtStart, Holders, PlannedStop, Start, StateCurrent, StopRecord,
+};
 pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
     RecoverySnapshot, Replica, Snapshot,

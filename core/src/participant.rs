@@ -22,6 +22,7 @@ mod nonce_pool;
 mod observed_height;
 mod pending_response;
 mod preconditions;
+mod predecessors;
 mod promises;
 mod raw_shares;
 mod testimony;
@@ -98,6 +99,7 @@ pub struct Participant {
     /// How many admitted requests are being computed on another thread.
     computing: HashMap<(Caller, ChainId), usize>,
     chains: BTreeMap<ChainId, ChainState>,
+    predecessors: predecessors::Predecessors,
 }
 
 /// An admitted share request: the record to write before any share leaves, and the shares to
@@ -176,6 +178,7 @@ impl Participant {
 
         let chains = chains.into_iter().map(chain_state).collect();
         Self {
+            predecessors: predecessors::Predecessors::default(),
             me,
             incarnation,
             incarnations,

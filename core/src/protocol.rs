@@ -283,7 +283,18 @@ pub enum RecoveryBody<I = (MemberId, Incarnation)> {
         /// The members whose machines were replaced. Their recorded incarnations are signed under a
         /// certificate that the receiver does not know as theirs.
         replaced: BTreeMap<MemberId, CertificatePin>,
+        /// `None` if the sender cannot tell, or is an older release.
+        predecessor: Option<Predecessor>,
     },
+}
+
+/// The incarnation that a peer had recorded for a cosigner directly before the one that is asking.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Predecessor {
+    /// That earlier incarnation.
+    pub incarnation: Incarnation,
+    /// Whether the peer's current process was connected to it.
+    pub was_seen_running: bool,
 }
 
 impl<I> RecoveryAnswer<I> {
@@ -291,9 +302,23 @@ impl<I> RecoveryAnswer<I> {
     pub fn map<J>(self, mut convert: impl FnMut(I) -> J) -> RecoveryAnswer<J> {
         let body = match self.body {
             RecoveryBody::Refused(later) => RecoveryBody::Refused(convert(later)),
-            RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
+            RecoveryBody::Given {
+                incarnation,
+                watermarks,
+                incarnations,
+                signers,
+                replaced,
+                predecessor,
+            } => {
                 let incarnations = incarnations.into_iter().map(convert).collect();
-                RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced }
+                RecoveryBody::Given {
+                    incarnation,
+                    watermarks,
+                    incarnations,
+                    signers,
+                    replaced,
+                    predecessor,
+                }
             }
         };
         RecoveryAnswer { asked: self.asked, body }

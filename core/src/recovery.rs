@@ -25,9 +25,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
-use crate::state_current::{Adoption, RecoveryPlan};
+use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Mark, Transition, without_limits_lifted_here};
+use crate::watermark::{JumpLimit, Mark, PeerReport, Transition, without_limits_lifted_here};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
 pub use unserved::{UnconfiguredChain, UnservedChains, UnservedKey};
@@ -67,6 +67,20 @@ pub fn known_signers(participant: &Participant, unserved: &UnservedChains) -> Kn
     KnownSigners::from_keys(participant.signers().chain(unserved.signers()))
 }
 
+/// Decides whether a stopping cosigner writes a stop record. `online` are the connected peers with
+/// proven disks, and `able` are those of them whose release can confirm a stop.
+pub fn plan_stop(
+    participant: &Participant,
+    unserved: &UnservedChains,
+    online: &BTreeSet<MemberId>,
+    able: &BTreeSet<MemberId>,
+) -> Option<PlannedStop> {
+    let signers = known_signers(participant, unserved);
+    let stop = PlannedStop::new(participant.incarnation(), &signers, online, able);
+    // With a threshold that tolerates a malicious cosigner, the confirmers could not sign anyway.
+    stop.filter(|_| participant.is_state_current() && participant.required_limit_reports() == 1)
+}
+
 impl Recovery {
     /// Starts a recovery for this cosigner's new incarnation.
     pub fn new(me: MemberId, plan: RecoveryPlan, incarnation: Incarnation) -> Self {
@@ -78,6 +92,7 @@ impl Recovery {
     pub const fn retry_plan(&self) -> RecoveryPlan {
         let mut plan = self.plan;
         plan.is_operator_trusted = false;
+        plan.resumption = None;
         plan
     }
 
@@ -107,12 +122,50 @@ impl Recovery {
             known_signers(participant, unserved),
             participant.required_limit_reports(),
         );
-        Some(self.answers.add_answer(from, answer, participant.incarnations()))
+        Some(match self.answers.add_answer(from, answer, participant.incarnations()) {
+            Progress::Wait if self.is_confirmed(participant, now) => Progress::Enough,
+            progress => progress,
+        })
     }
 
     /// Whether there are enough answers to adopt them.
     pub fn is_enough(&self, participant: &Participant, now: UnixMillis) -> bool {
+        self.is_confirmed(participant, now) || self.is_complete(participant, now)
+    }
+
+    /// Whether the answers cover everything that a stale disk could lack.
+    fn is_complete(&self, participant: &Participant, now: UnixMillis) -> bool {
         self.answers.is_enough() && !self.waits_for_confirmation(participant, now)
+    }
+
+    /// Whether the peers have confirmed a planned stop, so that this disk is current.
+    fn is_confirmed(&self, participant: &Participant, now: UnixMillis) -> bool {
+        // Too few peers have answered to tell whether a limit is a leftover, or one that a `state`
+        // command has set on a later copy of this disk. The boot record rules out the latter.
+        self.plan.resumption.is_some_and(|resumption| {
+            self.answers.confirms(resumption)
+                && (resumption.has_boot_record || !self.reports_new_limit(participant, now))
+        })
+    }
+
+    fn reports_new_limit(&self, participant: &Participant, now: UnixMillis) -> bool {
+        participant.keys().into_iter().any(|(chain, key)| {
+            let reports = self.answers.reports_for(&chain, &key, now);
+            participant.readable_record(&chain, &key).is_none_or(|(own, _)| {
+                without_limits_lifted_here(own, &reports).iter().any(|peer| peer.restricts(own))
+            })
+        })
+    }
+
+    /// The confirmers that have not answered yet. Empty if the planned stop cannot be confirmed.
+    pub fn awaited_confirmers(&self) -> BTreeSet<MemberId> {
+        let Some(resumption) = self.plan.resumption else { return BTreeSet::new() };
+        let confirmation = |member: &MemberId| self.answers.confirmation(*member, resumption);
+
+        let mut confirmers = resumption.stop.confirmers();
+        let is_declined = confirmers.iter().any(|member| confirmation(member) == Some(false));
+        confirmers.retain(|member| !is_declined && confirmation(member).is_none());
+        confirmers
     }
 
     /// Whether enough peers have answered, but a missing answer could still confirm a limit or a
@@ -127,7 +180,7 @@ impl Recovery {
 
     /// Adopts the highest watermark on this disk or in the answers for every chain and key, and the
     /// highest incarnation of every peer. It proceeds without enough answers only if the operator
-    /// vouches for the disk.
+    /// vouches for the disk, or if the peers have confirmed a planned stop.
     ///
     /// # Errors
     /// [`AdoptError`]. `participant` and `unserved` are then unchanged.
@@ -137,8 +190,9 @@ impl Recovery {
         unserved: &mut UnservedChains,
         now: UnixMillis,
     ) -> Result<AdoptedRecords, AdoptError> {
-        let is_incomplete = !self.is_enough(participant, now);
-        if is_incomplete && !self.plan.is_operator_trusted {
+        let is_incomplete = !self.is_complete(participant, now);
+        let is_confirmed = self.is_confirmed(participant, now);
+        if is_incomplete && !self.plan.is_operator_trusted && !is_confirmed {
             return Err(AdoptError::TooFewAnswers);
         }
 
@@ -160,13 +214,16 @@ impl Recovery {
         }
 
         let keys = participant.keys().into_iter();
-        // Only a start on a trusted disk gets here with incomplete answers.
         let merged = |(chain, key)| {
             let mut reports = reports(&chain, &key);
             if let Some((record, _)) =
                 participant.readable_record(&chain, &key).filter(|_| is_incomplete)
             {
                 reports = without_limits_lifted_here(record, &reports);
+                // A confirmed stop leaves the key as it was, like any restart of the process.
+                let leftovers =
+                    reports.iter_mut().filter(|peer| is_confirmed && peer.restricts(record));
+                leftovers.for_each(PeerReport::drop_limits);
             }
             participant.merge(&chain, &reports, 0, now).map(|transition| (chain, transition))
         };

@@ -7,7 +7,7 @@
 //! 2. [`DiskAtStart::start`]: a cosigner in a cluster, if the boot record of this boot proves its
 //!    disk.
 //! 3. [`Adoption::complete`]: a cosigner in a cluster, once state recovery has enough answers and
-//!    has written what they report.
+//!    has written what they report. After a planned stop, fewer are enough (see [`StopRecord`]).
 //!
 //! These are pure functions, and they trust the evidence that the caller has read. They cannot
 //! detect a VM snapshot with memory, which also restores the boot record and the receipt.
@@ -19,6 +19,7 @@
 //! disk. A chain is *served* if this process signs for it.
 
 mod standalone;
+mod stop_record;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,8 @@ use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, file_name};
 
 pub use standalone::{StandaloneDisk, WriteCounts};
+pub(crate) use stop_record::Resumption;
+pub use stop_record::{PlannedStop, StopRecord};
 pub use verdict::{Rollback, Verdict};
 
 /// The name under which a boot record counts the writes of a cosigner's incarnation records.
@@ -96,6 +99,7 @@ pub struct RecoveryPlan {
     pub(crate) needed: usize,
     is_lost: bool,
     pub(crate) is_operator_trusted: bool,
+    pub(crate) resumption: Option<Resumption>,
 }
 
 impl RecoveryPlan {
@@ -108,6 +112,11 @@ impl RecoveryPlan {
     /// Whether the operator vouches for this disk, so that the cosigner need not wait for answers.
     pub const fn is_operator_trusted(self) -> bool {
         self.is_operator_trusted
+    }
+
+    /// The planned stop whose confirmers can end this recovery early.
+    pub fn planned_stop(self) -> Option<PlannedStop> {
+        self.resumption.map(|resumption| resumption.stop)
     }
 }
 
@@ -177,6 +186,8 @@ pub struct DiskAtStart<'a> {
     /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and there is
     /// a location for a boot record.
     pub never_restored_since: Option<BootId>,
+    /// Present if this disk's incarnation has ended with a planned stop.
+    pub stop_record: Option<StopRecord>,
 }
 
 impl DiskAtStart<'_> {
@@ -198,22 +209,35 @@ impl DiskAtStart<'_> {
     /// Decides whether the cosigner may sign immediately, or must run state recovery first.
     pub fn start(&self, holders: &Holders) -> Start {
         let (is_lost, is_operator_trusted) = match self.verdict() {
-            Verdict::Current if !self.is_vouched_for => {
-                return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER);
-            }
             // Another machine may still have a boot record that proves an image of this disk. So
             // the peers must learn of a new incarnation, although the start does not wait for them.
-            Verdict::Current => (false, true),
+            Verdict::Current if self.is_vouched_for => (false, true),
+            // The stop record may be in an image of this disk, so its confirmers must learn of a new
+            // incarnation before anything more is signed.
+            Verdict::Current if self.stop_record.is_some() => {
+                (false, self.never_restored_since.is_some())
+            }
+            Verdict::Current => return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER),
             Verdict::Unverified { .. } => (false, self.is_trusted_after_reboot()),
             Verdict::Lost | Verdict::RolledBack(_) => (true, false),
         };
 
+        // It could not report a damaged file to its peers, whether or not it serves that chain.
+        let is_lost = is_lost || self.has_damaged;
+
         Start::StateRecovery(RecoveryPlan {
             needed: holders.answers_needed(self.is_replacement),
-            // It could not report a damaged file to its peers, whether or not it serves that chain.
-            is_lost: is_lost || self.has_damaged,
+            is_lost,
             is_operator_trusted,
+            resumption: self.resumption(is_lost),
         })
+    }
+
+    fn resumption(&self, is_lost: bool) -> Option<Resumption> {
+        let Self { tag, stop_record, is_vouched_for, .. } = *self;
+        let record = tag.and(stop_record).filter(|_| !is_lost)?;
+        // The boot record that `state trust-disk` writes does not rule out a restored disk.
+        record.resume(&self.writes, self.is_proven()).filter(|_| !is_vouched_for)
     }
 
     /// Whether the verdict is [`Verdict::Current`].

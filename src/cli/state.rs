@@ -337,6 +337,18 @@ pub(in crate::cli) fn open_disk<'t>(
     Ok(disk)
 }
 
+/// Warns that an image from a planned stop could resume without the limit that a command is setting.
+fn warn_of_confirmers(locked: &LockedState) {
+    if let Some(record) = locked.incarnations.as_ref().and_then(|stored| stored.stop_record) {
+        crate::cli::note(format_args!(
+            "cosigner: also stop {} and run this command there. This cosigner was stopped while \
+             others were offline, so an earlier image of its disk could otherwise sign what this \
+             command forbids.",
+            crate::types::name_members(&record.confirmers())
+        ));
+    }
+}
+
 const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this cosigner's last \
      start. If the cosigner runs in a container with a mount for the boot record, give this \
      command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before this \

@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cosigner_core::state_current::StopRecord;
+
 use crate::protocol::{
     Certificates, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
 };
@@ -29,6 +31,9 @@ const TAG: &[u8] = b"tag";
 /// their tag proves nothing here, and the first start after an upgrade asks the peers. A release
 /// that changes what state recovery must learn has to rename this key.
 const TAG_COPY: &[u8] = b"tag 2";
+/// The [`StopRecord`] with which the current incarnation has ended. The tag is then only in
+/// [`TAG_COPY`], so that an older release does not continue that incarnation.
+const STOP_RECORD: &[u8] = b"stopped";
 /// The number of writes to these records (8 bytes, big-endian). The boot record tracks it.
 const SEQ: &[u8] = b"seq";
 /// The ID of the boot in which the operator ran `state trust-disk`. It is valid for one start in
@@ -57,6 +62,8 @@ pub struct StoredIncarnations {
     /// The tag that the boot record must also hold. It is `None` before the first state recovery,
     /// after the proof was invalidated, and after an older release has run.
     pub tag: Option<Tag>,
+    /// Present if the incarnation has ended with a planned stop, and must never sign again.
+    pub stop_record: Option<StopRecord>,
     /// How often these records were written.
     pub seq: u64,
     /// The boot in which the operator vouched for this disk, for one start.
@@ -78,12 +85,13 @@ pub struct StoredIncarnations {
 pub struct IncarnationStore {
     store: Store,
     seq: u64,
+    has_stopped: bool,
 }
 
 impl IncarnationStore {
     /// Continues from the write count that [`read_incarnations`] found.
     pub const fn new(store: Store, incarnations: &StoredIncarnations) -> Self {
-        Self { store, seq: incarnations.seq }
+        Self { store, seq: incarnations.seq, has_stopped: incarnations.stop_record.is_some() }
     }
 
     /// How often the records were written.
@@ -97,15 +105,30 @@ impl IncarnationStore {
     /// rolled-back disk above the counts in the boot record. An earlier `state trust-disk` no
     /// longer applies either.
     pub fn begin(&mut self, own: Incarnation) -> Result<(), StoreError> {
-        let batch = put_incarnation(Batch::new(), own).delete(NAMESPACE, TAG);
+        let batch = self.put_next(own).delete(NAMESPACE, TAG);
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, UNANNOUNCED))
     }
 
     /// Like [`Self::begin`], for a disk that the operator vouches for. The tag is kept to show that
     /// nothing has contradicted the disk, even if this start is interrupted.
     pub fn begin_operator_trusted(&mut self, own: Incarnation) -> Result<(), StoreError> {
-        let batch = put_incarnation(Batch::new(), own).put(NAMESPACE, UNANNOUNCED, &[1]);
+        let batch = self.put_next(own).put(NAMESPACE, UNANNOUNCED, &[1]);
         self.write(batch.delete(NAMESPACE, TRUSTED))
+    }
+
+    fn put_next(&mut self, own: Incarnation) -> Batch {
+        self.has_stopped = false;
+        put_incarnation(Batch::new(), own).delete(NAMESPACE, STOP_RECORD)
+    }
+
+    /// Durably ends the current incarnation. No boot record lets it sign again after this.
+    pub fn end(&mut self) -> Result<(), StoreError> {
+        self.write(Batch::new().delete(NAMESPACE, TAG))
+    }
+
+    /// Durably stores the record of a planned stop, after [`Self::end`].
+    pub fn record_stop(&mut self, record: &StopRecord) -> Result<(), StoreError> {
+        self.write(Batch::new().put(NAMESPACE, STOP_RECORD, &record.to_bytes()))
     }
 
     /// Durably stores incarnations of peers.
@@ -124,7 +147,8 @@ impl IncarnationStore {
     /// Durably records that this disk is proven: stores the new tag, and clears the rolled-back,
     /// trusted and lost flags. Write the tag to the boot record only after this returns.
     pub fn prove(&mut self, tag: &Tag) -> Result<(), StoreError> {
-        let batch = Batch::new().put(NAMESPACE, TAG, &tag.0).put(NAMESPACE, TAG_COPY, &tag.0);
+        let batch = Batch::new().put(NAMESPACE, TAG_COPY, &tag.0);
+        let batch = if self.has_stopped { batch } else { batch.put(NAMESPACE, TAG, &tag.0) };
         let batch = match BootId::present() {
             Ok(boot) => put_proven_in(batch, boot),
             // Without a boot ID, no later start can know that it is the first since a reboot.
@@ -157,7 +181,7 @@ impl IncarnationStore {
 /// Deletes the tag, so that no boot record proves this disk. A command does this before it writes
 /// watermarks, because the write raises the counts that reveal a rollback.
 pub fn put_unproven(batch: Batch) -> Batch {
-    batch.delete(NAMESPACE, TAG)
+    batch.delete(NAMESPACE, TAG).delete(NAMESPACE, TAG_COPY)
 }
 
 /// Marks the disk as rolled back, until state recovery completes.
@@ -333,9 +357,15 @@ pub fn read_incarnations(
         recorded.insert(member, decode_signed_incarnation(member, &bytes)?.check(known)?);
     }
 
+    // An older release leaves the record in place when it begins the next incarnation.
+    let stop_record = state.get(NAMESPACE, STOP_RECORD)?;
+    let stop_record = stop_record.and_then(|bytes| StopRecord::from_bytes(&bytes));
+    let stop_record = stop_record.filter(|record| record.incarnation() == own);
+
     let tag_copy = read_fixed(state, TAG_COPY, "this disk's tag")?;
     let tag = read_fixed(state, TAG, "this disk's tag")?;
-    let tag = tag.filter(|tag| Some(*tag) == tag_copy).map(Tag);
+    let tag = tag.filter(|tag| Some(*tag) == tag_copy);
+    let tag = if stop_record.is_some() { tag_copy } else { tag }.map(Tag);
     let seq = read_fixed(state, SEQ, "the incarnation write counter")?;
     let seq = seq.map_or(0, u64::from_be_bytes);
 
@@ -351,6 +381,7 @@ pub fn read_incarnations(
         own,
         recorded,
         tag,
+        stop_record,
         seq,
         trusted,
         proven_in,
@@ -440,6 +471,7 @@ mod tests {
             own,
             recorded,
             tag: None,
+            stop_record: None,
             seq: 0,
             trusted,
             proven_in: None,
@@ -475,6 +507,7 @@ mod tests {
             own: later,
             recorded,
             tag,
+            stop_record: None,
             seq: 5,
             trusted: None,
             proven_in,

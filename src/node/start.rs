@@ -379,13 +379,19 @@ impl RunningCosigner {
             try_to_give_up_leadership(raft).await;
         }
 
-        tokio::join!(self.finish(raft), RunningService::finish(service, SHUTDOWN_TIMEOUT)).0
+        // A reload keeps the boot record.
+        let may_reboot = matches!(outcome, Ok(None));
+        tokio::join!(
+            self.finish(raft, may_reboot),
+            RunningService::finish(service, SHUTDOWN_TIMEOUT)
+        )
+        .0
     }
 
     /// Stops in this order: the connections to the nodes, each after its current request; the
     /// signing engine with its links and writes; Raft. Returns `false` if the signing engine did
     /// not stop in time.
-    async fn finish(&self, raft: &watch::Receiver<Option<Raft>>) -> bool {
+    async fn finish(&self, raft: &watch::Receiver<Option<Raft>>, may_reboot: bool) -> bool {
         self.control.shut_down();
         let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
         while self.control.any_connected() && Instant::now() < deadline {
@@ -393,7 +399,7 @@ impl RunningCosigner {
         }
 
         let (sender, stopped) = oneshot::channel();
-        let finished = self.events.send(Event::Stop(sender)).is_err()
+        let finished = self.events.send(Event::Stop { may_reboot, stopped: sender }).is_err()
             || tokio::time::timeout(SHUTDOWN_TIMEOUT, stopped).await.is_ok();
         if !finished {
             warn!("the watermark writes did not finish in time: the disk is not responding");

@@ -221,6 +221,8 @@ pub struct Standing {
     /// current. Each is signed by the cosigner that it belongs to. They are sent when a link comes
     /// up, and when a state recovery restarts or completes.
     pub recorded: Vec<SignedIncarnation>,
+    /// Whether the sender's release can confirm a planned stop.
+    pub confirms_stops: bool,
 }
 
 impl Message {

@@ -20,8 +20,9 @@ use tracing::{error, warn};
 
 use super::error::PersistError;
 use super::inventory::Inventory;
+use crate::home::IncarnationStore;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
-use cosigner_core::state_current::INCARNATIONS;
+use cosigner_core::state_current::{INCARNATIONS, PlannedStop};
 
 /// How often to check for a removed boot record, and recreate it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
@@ -153,6 +154,22 @@ impl BootRecordWriter {
             }
         }
         Ok(())
+    }
+
+    /// Ends the incarnation with a stop record. All watermark writers must have exited.
+    pub fn record_stop(
+        mut self,
+        stop: PlannedStop,
+        store: &mut IncarnationStore,
+    ) -> Result<(), PersistError> {
+        // The boot record must refuse every earlier image before any image can have the record.
+        // Otherwise the incarnation could sign again after its stop.
+        store.end()?;
+        self.record_incarnation_count(store.seq())?;
+
+        let write_counts = Inventory::read(&self.watermarks)?.counts(store.seq());
+        store.record_stop(&stop.record(&write_counts))?;
+        Ok(self.record_incarnation_count(store.seq())?)
     }
 
     /// Recreates boot records that were removed. Stops doing so once another process has replaced

@@ -56,6 +56,7 @@ impl MemberEvidence {
             has_damaged: self.files.has_damaged(),
             has_recorded_rollback: incarnations.refuted,
             is_vouched_for: incarnations.trusted.is_some(),
+            stop_record: incarnations.stop_record,
             ..DiskAtStart::default()
         }
     }

@@ -88,7 +88,15 @@ impl MemberStart {
         let start = disk.start(&holders(membership));
         let is_rolled_back = disk.contradiction().is_some();
 
-        if !disk.is_proven() && !is_lost {
+        if let Start::StateRecovery(plan) = start
+            && let Some(stop) = plan.planned_stop().filter(|_| !plan.is_operator_trusted())
+        {
+            info!(
+                "resuming after a planned stop: waiting for {} to confirm it, or for {} to answer",
+                name_members(&stop.confirmers()),
+                describe_required_peers(membership)
+            );
+        } else if !disk.is_proven() && !is_lost {
             log_unproven_reason(membership, &disk, start, current);
         }
         log_trust_disk_outcome(incarnations, disk.is_proven());
@@ -399,6 +407,7 @@ pub(super) mod tests {
             own,
             recorded,
             tag: None,
+            stop_record: None,
             seq: 0,
             trusted: None,
             proven_in: None,

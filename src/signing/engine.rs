@@ -48,7 +48,7 @@ use cosigner_core::participant::{
     Admission, Caller, Evidence, POOL_TARGET, Participant, RawWork, Work,
 };
 use cosigner_core::provenance::{Claim, Statement};
-use cosigner_core::state_current::Start;
+use cosigner_core::state_current::{PlannedStop, Start};
 use faults::Faults;
 use nonces::NonceSupply;
 use reports::SettingsMismatches;
@@ -128,6 +128,9 @@ impl<R: TryCryptoRng> Engine<R> {
             initial_states,
         );
         participant.open_pool(Caller::Own);
+        if let Start::StateRecovery(plan) = options.start {
+            participant.begin_recovery(plan);
+        }
 
         let whole = keys.values().filter(|key| key.is_whole()).map(|key| key.chain.clone());
         let has_shares = keys.values().any(|key| key.has_nonces());
@@ -961,6 +964,12 @@ impl<R: TryCryptoRng> Engine<R> {
             })
         };
         self.cx.mismatches.current(chain, self.cx.now).cloned().or_else(from_peer)
+    }
+
+    /// Ends the engine. Returns the stop record to write once all other writes have finished, if the
+    /// next start would otherwise have to wait for peers that are offline.
+    pub fn stop(self) -> Option<PlannedStop> {
+        self.recovery.plan_stop(&self.cx)
     }
 
     /// Whether a write that state recovery needs has failed. This process then never signs, but a

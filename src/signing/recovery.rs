@@ -32,11 +32,12 @@ use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Effect, EngineOptions, RecoverySnapshot};
 use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
 use crate::watermark::{Record, Watermarked};
+use cosigner_core::protocol::Predecessor;
 use cosigner_core::recovery::{
     AdoptError, AdoptedRecords, IgnoreReason, Progress, Recovery, UnservedChains, UnservedKey,
-    known_signers,
+    known_signers, plan_stop,
 };
-use cosigner_core::state_current::{Adoption, RecoveryPlan, Start, StateCurrent};
+use cosigner_core::state_current::{Adoption, PlannedStop, RecoveryPlan, Start, StateCurrent};
 
 /// How long to wait for answers if the operator vouches for the disk. A running peer answers within
 /// one round trip, and a link is redialled within two seconds.
@@ -96,6 +97,10 @@ const STALE_SHARES_REASON: &str = "it answered, but its shares are stale, so it 
 const UNCONFIRMED_REASON: &str = "its answer is also needed, because the other cosigners disagree about a \
     ceiling, a handover, a replaced machine or the share generation in use";
 
+/// Why a peer is awaited after a planned stop. Another start would need a normal state recovery.
+const CONFIRMER_REASON: &str =
+    "it must confirm the planned stop; do not restart the cosigner that is waiting for it";
+
 /// Status text for a peer whose answer is needed because the share holders have changed, and this
 /// disk has no record of the change.
 const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the other cosigners and this disk \
@@ -109,6 +114,7 @@ struct PendingAnswer {
     link: LinkId,
     signed: SignedIncarnation,
     watermarks: Vec<KnownWatermark>,
+    predecessor: Option<Predecessor>,
     /// The H/R/S that the file of each chain must reach first.
     must_be_durable: Vec<(ChainId, Hrs)>,
 }
@@ -191,8 +197,20 @@ impl StateRecovery {
         self.pending.retain(|pending| !members.contains(&pending.peer));
     }
 
+    /// The stop record that this cosigner needs if it stops now, given the peers that are online.
+    pub(crate) fn plan_stop(&self, cx: &Context) -> Option<PlannedStop> {
+        let online = || cx.peers.iter().filter(|(_, peer)| peer.status.state_current);
+        let able = online().filter(|(_, peer)| peer.confirms_stops).map(|(member, _)| *member);
+        let online = online().map(|(member, _)| *member).collect();
+        plan_stop(&cx.participant, &self.unserved, &online, &able.collect())
+    }
+
     const fn is_state_current(&self) -> bool {
         matches!(self.phase, Phase::StateCurrent)
+    }
+
+    const fn has_finished_asking(&self) -> bool {
+        matches!(self.phase, Phase::Adopting(..) | Phase::Proving(_) | Phase::StateCurrent)
     }
 
     /// Sends a peer this cosigner's standing, and the recovery request if that peer's answer is
@@ -202,7 +220,7 @@ impl StateRecovery {
         // may have joined since.
         let others = cx.incarnations.values().filter(|other| other.member() != peer);
         // Include this cosigner's own: a peer that missed the recovery has not recorded it.
-        let own = self.is_state_current().then_some(&self.signed_incarnation);
+        let own = self.has_finished_asking().then_some(&self.signed_incarnation);
         let recorded =
             others.filter(|signed| signed.member() != cx.me).chain(own).cloned().collect();
         let standing = protocol::Standing { recorded, ..self.standing() };
@@ -218,9 +236,7 @@ impl StateRecovery {
     /// Announces this incarnation to a peer that may have missed the recovery. The peer records it,
     /// or replies with a later one.
     fn announce_incarnation(&mut self, cx: &mut Context, peer: MemberId) {
-        let has_finished_asking =
-            matches!(self.phase, Phase::Adopting(..) | Phase::Proving(_) | Phase::StateCurrent);
-        if self.announces_incarnation && has_finished_asking {
+        if self.announces_incarnation && self.has_finished_asking() {
             let standing = self.standing();
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
             // Send this last: a peer that receives a recovery request assumes that the sender's
@@ -237,6 +253,7 @@ impl StateRecovery {
             state_current,
             raft_generation: *raft_generation,
             recorded: Vec::new(),
+            confirms_stops: true,
         }
     }
 
@@ -247,7 +264,13 @@ impl StateRecovery {
         peer: MemberId,
         standing: protocol::Standing,
     ) {
-        let protocol::Standing { incarnation, state_current, raft_generation, recorded } = standing;
+        let protocol::Standing {
+            incarnation,
+            state_current,
+            raft_generation,
+            recorded,
+            confirms_stops,
+        } = standing;
         recorded.into_iter().for_each(|signed| self.on_superseded(cx, signed));
 
         // Inform a superseded process at once, not only when it takes part in a request.
@@ -258,10 +281,16 @@ impl StateRecovery {
 
         cx.effects.push(Effect::RaftGeneration { member: peer, raft_generation });
         cx.coordinator.record_standing(peer, incarnation, state_current);
+        if !confirms_stops {
+            cx.participant.saw_earlier_release(peer);
+        } else if state_current {
+            cx.participant.saw_running(peer, incarnation);
+        }
 
         // A peer that has lost its state answers only after its own recovery, so ask it again at
         // that point.
         let changed = cx.peers.get_mut(&peer).is_some_and(|known| {
+            known.confirms_stops = confirms_stops;
             let was_proven = std::mem::replace(&mut known.status.state_current, state_current);
             known.status.incarnation.replace(incarnation) != Some(incarnation)
                 || (state_current && !was_proven)
@@ -328,6 +357,13 @@ impl StateRecovery {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,
             Phase::StoringIncarnation(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
+            Phase::Asking(recovery) if !recovery.awaited_confirmers().is_empty() => {
+                let with_reason = |member| (member, Some(CONFIRMER_REASON.to_owned()));
+                snapshot.missing =
+                    recovery.awaited_confirmers().into_iter().map(with_reason).collect();
+                snapshot.counted = recovery.counted();
+                snapshot.needed = snapshot.counted.len() + snapshot.missing.len();
+            }
             Phase::Asking(recovery) => {
                 snapshot.counted = recovery.counted();
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
@@ -413,9 +449,17 @@ impl StateRecovery {
             (member, incarnation)
         });
 
+        let was_resuming = !recovery.awaited_confirmers().is_empty();
         match recovery.handle_answer(peer, answer, &cx.participant, &self.unserved, cx.wall) {
             // The answer is invalid. `/readyz` shows the reason.
             None => cx.fault(peer, Misbehaviour::WrongRecoveryAnswer),
+            Some(Progress::Wait) if was_resuming && recovery.awaited_confirmers().is_empty() => {
+                warn!(
+                    "the planned stop was not confirmed, so a normal state recovery is needed. A \
+                 confirmer has restarted since, knows a later start of this cosigner, or disagrees \
+                 about the members or the state of a key"
+                )
+            }
             Some(Progress::Wait) => {}
             Some(Progress::BeginAbove(number)) => self.restart_above(cx, number),
             Some(Progress::Enough) => self.adopt_if_enough(cx),
@@ -482,6 +526,7 @@ impl StateRecovery {
 
         let incarnation = signed.incarnation();
         cx.participant.begin_incarnation(incarnation);
+        cx.participant.begin_recovery(plan);
         cx.coordinator.record_standing(cx.me, incarnation, false);
         self.signed_incarnation = signed;
         self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, plan, incarnation)));
@@ -630,6 +675,7 @@ impl StateRecovery {
             link,
             signed: signed.clone(),
             watermarks,
+            predecessor: cx.participant.predecessor(peer),
             must_be_durable,
         });
         self.store_incarnation(cx, peer);
@@ -692,7 +738,7 @@ impl StateRecovery {
 
             let incarnation = self.signed_incarnation.incarnation();
             let incarnations = cx.incarnations.values().cloned().collect();
-            let watermarks = pending.watermarks;
+            let PendingAnswer { watermarks, predecessor, .. } = pending;
             let mut signers = known_signers(&cx.participant, &self.unserved);
             // Even without a key, this cosigner knows the current members. Report them, so that a
             // removed member does not count as serving a chain.
@@ -702,8 +748,14 @@ impl StateRecovery {
 
             // Not sent: the receiver derives `replaced` when it verifies the incarnations.
             let replaced = BTreeMap::new();
-            let body =
-                RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced };
+            let body = RecoveryBody::Given {
+                incarnation,
+                watermarks,
+                incarnations,
+                signers,
+                replaced,
+                predecessor,
+            };
             cx.send_on(pending.link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
     }

@@ -17,6 +17,7 @@ mod generations;
 mod let_go;
 mod members;
 mod placement;
+mod planned_stop;
 mod process;
 mod raw;
 mod raw_whole;

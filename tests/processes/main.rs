@@ -111,6 +111,7 @@ mod rollback {
     pub mod backups;
     pub mod older_files;
     pub mod older_holders;
+    pub mod planned_stop;
     pub mod recovery;
     pub mod recovery_state;
 }

@@ -79,7 +79,7 @@ const CORE: [Module; 17] = [
     Module {
         name: "state_current",
         holds: "the verdict on a disk",
-        uses: &["types", "watermark", "key"],
+        uses: &["types", "watermark", "protocol", "key"],
     },
     Module {
         name: "provenance",

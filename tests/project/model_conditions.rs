@@ -38,6 +38,8 @@ struct Conditions {
     unexplained: BTreeMap<String, Enforcement>,
     /// Suspending and resuming a key.
     suspension: BTreeMap<String, Enforcement>,
+    /// Resuming after a planned stop.
+    planned_stop: BTreeMap<String, Enforcement>,
     outside: Vec<UnmodelledGuards>,
 }
 
@@ -76,6 +78,7 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.chain_check,
         &list.unexplained,
         &list.suspension,
+        &list.planned_stop,
     ];
     for (condition, enforcement) in models.into_iter().flatten() {
         match enforcement {

@@ -214,7 +214,14 @@ impl World {
     fn corrupt_recovery_answer(&mut self, answer: RecoveryAnswer) -> RecoveryAnswer {
         let body = match answer.body {
             RecoveryBody::Refused(signed_incarnation) => RecoveryBody::Refused(signed_incarnation),
-            RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
+            RecoveryBody::Given {
+                incarnation,
+                watermarks,
+                incarnations,
+                signers,
+                replaced,
+                ..
+            } => {
                 let draw = self.rng.below(4);
                 let corrupt = |world: &mut Self, known: KnownWatermark| {
                     let mark = if draw == 0 { None } else { Some(world.random_mark()) };
@@ -227,7 +234,14 @@ impl World {
                     _ => incarnation,
                 };
                 let incarnations = if self.rng.per_mille(300) { Vec::new() } else { incarnations };
-                RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced }
+                RecoveryBody::Given {
+                    incarnation,
+                    watermarks,
+                    incarnations,
+                    signers,
+                    replaced,
+                    predecessor: None,
+                }
             }
         };
         RecoveryAnswer { body, ..answer }

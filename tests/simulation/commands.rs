@@ -205,6 +205,8 @@ impl World {
         home.incarnations.trusted = true;
         drop(boot_record.begin(&tag, &home.sequences(home.incarnations.seq)).unwrap());
 
+        // The command warns that such an image must not be restored while a peer is cut off.
+        self.backups.retain(|(owner, copy)| *owner != member || !copy.has_stop_record());
         self.expect_state_current(seat, None);
         self.stats.trusted += 1;
         self.trace.log(self.now, 0, || format!("the disk of member {member} is trusted"));

@@ -30,6 +30,7 @@ impl World {
                     self.kill(pid, false);
                 }
             }
+            FaultKind::PlannedStop => self.begin_outage(),
             FaultKind::PowerCut => {
                 if let Some(pid) = self.random_process() {
                     self.kill(pid, true);
@@ -74,6 +75,25 @@ impl World {
 
         let next = self.rng.below(2 * self.plan.fault_interval);
         self.after(next, Event::InjectFault);
+    }
+
+    /// Leaves a bare quorum connected, and then stops one of its processes gracefully.
+    fn begin_outage(&mut self) {
+        self.rotate_quorum();
+        for conn in 0..self.conns.len() {
+            let machine = |pid| Some(self.seats[self.processes.get(&pid)?.seat].machine);
+            let [one, other] = [0, 1].map(|end| machine(self.conns[conn].ends[end].pid));
+            if one.zip(other).is_some_and(|machines| self.blocked.contains(&machines)) {
+                self.close(conn, false);
+            }
+        }
+
+        let delay = self.rng.between(5, 300) * MS;
+        self.run_after(delay, |world| {
+            if let Some(pid) = world.random_process().filter(|_| !world.faults_ended) {
+                world.stop_gracefully(pid);
+            }
+        });
     }
 
     pub fn random_process(&mut self) -> Option<Pid> {

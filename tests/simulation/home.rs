@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cosigner::protocol::SignedIncarnation;
+use cosigner::signing::StopRecord;
 use cosigner::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use cosigner::watermark::{
     self, Event, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
@@ -28,6 +29,7 @@ pub struct StoredIncarnations {
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
     /// The random ID that ties this disk to a boot record. `None` forces a state recovery.
     pub tag: Option<Tag>,
+    pub stop_record: Option<StopRecord>,
     /// The write count.
     pub seq: u64,
     /// The operator has confirmed that this disk is current. Valid for one start.
@@ -41,12 +43,21 @@ pub struct StoredIncarnations {
 impl StoredIncarnations {
     fn new(own: Incarnation, lost: bool) -> Self {
         let recorded = BTreeMap::new();
-        Self { own, recorded, tag: None, seq: 0, trusted: false, unannounced: false, lost }
+        Self {
+            own,
+            recorded,
+            tag: None,
+            stop_record: None,
+            seq: 0,
+            trusted: false,
+            unannounced: false,
+            lost,
+        }
     }
 
     /// Mirrors `IncarnationStore::begin`.
     pub fn begin(&mut self, own: Incarnation) {
-        (self.own, self.tag) = (own, None);
+        (self.own, self.tag, self.stop_record) = (own, None, None);
         (self.trusted, self.unannounced) = (false, false);
         self.seq += 1;
     }
@@ -54,7 +65,7 @@ impl StoredIncarnations {
     /// Starts an incarnation after `state trust-disk`, which uses up that confirmation. Mirrors
     /// `IncarnationStore::begin_operator_trusted`.
     pub fn begin_operator_trusted(&mut self, own: Incarnation) {
-        self.own = own;
+        (self.own, self.stop_record) = (own, None);
         (self.trusted, self.unannounced) = (false, true);
         self.seq += 1;
     }
@@ -84,6 +95,10 @@ impl StoredIncarnations {
 }
 
 impl DiskCopy {
+    pub const fn has_stop_record(&self) -> bool {
+        self.incarnations.stop_record.is_some()
+    }
+
     /// Whether both copies hold the same signing state.
     pub fn has_same_state(&self, other: &Self) -> bool {
         self.content == other.content && self.incarnations.seq == other.incarnations.seq

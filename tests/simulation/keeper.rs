@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use cosigner::protocol::SignedIncarnation;
-use cosigner::signing::Input;
+use cosigner::signing::{Input, PlannedStop};
 use cosigner::types::{ChainId, KeyId, MemberId};
 use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Tag, Transition};
 
@@ -95,6 +95,13 @@ impl Keeper {
         if let Some(slot) = &mut self.incarnations {
             slot.note(home.incarnations.seq).unwrap();
         }
+    }
+
+    /// Mirrors `BootRecordWriter::record_stop`.
+    pub fn record_stop(&mut self, home: &mut Home, stop: PlannedStop) {
+        self.count_change(home);
+        home.incarnations.stop_record = Some(stop.record(&home.sequences(0)));
+        self.count_change(home);
     }
 
     /// Executes the first queued request, and returns the reply for the engine.

@@ -138,6 +138,8 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     Kill,
+    /// A process gets SIGTERM while only t members can reach each other.
+    PlannedStop,
     PowerCut,
     PowerCutOfAll,
     Partition,
@@ -263,6 +265,7 @@ impl Plan {
 
         let all = [
             (FaultKind::Kill, 300),
+            (FaultKind::PlannedStop, 300),
             (FaultKind::PowerCut, 200),
             (FaultKind::Partition, 200),
             (FaultKind::RotateQuorum, 200),
@@ -369,6 +372,7 @@ impl FaultKind {
     ) -> BTreeSet<Self> {
         let all = [
             (FaultKind::Kill, 500),
+            (FaultKind::PlannedStop, if key_setup.n() > 1 { 400 } else { 0 }),
             (FaultKind::PowerCut, 300),
             (FaultKind::PowerCutOfAll, 80),
             (FaultKind::Partition, 250),

@@ -266,28 +266,54 @@ impl World {
         self.stats.power_cuts += 1;
     }
 
-    /// Stops a process that has learned of a newer process of its member. It finishes its writes
-    /// first.
-    pub fn end_superseded(&mut self, pid: Pid) {
-        let Some(mut process) = self.processes.remove(&pid) else { return };
+    /// Removes a process that exits by itself, and finishes its writes.
+    fn finish_writes(&mut self, pid: Pid) -> Option<Process> {
+        let mut process = self.processes.remove(&pid)?;
         self.end_tasks(pid);
-        let seat = process.seat;
-        let home = self.seats[process.seat].home;
+        let home = &mut self.homes[self.seats[process.seat].home];
 
         while process.keeper.queue.front().is_some() {
-            let keeper = &mut process.keeper;
-            let writer = &mut process.writer;
-            keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, None);
+            process.keeper.execute_next(home, &mut process.writer, &mut self.rng, None);
         }
-        self.homes[home].incarnations.mark_superseded();
         while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
-            let _ = process.writer.write(&self.homes[home], WriteOutcome::Complete);
+            let _ = process.writer.write(home, WriteOutcome::Complete);
+        }
+        self.expect_state_current(process.seat, None);
+        Some(process)
+    }
+
+    /// Stops a process that has learned of a newer process of its member.
+    pub fn end_superseded(&mut self, pid: Pid) {
+        let Some(Process { seat, .. }) = self.finish_writes(pid) else { return };
+        self.homes[self.seats[seat].home].incarnations.mark_superseded();
+        self.trace.log(self.now, pid, || "stops: it is superseded".to_owned());
+        self.clean_up_after_exit(pid, seat, false);
+    }
+
+    /// Stops a process as SIGTERM does. Its disk may then be backed up, and its machine rebooted.
+    pub fn stop_gracefully(&mut self, pid: Pid) {
+        let Some(Process { seat, member, engine, mut keeper, writer, .. }) =
+            self.finish_writes(pid)
+        else {
+            return;
+        };
+
+        let home = &mut self.homes[self.seats[seat].home];
+        let stop = engine.stop();
+        self.trace.log(self.now, pid, || format!("stops gracefully: {stop:?}"));
+        if let Some(stop) = stop {
+            keeper.record_stop(home, stop);
+            self.stats.planned_stops += 1;
+            if !self.seats[seat].is_clone && self.rng.per_mille(700) {
+                self.backups.push((member, home.copy()));
+            }
         }
 
-        self.trace.log(self.now, pid, || "stops: it is superseded".to_owned());
-        drop(process);
-        self.expect_state_current(seat, None);
+        drop((keeper, writer));
         self.clean_up_after_exit(pid, seat, false);
+        if self.rng.per_mille(500) {
+            self.switch_off(self.seats[seat].machine);
+        }
     }
 
     /// Sets whether the boot record must prove the disk current at the seat's next start. `None`

@@ -252,6 +252,7 @@ impl Startup<'_> {
             writes: self.home.sequences(incarnations.seq),
             is_lost: incarnations.lost || matches!(opened, Some(Opened::Damaged { .. })),
             is_vouched_for: incarnations.trusted,
+            stop_record: incarnations.stop_record,
             ..DiskAtStart::default()
         };
         Ok(disk.start(

@@ -58,6 +58,7 @@ counters! {
     recoveries: "state recoveries finished",
     superseded: "processes superseded",
     crashes: "crashes",
+    planned_stops: "stop records written",
     power_cuts: "power cuts",
     torn: "torn writes",
     writes: "watermark writes",

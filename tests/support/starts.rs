@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cosigner::signing::{DiskAtStart, Holders, Start};
+use cosigner::signing::{DiskAtStart, Holders, Start, StopRecord};
 use cosigner::types::MemberId;
 use cosigner::watermark::{BootId, BootRecordContent, Tag};
 
@@ -31,6 +31,19 @@ pub fn trusted(members: BTreeSet<MemberId>) -> Start {
 /// A start after a reboot, without a boot record.
 pub fn unproven(members: BTreeSet<MemberId>, is_lost: bool) -> Start {
     DiskAtStart { is_lost, ..DiskAtStart::default() }.start(&holders(members))
+}
+
+/// A start on the disk that a planned stop has left.
+pub fn stopped(members: BTreeSet<MemberId>, record: StopRecord, has_boot_record: bool) -> Start {
+    let boot_record = BootRecordContent::new(BOOT, TAG, BTreeMap::new());
+    let disk = DiskAtStart {
+        boot: Some(BOOT),
+        current: Some(&boot_record).filter(|_| has_boot_record),
+        tag: Some(TAG),
+        stop_record: Some(record),
+        ..DiskAtStart::default()
+    };
+    disk.start(&holders(members))
 }
 
 fn with_boot_record(members: BTreeSet<MemberId>, is_vouched_for: bool) -> Start {

@@ -49,12 +49,16 @@ impl Participant {
     /// A recorded incarnation never decreases.
     pub fn record_incarnation(&mut self, member: MemberId, incarnation: Incarnation) {
         let recorded = self.incarnations.entry(member).or_insert(incarnation);
+        if incarnation > *recorded {
+            self.predecessors.replace(member, *recorded, self.state_current.is_some());
+        }
         *recorded = incarnation.max(*recorded);
     }
 
     /// Forgets the incarnations of members that have left, or whose IDs were reassigned.
     pub fn forget_incarnations(&mut self, members: &BTreeSet<MemberId>) {
         self.incarnations.retain(|member, _| !members.contains(member));
+        members.iter().for_each(|member| self.predecessors.forget(*member));
     }
 
     pub(crate) const fn incarnations(&self) -> &BTreeMap<MemberId, Incarnation> {

@@ -16,7 +16,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{KnownSigners, KnownWatermark, Predecessor, RecoveryAnswer, RecoveryBody};
+use crate::state_current::Resumption;
 use crate::types::{
     CertificatePin, ChainId, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis,
 };
@@ -51,6 +52,7 @@ struct PeerAnswer {
     signers: KnownSigners,
     /// The members whose machines the peer reports as replaced, with their new certificates.
     replaced: BTreeMap<MemberId, CertificatePin>,
+    predecessor: Option<Predecessor>,
 }
 
 /// Why a peer's answer does not count.
@@ -179,6 +181,24 @@ impl RecoveryAnswers {
             && self.missing().is_empty()
     }
 
+    /// Whether all confirmers of a planned stop report that no other incarnation has followed it.
+    pub(super) fn confirms(&self, resumption: Resumption) -> bool {
+        let has_confirmed = |member| self.confirmation(member, resumption) == Some(true);
+        resumption.stop.meets_every_recovery(&self.signers)
+            && resumption.stop.confirmers().into_iter().all(has_confirmed)
+    }
+
+    /// Whether a peer confirms a planned stop, or `None` if it has no answer that counts.
+    pub(super) fn confirmation(&self, member: MemberId, resumption: Resumption) -> Option<bool> {
+        let answer = self.received.get(&member).filter(|_| !self.ignored.contains_key(&member));
+        let PeerAnswer { signers, predecessor, replaced, .. } = answer?;
+
+        let has_same_holders = signers.members == self.signers.members && !signers.is_changing;
+        let is_next =
+            predecessor.is_some_and(|predecessor| resumption.is_confirmed_by(predecessor));
+        Some(has_same_holders && replaced.is_empty() && is_next)
+    }
+
     /// Whether enough peers have reported exactly these signers, with no change in progress.
     fn have_agreed_on(&self, signers: &BTreeSet<MemberId>) -> bool {
         // An empty list does not count as agreement. It may come from a new member on an older
@@ -273,20 +293,28 @@ impl RecoveryAnswers {
             return Progress::Wait;
         }
 
-        let (incarnation, watermarks, incarnations, signers, replaced) = match answer.body {
-            RecoveryBody::Refused(later) => return self.check_own_incarnation(&[later]),
-            RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced } => {
-                (incarnation, watermarks, incarnations, signers, replaced)
-            }
-        };
+        let (incarnation, watermarks, incarnations, signers, replaced, predecessor) =
+            match answer.body {
+                RecoveryBody::Refused(later) => return self.check_own_incarnation(&[later]),
+                RecoveryBody::Given {
+                    incarnation,
+                    watermarks,
+                    incarnations,
+                    signers,
+                    replaced,
+                    predecessor,
+                } => (incarnation, watermarks, incarnations, signers, replaced, predecessor),
+            };
         let progress = self.check_own_incarnation(&incarnations);
         if progress != Progress::Wait {
             return progress;
         }
 
         let incarnations = incarnations.into_iter().collect();
-        self.received
-            .insert(from, PeerAnswer { incarnation, watermarks, incarnations, signers, replaced });
+        self.received.insert(
+            from,
+            PeerAnswer { incarnation, watermarks, incarnations, signers, replaced, predecessor },
+        );
         self.ignored.remove(&from);
         self.ignore_superseded(recorded);
         self.ignore_replaced();

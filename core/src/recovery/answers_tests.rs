@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::answers::{IgnoreReason, Progress, RecoveryAnswers};
-use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{KnownSigners, KnownWatermark, Predecessor, RecoveryAnswer, RecoveryBody};
+use crate::state_current::{PlannedStop, Resumption};
 use crate::types::{CertificatePin, ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
@@ -39,6 +40,7 @@ fn peer_answer(incarnations: &[(u64, u64)]) -> RecoveryAnswer {
         incarnations,
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
+        predecessor: None,
     };
     RecoveryAnswer { asked: OWN_INCARNATION, body }
 }
@@ -418,4 +420,34 @@ fn peer_without_a_share_does_not_count_as_serving_a_chain() {
     assert!(is_served(&[ME, 2, 4], false));
     assert!(!is_served(&[ME, 2, 3], false));
     assert!(!is_served(&[ME, 2, 4], true));
+}
+
+#[test]
+fn stop_is_confirmed_only_while_the_holders_are_the_same() {
+    let holders = |members: &[u64], is_changing| KnownSigners {
+        members: members.iter().copied().map(id).collect(),
+        is_changing,
+        ..KnownSigners::default()
+    };
+    let three = holders(&[1, 2, 3], false);
+    let confirmers = [id(2)].into();
+    let stop = PlannedStop::new(incarnation(6), &three, &confirmers, &confirmers).unwrap();
+
+    let confirms = |own: &KnownSigners, reported: &KnownSigners| {
+        let mut answer = peer_answer(&[]);
+        if let RecoveryBody::Given { signers, predecessor, .. } = &mut answer.body {
+            *signers = reported.clone();
+            *predecessor =
+                Some(Predecessor { incarnation: incarnation(6), was_seen_running: true });
+        }
+        let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
+        recovery.set_signers(own.clone(), 1);
+        recovery.add_answer(id(2), answer, &BTreeMap::new());
+        recovery.confirms(Resumption { stop, has_boot_record: false })
+    };
+
+    assert!(confirms(&three, &three));
+    for other in [holders(&[1, 2, 3], true), holders(&[1, 2, 3, 4, 5], false)] {
+        assert!(!confirms(&three, &other) && !confirms(&other, &other));
+    }
 }

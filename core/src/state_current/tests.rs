@@ -6,9 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DiskAtStart, Holders, INCARNATIONS, Start, StateCurrent};
+use super::{DiskAtStart, Holders, INCARNATIONS, PlannedStop, Start, StateCurrent, StopRecord};
 use crate::key::{ChainKey, WholeKeyInfo};
-use crate::types::{ChainId, MemberId, PublicKey, SetupHash, Threshold};
+use crate::protocol::KnownSigners;
+use crate::types::{ChainId, Incarnation, MemberId, PublicKey, SetupHash, Threshold};
 use crate::watermark::{BootId, BootRecordContent, Tag};
 
 const BOOT: BootId = BootId([1; 16]);
@@ -32,7 +33,7 @@ fn three_holders() -> Holders {
 }
 
 /// How a cosigner starts if its disk matches its boot record, apart from `change`.
-fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
+fn start(change: impl FnOnce(&mut DiskAtStart<'_>)) -> &'static str {
     let boot_record = BootRecordContent::new(BOOT, TAG, writes(100));
     let boot = Some(BOOT);
     let current = Some(&boot_record);
@@ -43,8 +44,12 @@ fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
     change(&mut disk);
     match disk.start(&three_holders()) {
         Start::StateCurrent(_) => "signs",
-        Start::StateRecovery(plan) if plan.is_operator_trusted() => "recovers without waiting",
-        Start::StateRecovery(_) => "recovers",
+        Start::StateRecovery(plan) => match (plan.planned_stop(), plan.is_operator_trusted()) {
+            (None, false) => "recovers",
+            (None, true) => "recovers without waiting",
+            (Some(_), false) => "resumes",
+            (Some(_), true) => "resumes without waiting",
+        },
     }
 }
 
@@ -154,4 +159,59 @@ fn a_recorded_rollback_outweighs_a_boot_record_and_the_operator() {
         disk.has_recorded_rollback = true;
     };
     assert_eq!(start(rebooted_after_a_rollback), "recovers");
+}
+
+/// The record of a stop of cosigner 1 at which only cosigner 2 was online.
+fn stop_record() -> Option<StopRecord> {
+    let signers = KnownSigners { members: members(1..=3), ..KnownSigners::default() };
+    let incarnation = Incarnation { number: 4, id: [5; 16] };
+    let stop = PlannedStop::new(incarnation, &signers, &members([2]), &members([2]));
+    Some(stop.unwrap().record(&writes(100)))
+}
+
+#[test]
+fn boot_record_alone_does_not_continue_a_stopped_incarnation() {
+    assert_eq!(start(|disk| disk.stop_record = stop_record()), "resumes");
+
+    let never_restored =
+        start(|disk| (disk.stop_record, disk.never_restored_since) = (stop_record(), Some(BOOT)));
+    assert_eq!(never_restored, "resumes without waiting");
+}
+
+#[test]
+fn stop_record_does_not_apply_to_a_disk_that_the_operator_vouches_for() {
+    let vouched = start(|disk| (disk.stop_record, disk.is_vouched_for) = (stop_record(), true));
+    assert_eq!(vouched, "recovers without waiting");
+}
+
+#[test]
+fn stop_record_applies_only_to_the_intact_disk_that_it_was_written_on() {
+    fn rebooted(disk: &mut DiskAtStart<'_>) {
+        (disk.stop_record, disk.current) = (stop_record(), None);
+    }
+    let changes: [fn(&mut DiskAtStart<'_>); 7] = [
+        |disk| disk.writes = writes(99),
+        |disk| disk.writes = writes(101),
+        |disk| disk.writes.extend([("another".to_owned(), 1)]),
+        |disk| disk.tag = None,
+        |disk| disk.is_lost = true,
+        |disk| disk.has_damaged = true,
+        |disk| disk.has_recorded_rollback = true,
+    ];
+
+    assert_eq!(start(rebooted), "resumes");
+    for (index, change) in changes.into_iter().enumerate() {
+        let outcome = start(|disk| {
+            rebooted(disk);
+            change(disk);
+        });
+        assert_eq!(outcome, "recovers", "change {index}");
+    }
+}
+
+#[test]
+fn stop_record_survives_its_encoding() {
+    let bytes = stop_record().unwrap().to_bytes();
+    assert_eq!(StopRecord::from_bytes(&bytes), stop_record());
+    assert_eq!(StopRecord::from_bytes(&bytes[1..]), None);
 }

@@ -86,6 +86,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     open_disk(home, &locked)?.commit(chain, &key.id(), &next)?;
+    if !args.clear {
+        super::warn_of_confirmers(&locked);
+    }
 
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",

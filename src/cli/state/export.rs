@@ -146,6 +146,7 @@ pub(in crate::cli) fn open_current<'t>(
     is_never_restored: bool,
 ) -> Result<StoppedDisk<'t>, Failure> {
     let disk = open_disk(home, locked)?;
+    super::warn_of_confirmers(locked);
     let is_standalone = locked.state.is_none();
     if is_standalone {
         disk.check_standalone()?;

@@ -226,6 +226,7 @@ fn import(
         check_votes_seen(home, locked, (chain, &id), imported_hrs)?;
     }
     open_disk(home, locked)?.commit(chain, &id, &next)?;
+    super::warn_of_confirmers(locked);
 
     if next.record().mark() == stored_record.mark() {
         return Ok(format!(

@@ -57,6 +57,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let before = read_previous(home, chain, &key, height)?;
     let disk = open_disk(home, &locked)?;
+    super::warn_of_confirmers(&locked);
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
     let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {

@@ -108,6 +108,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
 
     crate::cli::print(
         "The next start will trust this disk, unless the machine reboots first. The override \
-         applies only once. After a later reboot, the cosigner runs state recovery again.\n",
+         applies only once. After a later reboot, the cosigner runs state recovery again.\n\
+         Restore no image of this disk until each other cosigner has reconnected or restarted.\n",
     )
 }

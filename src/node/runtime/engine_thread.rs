@@ -119,8 +119,11 @@ impl EngineThread {
                 biased;
                 Some(event) = peers.recv() => self.handle_peer_event(event),
                 Some(event) = events.recv() => match event {
-                    Event::Stop(stopped) => {
-                        self.stop(Some(stopped));
+                    Event::Stop { may_reboot, stopped } => {
+                        self.stop(may_reboot);
+                        if stopped.send(()).is_err() {
+                            warn!("shutdown did not wait for the signing engine to finish its writes");
+                        }
                         return None;
                     }
                     event => self.handle_event(event),
@@ -154,7 +157,7 @@ impl EngineThread {
 
             // A superseded process, or one whose start has failed, must not handle another event.
             if let Some(reason) = self.stop_reason.take() {
-                self.stop(None);
+                self.stop(false);
                 return Some(reason);
             }
 
@@ -251,7 +254,7 @@ impl EngineThread {
             Event::CountHomeChange(counted) => {
                 self.send_to_incarnation_keeper(Task::CountChange(counted))
             }
-            Event::Stop(_) => {}
+            Event::Stop { .. } => {}
         }
     }
 
@@ -445,25 +448,24 @@ impl EngineThread {
         }
     }
 
-    fn stop(mut self, stopped: Option<oneshot::Sender<()>>) {
+    fn stop(mut self, may_reboot: bool) {
         self.deferred_work.flush();
+        let planned_stop = self.engine.stop().filter(|_| may_reboot);
         let Threads { writers, keys, incarnations, .. } = self.threads;
 
-        // Finish the incarnation keeper first. It holds handles to the watermark writers, which
-        // cannot end until those are dropped.
-        if let Some(incarnations) = incarnations {
-            incarnations.finish();
-        }
+        // Finish the incarnation keeper first. Until the disk is proven, its storage holds handles to
+        // the watermark writers, which cannot end until those are dropped.
+        let storage = incarnations.and_then(IncarnationKeeper::finish);
+        let last_write = storage.zip(planned_stop);
         for (chain, writer) in writers {
             debug!(%chain, "finishing the watermark's writes");
             writer.finish();
         }
+        if let Some((storage, stop)) = last_write {
+            storage.record_stop(stop);
+        }
         for (chain, key) in keys {
             key.finish(&chain);
-        }
-
-        if stopped.is_some_and(|stopped| stopped.send(()).is_err()) {
-            warn!("shutdown did not wait for the signing engine to finish its writes");
         }
     }
 }

@@ -31,7 +31,12 @@ pub(in crate::node) enum Event {
     /// The shares or the member list are about to change. The change must be counted first, so that
     /// an earlier copy of this disk is detected as rolled back.
     CountHomeChange(oneshot::Sender<()>),
-    Stop(oneshot::Sender<()>),
+    /// Stops the engine, and replies once its writes have finished.
+    Stop {
+        /// Whether the machine may reboot before the next start.
+        may_reboot: bool,
+        stopped: oneshot::Sender<()>,
+    },
 }
 
 /// What `/status` shows of the engine.

@@ -19,7 +19,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::home::IncarnationStore;
 use crate::node::error::NodeError;
@@ -27,8 +27,8 @@ use crate::node::runtime::event::Event;
 use crate::peer::Setup;
 use crate::protocol::{Identity, SignedIncarnation};
 use crate::rollback::{BootRecordWriter, PersistError, Watermarks, next_incarnation};
-use crate::signing::{Input, Start};
-use crate::types::{ChainId, Incarnation, KeyId, MemberId};
+use crate::signing::{Input, PlannedStop, Start};
+use crate::types::{ChainId, Incarnation, KeyId, MemberId, name_members};
 use crate::watermark::{Tag, Transition};
 
 /// What the engine asks this thread to store.
@@ -64,7 +64,7 @@ pub(in crate::node) struct KeeperStorage {
 /// A handle to the thread.
 pub(in crate::node) struct IncarnationKeeper {
     tasks: mpsc::Sender<Task>,
-    thread: JoinHandle<()>,
+    thread: JoinHandle<KeeperStorage>,
 }
 
 impl IncarnationKeeper {
@@ -94,9 +94,10 @@ impl IncarnationKeeper {
                     report_current();
                 }
                 if events.send(Event::Input(input)).is_err() {
-                    return;
+                    break;
                 }
             }
+            storage
         });
 
         Ok(Self { tasks, thread: thread.map_err(NodeError::System)? })
@@ -107,16 +108,29 @@ impl IncarnationKeeper {
         self.tasks.send(task).is_ok()
     }
 
-    /// Waits until all queued tasks are done.
-    pub(in crate::node) fn finish(self) {
+    /// Waits until all queued tasks are done. Returns the storage, unless the thread has panicked.
+    pub(in crate::node) fn finish(self) -> Option<KeeperStorage> {
         drop(self.tasks);
-        if self.thread.join().is_err() {
-            error!("the thread that stores incarnations has panicked");
-        }
+        let joined = self.thread.join();
+        joined.inspect_err(|_| error!("the thread that stores incarnations has panicked")).ok()
     }
 }
 
 impl KeeperStorage {
+    /// Writes the record of a planned stop, as the last write of this process.
+    pub(in crate::node) fn record_stop(mut self, stop: PlannedStop) {
+        let confirmers = name_members(&stop.confirmers());
+        match self.boot_record.record_stop(stop, &mut self.incarnation_store) {
+            Ok(()) => warn!(
+                "stopping while too few cosigners are online for a state recovery. Keep \
+                 {confirmers} running until this cosigner has started again"
+            ),
+            Err(error) => error!(why = %error,
+                "could not record the planned stop, so the next start may wait for cosigners that \
+                 are offline"),
+        }
+    }
+
     /// Runs one task. Returns the input that reports its result, if the engine expects one.
     fn execute(&mut self, task: Task) -> Option<Input> {
         let result = match task {

@@ -51,6 +51,7 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
             incarnations,
             signers: KnownSigners::default(),
             replaced: BTreeMap::new(),
+            predecessor: None,
         };
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body })
     };

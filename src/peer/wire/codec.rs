@@ -57,8 +57,8 @@ impl Outlined for Envelope {
             outline_bytes,
         )?;
         check_limit("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer_bytes)?;
-        // Besides its two lists, an answer has the fields `incarnation` and `signers`.
-        let max_entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
+        // Besides its two lists, an answer has three other fields.
+        let max_entries = 3 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
         check_limit("an answer to a state recovery", max_entries, given_entries)
     }
 }

@@ -18,6 +18,7 @@ use crate::protocol::{
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
 use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
+use cosigner_core::protocol::Predecessor;
 use pb::known_watermark::Mark as WireMark;
 use pb::recovery_answer::Body;
 
@@ -63,7 +64,9 @@ fn check_lengths(signed: &pb::SignedIncarnation) -> Result<(), WireError> {
 pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer, WireError> {
     let body = match answer.body {
         RecoveryBody::Refused(signed) => Body::Refused(encode_signed_incarnation(&signed)?),
-        RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced: _ } => {
+        RecoveryBody::Given {
+            incarnation, watermarks, incarnations, signers, predecessor, ..
+        } => {
             check_limit("known watermarks", MAX_KNOWN_WATERMARKS, watermarks.len())?;
             check_limit("incarnations", MAX_SIGNERS, incarnations.len())?;
             Body::Given(pb::Given {
@@ -74,6 +77,10 @@ pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer
                     .map(encode_signed_incarnation)
                     .collect::<Result<_, _>>()?,
                 signers: encode_signers(&signers),
+                predecessor: predecessor.map(|predecessor| pb::Predecessor {
+                    incarnation: Some(encode_incarnation(predecessor.incarnation)),
+                    seen_running: predecessor.was_seen_running,
+                }),
             })
         }
     };
@@ -106,11 +113,17 @@ pub(super) fn decode_answer(
                 incarnations,
                 signers,
                 replaced,
+                predecessor: given.predecessor.map(decode_predecessor).transpose()?,
             }
         }
     };
 
     Ok(RecoveryAnswer { asked: decode_incarnation(answer.asked)?, body })
+}
+
+fn decode_predecessor(predecessor: pb::Predecessor) -> Result<Predecessor, WireError> {
+    let incarnation = decode_incarnation(predecessor.incarnation)?;
+    Ok(Predecessor { incarnation, was_seen_running: predecessor.seen_running })
 }
 
 /// Bit 0 is `is_changing`. Bit n is set if member n is in `members`, and bit 16 + n if it is in
@@ -238,12 +251,14 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
 }
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {
-    let Standing { incarnation, state_current, raft_generation, recorded } = standing;
+    let Standing { incarnation, state_current, raft_generation, recorded, confirms_stops } =
+        standing;
     check_limit("incarnations", MAX_SIGNERS, recorded.len())?;
     Ok(pb::Standing {
         incarnation: Some(encode_incarnation(*incarnation)),
         proven: *state_current,
         birth: *raft_generation,
+        confirms_stops: *confirms_stops,
         incarnations: recorded.iter().map(encode_signed_incarnation).collect::<Result<_, _>>()?,
     })
 }
@@ -252,9 +267,14 @@ pub(super) fn decode_standing(
     standing: pb::Standing,
     certificates: &Certificates,
 ) -> Result<Standing, WireError> {
-    let pb::Standing { incarnation, proven: state_current, birth: raft_generation, incarnations } =
-        standing;
+    let pb::Standing {
+        incarnation,
+        proven: state_current,
+        birth: raft_generation,
+        incarnations,
+        confirms_stops,
+    } = standing;
     let incarnation = decode_incarnation(incarnation)?;
     let (recorded, _) = reported_incarnations(incarnations, certificates)?;
-    Ok(Standing { incarnation, state_current, raft_generation, recorded })
+    Ok(Standing { incarnation, state_current, raft_generation, recorded, confirms_stops })
 }

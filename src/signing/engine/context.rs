@@ -75,6 +75,7 @@ pub(crate) struct Peer {
     /// The number and send time of the unanswered ping, if there is one.
     pub(crate) ping: Option<(u64, Instant)>,
     pub(crate) round_trips: RoundTrips,
+    pub(crate) confirms_stops: bool,
     pub(crate) status: PeerSnapshot,
 }
 
@@ -85,6 +86,7 @@ impl Peer {
             forwarded: 0,
             ping: None,
             round_trips: RoundTrips::default(),
+            confirms_stops: false,
             status: PeerSnapshot::default(),
         }
     }

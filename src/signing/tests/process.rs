@@ -16,7 +16,8 @@ use crate::frost::HedgeSecret;
 use crate::privval::Fields;
 use crate::protocol::{Message, RecoveryAnswer, SignedIncarnation};
 use crate::signing::{
-    ChainKey, Engine, EngineOptions, InitialChainState, Input, Start, UnconfiguredChain, Verdict,
+    ChainKey, Engine, EngineOptions, InitialChainState, Input, PlannedStop, Start,
+    UnconfiguredChain, Verdict,
 };
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Record, WatermarkFile};
@@ -206,6 +207,21 @@ impl Cluster {
         self.cosigners.get_mut(&seat).unwrap().alive = false;
     }
 
+    /// Stops the process as SIGTERM does. Its peers do not notice yet.
+    pub(super) fn stop(&mut self, seat: MemberId) -> Option<PlannedStop> {
+        let disk = self.disk(seat);
+        let SimCosigner { member, key, give_up_after, engine, .. } =
+            self.cosigners.remove(&seat)?;
+
+        // A seat always has a process, so leave a dead one.
+        let signed_incarnation = SignedIncarnation::unsigned(member, disk.own);
+        let start = super::starts::proven();
+        let process = Process { signed_incarnation, start, key, disk, give_up_after, seed: 0 };
+        self.cosigners.insert(seat, process.spawn(&self.members, self.now, self.wall));
+        self.crash(seat);
+        engine.stop()
+    }
+
     /// Starts a process of the member `of` on `disk`, without a boot record. The process stores a
     /// new incarnation and runs state recovery.
     pub(super) fn start_with_recovery(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
@@ -253,7 +269,7 @@ impl Cluster {
         u128::from(self.id_counter).to_be_bytes()
     }
 
-    fn start_process(
+    pub(super) fn start_process(
         &mut self,
         seat: MemberId,
         of: MemberId,

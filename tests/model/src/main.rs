@@ -19,6 +19,7 @@ mod handover;
 mod key;
 mod list;
 mod mutation;
+mod planned_stop;
 mod properties;
 mod protocol;
 mod recovery;
@@ -38,6 +39,7 @@ use begin::Begin;
 use chain_check::ChainCheck;
 use clusters::{Cluster, Suite, clusters};
 use guards::{Expected, MutationCase, guards};
+use planned_stop::PlannedStop;
 use properties::NOT_STUCK;
 use removal::Removal;
 use search::{Limits, Outcome, Summary, search};
@@ -66,6 +68,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   chain-check   Asking the cosigners whether a vote is their own
   unexplained   Keeping a vote that too few cosigners have answered for
   suspension    Suspending and resuming a key while disks are restored
+  planned-stop  Resuming after a planned stop while other cosigners are offline
 
 Options:
   --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
@@ -92,6 +95,7 @@ Additional properties:
   chain-check      No own vote is judged foreign, and a vote above all watermarks always is
   unexplained      A cosigner does not sign on after a foreign vote, and own votes never stop it
   suspension       A restored disk neither loses a suspension nor brings one back
+  planned-stop     The cosigner resumes once the peers that it has named have answered
 
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
 a condition does not have the expected result. conditions.toml maps each condition to the code.
@@ -176,6 +180,7 @@ fn main() -> ExitCode {
                 ChainCheck::check(runner);
                 Unexplained::check(runner);
                 Suspension::check(runner);
+                PlannedStop::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),
@@ -189,6 +194,7 @@ fn main() -> ExitCode {
         "chain-check" => run_small_models(&arguments, ChainCheck::run),
         "unexplained" => run_small_models(&arguments, Unexplained::run),
         "suspension" => run_small_models(&arguments, Suspension::run),
+        "planned-stop" => run_small_models(&arguments, PlannedStop::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -210,6 +216,7 @@ fn main() -> ExitCode {
         list::is_complete("chain-check", ChainCheck::conditions()),
         list::is_complete("unexplained", Unexplained::conditions()),
         list::is_complete("suspension", Suspension::conditions()),
+        list::is_complete("planned-stop", PlannedStop::conditions()),
     ];
 
     let succeeded = passed && count > 0 && !are_listed.contains(&false);

@@ -93,7 +93,8 @@ impl<'l> FaultInjector<'l> {
 
     fn inject_random_fault(&mut self) {
         match self.rng.below::<u8>(100) {
-            0..37 => self.kill_one(),
+            0..33 => self.kill_one(),
+            33..37 => self.stop_while_degraded(),
             37..45 => self.kill_during_startup(),
             45..53 => self.kill_several(),
             53..57 => self.kill_all(),
@@ -312,6 +313,35 @@ impl<'l> FaultInjector<'l> {
         self.start(id);
         self.figures.increment("reboots");
         self.disturb_state_recovery();
+    }
+
+    /// Stops a cosigner with SIGTERM while the tolerated number of others are offline. It must resume
+    /// without them. Its disk at that point becomes its snapshot, which is later restored.
+    fn stop_while_degraded(&mut self) {
+        self.settle();
+        self.cluster.wait_peers_connected();
+        let mut online = self.cluster.ids();
+        let mut offline = Vec::new();
+        while online.len() > self.cluster.quorum() {
+            offline.push(online.remove(self.rng.below(online.len().try_into().unwrap())));
+        }
+        offline.iter().for_each(|id| self.kill_for(*id, TIMEOUT / 2));
+
+        let id = self.rng.pick(&online);
+        self.cluster.wait_offline(id, &offline);
+        self.cluster.terminate(id);
+        let image = self.cluster.directory().join(format!("copy-{id}"));
+        disk::copy(&self.cluster.home(id).join("state"), &image);
+        self.snapshots.insert(id, image);
+        if self.rng.below::<u8>(2) == 0 {
+            self.cluster.reboot(id);
+        }
+
+        self.start(id);
+        let has_resumed = || self.cluster.recovery_status(id).is_none();
+        wait::until(TIMEOUT, || format!("cosigner {id} to resume"), has_resumed);
+        self.figures.increment("planned stops while others are offline");
+        self.settle();
     }
 
     /// Reboots all machines at once, which erases their boot records. The `power_cut` module tests

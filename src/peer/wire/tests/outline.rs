@@ -67,7 +67,7 @@ fn size_limit_applies_to_a_list_split_across_fields() {
 
 #[test]
 fn recovery_answer_is_limited_in_entries_and_bytes() {
-    let entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
+    let entries = 3 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
     assert_eq!(check(&nest(&GIVEN, &[0x12, 0].repeat(entries))), Ok(()));
     assert_too_many(&nest(&GIVEN, &[0x12, 0].repeat(entries + 1)), RECOVERY_ANSWER);
     assert_too_many(&nest(&[14, 3, 2], &vec![0; MAX_RECOVERY_ANSWER_BYTES]), RECOVERY_ANSWER);

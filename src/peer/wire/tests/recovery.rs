@@ -50,6 +50,7 @@ static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
             state_current,
             raft_generation,
             recorded: Vec::new(),
+            confirms_stops: true,
         })
     }));
     all
@@ -79,7 +80,14 @@ fn given(watermarks: Vec<KnownWatermark>, incarnations: Vec<SignedIncarnation>) 
         ..KnownSigners::default()
     };
     let replaced = BTreeMap::new();
-    RecoveryBody::Given { incarnation: incarnation(5), watermarks, incarnations, signers, replaced }
+    RecoveryBody::Given {
+        incarnation: incarnation(5),
+        watermarks,
+        incarnations,
+        signers,
+        replaced,
+        predecessor: None,
+    }
 }
 
 fn every_watermark() -> Vec<KnownWatermark> {
@@ -225,6 +233,7 @@ fn incarnation_with_an_unknown_certificate_marks_the_member_as_replaced() {
         incarnations: incarnations.clone(),
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
+        predecessor: None,
     };
 
     let sent = encode(Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body }));
@@ -360,6 +369,12 @@ fn refuses_invalid_recovery_answers() {
 
 #[test]
 fn refuses_a_standing_message_without_an_incarnation() {
-    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, incarnations: vec![] };
+    let standing = pb::Standing {
+        incarnation: None,
+        proven: true,
+        birth: 1,
+        incarnations: vec![],
+        confirms_stops: true,
+    };
     assert_eq!(bad(Body::Standing(standing)), WireError::Missing("incarnation"));
 }

@@ -1,0 +1,472 @@
+//! The steps and properties of the model of planned stops.
+
+use stateright::{Model, Property};
+
+use super::{
+    Condition, Disk, Event, Machine, Peer, Peers, PlannedStop, Process, Recovery, State, Step,
+    StopRecord, Watermark,
+};
+
+pub(super) const STRANDED: &str = "a restart waits for a peer";
+
+pub(super) fn members(peers: Peers) -> impl Iterator<Item = usize> {
+    (0..8).filter(move |peer| peers & 1 << peer != 0)
+}
+
+fn size(peers: Peers) -> usize {
+    peers.count_ones() as usize
+}
+
+fn subsets(of: Peers, count: usize) -> impl Iterator<Item = Peers> {
+    (0..=of).filter(move |set| set & !of == 0 && size(*set) == count)
+}
+
+impl Watermark {
+    const fn merge(self, other: Self) -> Self {
+        Self {
+            has_signed: self.has_signed || other.has_signed,
+            is_limited: self.is_limited || other.is_limited,
+        }
+    }
+}
+
+impl State {
+    fn machines(&self) -> impl Iterator<Item = (usize, Machine)> + '_ {
+        self.machines.iter().enumerate().filter_map(|(at, machine)| Some((at, (*machine)?)))
+    }
+
+    /// Ends the processes of these peers, which forget what they have seen.
+    fn restart(&mut self, peers: Peers) {
+        members(peers).for_each(|peer| self.peers[peer].seen_running = 0);
+    }
+}
+
+impl PlannedStop {
+    fn enforces(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+
+    const fn all(&self) -> Peers {
+        (1 << self.peers) - 1
+    }
+
+    fn is_first_peer(&self, peer: usize, event: Event) -> bool {
+        peer == 0 && self.event == Some(event)
+    }
+
+    fn may_happen(&self, state: &State, event: Event) -> bool {
+        self.event == Some(event) && !state.has_event_happened
+    }
+
+    /// The signing sets that would sign a new content at the step.
+    fn willing_sets(&self, state: &State) -> Vec<(Option<usize>, Peers)> {
+        let is_willing = |at: usize, peers: Peers, incarnation: u8| {
+            let peer = state.peers[at];
+            let is_free = peer.is_proven && peer.watermark == Watermark::default();
+            self.is_first_peer(at, Event::Malicious)
+                || (is_free && peer.peers == peers && peer.recorded <= incarnation)
+        };
+
+        let mut sets = Vec::new();
+        for (at, Machine { disk, process, .. }) in state.machines() {
+            if process == Process::Signing && disk.watermark == Watermark::default() {
+                let agrees = |peer| is_willing(peer, disk.peers, disk.incarnation);
+                let found = subsets(disk.peers, self.threshold - 1);
+                sets.extend(
+                    found.filter(|set| members(*set).all(agrees)).map(|set| (Some(at), set)),
+                );
+            }
+        }
+        for set in subsets(self.all(), self.threshold) {
+            let peers = state.peers[set.trailing_zeros() as usize].peers;
+            if members(set).all(|peer| is_willing(peer, peers, u8::MAX)) {
+                sets.push((None, set));
+            }
+        }
+        sets
+    }
+
+    fn confirmers_needed(&self, peers: Peers) -> usize {
+        if self.enforces(Condition::HalfOfPeers) { size(peers).div_ceil(2) } else { 1 }
+    }
+
+    fn is_confirmed(&self, disk: Disk, recovery: Recovery) -> bool {
+        let is_new_limit = recovery.reported.is_limited && !disk.watermark.is_limited;
+        if is_new_limit && !recovery.has_boot_record && self.enforces(Condition::NoNewLimit) {
+            return false;
+        }
+
+        let confirmed = recovery.confirmed & recovery.agreed;
+        recovery.stop.is_some_and(|stop| {
+            if self.enforces(Condition::NamesConfirmers) {
+                stop.confirmers & !confirmed == 0
+            } else {
+                size(confirmed) >= self.confirmers_needed(disk.peers)
+            }
+        })
+    }
+
+    fn stop_steps(&self, state: &State, at: usize, disk: Disk, steps: &mut Vec<Step>) {
+        let is_able = |peer: usize| {
+            let is_earlier = self.is_first_peer(peer, Event::EarlierRelease);
+            state.peers[peer].is_proven
+                && state.peers[peer].recorded <= disk.incarnation
+                && !(is_earlier && self.enforces(Condition::NamesOnlyAble))
+        };
+        // With an even number of members, any peers that can sign are also enough for a recovery.
+        if size(disk.peers).is_multiple_of(2) {
+            let sets = subsets(disk.peers, self.confirmers_needed(disk.peers));
+            steps.extend(
+                sets.filter(|set| members(*set).all(is_able)).map(|set| Step::Stop(at, set)),
+            );
+        }
+    }
+
+    fn machine_steps(&self, state: &State, at: usize, machine: Machine, steps: &mut Vec<Step>) {
+        let Machine { disk, has_boot_record, process, .. } = machine;
+        let unused = (disk.incarnation + 1..=self.incarnations)
+            .filter(|number| state.incarnations & 1 << number == 0);
+
+        match process {
+            Process::Stopped => {
+                steps.push(Step::Reboot(at));
+                steps.extend(unused.clone().map(|number| Step::Start(at, number)));
+                if has_boot_record {
+                    steps.push(Step::Start(at, disk.incarnation));
+                }
+                if self.may_happen(state, Event::TrustDisk) && state.disk_faults == 0 {
+                    steps.extend(unused.map(|number| Step::TrustDisk(at, number)));
+                }
+            }
+            Process::Recovering(recovery) => {
+                steps.extend([Step::Crash(at), Step::Prove(at)]);
+                let unanswered = members(disk.peers & !recovery.answered);
+                steps.extend(unanswered.map(|peer| Step::Answer(at, peer)));
+                if !self.enforces(Condition::ProvenStops) {
+                    self.stop_steps(state, at, disk, steps);
+                }
+            }
+            Process::Signing => {
+                steps.push(Step::Crash(at));
+                self.stop_steps(state, at, disk, steps);
+                if self.may_happen(state, Event::Removal) {
+                    steps.extend(members(disk.peers).map(|peer| Step::Remove(at, peer)));
+                }
+            }
+        }
+    }
+
+    fn event_steps(&self, state: &State, steps: &mut Vec<Step>) {
+        if self.may_happen(state, Event::PeerRestart) {
+            steps.extend((0..self.peers).map(Step::RestartPeer));
+        }
+        if self.may_happen(state, Event::PeerRestore) && !state.is_faulty {
+            steps.extend((0..self.peers).map(Step::RestorePeer));
+        }
+        for peer in (0..self.peers).filter(|peer| !state.peers[*peer].is_proven) {
+            steps.extend(state.machines().map(|(at, _)| Step::RecoverPeer(at, peer)));
+        }
+
+        if self.may_happen(state, Event::Limit) && !state.is_taken && !state.is_faulty {
+            let enough = self.peers + 2 - self.threshold;
+            steps.extend(subsets(self.all(), enough).map(|set| Step::Limit(None, set)));
+            steps.extend(subsets(self.all(), enough - 1).map(|set| Step::Limit(Some(0), set)));
+        }
+    }
+
+    fn start(&self, state: &mut State, machine: &mut Machine, number: u8) -> Option<()> {
+        let Machine { disk, has_boot_record, .. } = *machine;
+        let has_ended = disk.stop.is_some() && self.enforces(Condition::EndsIncarnation);
+        if has_boot_record && !has_ended {
+            machine.disk.stop = None;
+            machine.process = Process::Signing;
+            return Some(());
+        }
+        if number == disk.incarnation {
+            return None;
+        }
+
+        let applies = |stop: &StopRecord| {
+            stop.watermark == disk.watermark
+                || has_boot_record
+                || !self.enforces(Condition::SameWatermarks)
+        };
+        let stop = disk.stop.filter(applies);
+        state.incarnations |= 1 << number;
+        *machine = Machine {
+            disk: Disk { incarnation: number, stop: None, ..disk },
+            has_boot_record: false,
+            process: Process::Recovering(Recovery { stop, has_boot_record, ..Recovery::default() }),
+            ..*machine
+        };
+        Some(())
+    }
+
+    fn answer(&self, state: &mut State, machine: &mut Machine, from: usize) -> Option<()> {
+        let Process::Recovering(recovery) = &mut machine.process else { return None };
+        let peer = &mut state.peers[from];
+        if peer.recorded > machine.disk.incarnation {
+            return None;
+        }
+
+        let confirms = recovery.stop.is_some_and(|stop| {
+            let is_next = peer.recorded == stop.incarnation;
+            let was_running = peer.seen_running == stop.incarnation || recovery.has_boot_record;
+            (is_next || !self.enforces(Condition::FirstSuccessor))
+                && (was_running || !self.enforces(Condition::RunningSince))
+                && (peer.is_proven || !self.enforces(Condition::CurrentConfirmer))
+                && !self.is_first_peer(from, Event::EarlierRelease)
+        });
+        let confirms = confirms || self.is_first_peer(from, Event::Malicious);
+
+        peer.recorded = machine.disk.incarnation;
+        recovery.answered |= 1 << from;
+        recovery.agreed |= u8::from(peer.peers == machine.disk.peers) << from;
+        recovery.confirmed |= u8::from(confirms) << from;
+        recovery.has_two_faults |= machine.is_stale && !peer.is_proven;
+        recovery.reported = recovery.reported.merge(peer.watermark);
+        Some(())
+    }
+
+    fn prove(&self, state: &mut State, machine: &mut Machine) -> Option<()> {
+        let Process::Recovering(recovery) = machine.process else { return None };
+        let disk = &mut machine.disk;
+        let needed = (size(disk.peers) + 1).div_ceil(2);
+
+        let is_enough = size(recovery.agreed) >= needed || recovery.answered == disk.peers;
+        if is_enough && !recovery.has_two_faults {
+            // Other members mean that the shares on this disk are retired.
+            let is_limited = recovery.agreed != recovery.answered;
+            disk.watermark = disk.watermark.merge(recovery.reported);
+            disk.watermark.is_limited |= is_limited;
+        } else if self.is_confirmed(*disk, recovery) {
+            let adopts = self.enforces(Condition::AdoptsWatermarks);
+            disk.watermark.has_signed |= recovery.reported.has_signed && adopts;
+        } else {
+            return None;
+        }
+
+        let is_newest = state.incarnations >> disk.incarnation == 1;
+        state.is_faulty &= !is_newest;
+        state.machines.iter_mut().flatten().for_each(|other| other.is_stale |= is_newest);
+        machine.is_stale &= !is_newest;
+        machine.has_boot_record = true;
+        machine.process = Process::Signing;
+        Some(())
+    }
+
+    /// A restored peer recovers from all others. It learns an incarnation from its cosigner only if
+    /// that is signing. Otherwise the cosigner discards the answer of the peer's earlier incarnation.
+    fn recover_peer(&self, state: &mut State, machine: &mut Machine, at: usize) -> Option<()> {
+        if let Process::Recovering(Recovery { answered, agreed, confirmed, .. }) =
+            &mut machine.process
+        {
+            [answered, agreed, confirmed].into_iter().for_each(|peers| *peers &= !(1 << at));
+        }
+
+        let Machine { disk, process, .. } = *machine;
+        let others: Vec<Peer> =
+            members(self.all() & !(1 << at)).map(|at| state.peers[at]).collect();
+        let recorded = state.peers.iter().map(|peer| peer.recorded).max()?;
+        if process == Process::Stopped || machine.is_stale || recorded > disk.incarnation {
+            return None;
+        }
+
+        let peer = &mut state.peers[at];
+        peer.watermark =
+            others.iter().fold(disk.watermark, |all, other| all.merge(other.watermark));
+        peer.recorded = if process == Process::Signing { disk.incarnation } else { recorded };
+        peer.is_proven = true;
+        Some(())
+    }
+
+    /// The remaining members must all take part, and learn what each of them has signed.
+    fn remove(state: &mut State, machine: &mut Machine, removed: usize) -> Option<()> {
+        let disk = &mut machine.disk;
+        disk.peers &= !(1 << removed);
+        for at in members(disk.peers) {
+            (state.peers[at].recorded <= disk.incarnation).then_some(())?;
+            disk.watermark = disk.watermark.merge(state.peers[at].watermark);
+        }
+        for at in members(disk.peers) {
+            state.peers[at].peers = disk.peers;
+            state.peers[at].watermark = disk.watermark;
+        }
+        Some(())
+    }
+
+    /// Applies a step that changes one machine.
+    fn apply_to(&self, state: &mut State, machine: &mut Machine, step: Step) -> Option<()> {
+        match step {
+            Step::Sign(..) => {
+                machine.disk.watermark.has_signed = true;
+                state.machines.iter_mut().flatten().for_each(|other| other.is_stale = true);
+            }
+            Step::Limit(_, limited) => {
+                machine.disk.watermark.is_limited = true;
+                if machine.process != Process::Signing && self.enforces(Condition::AllStopForLimit)
+                {
+                    state.restart(self.all() & !limited);
+                }
+            }
+            Step::Stop(_, confirmers) => {
+                let Disk { incarnation, watermark, .. } = machine.disk;
+                machine.disk.stop = Some(StopRecord { incarnation, confirmers, watermark });
+                machine.process = Process::Stopped;
+                for peer in members(confirmers) {
+                    state.peers[peer].recorded = incarnation;
+                    state.peers[peer].seen_running = incarnation;
+                }
+            }
+            Step::Crash(_) => machine.process = Process::Stopped,
+            Step::Reboot(_) => machine.has_boot_record = false,
+            Step::Start(_, number) => self.start(state, machine, number)?,
+            Step::TrustDisk(_, incarnation) => {
+                state.incarnations |= 1 << incarnation;
+                if self.enforces(Condition::RestartAfterTrust) {
+                    state.restart(self.all());
+                }
+                let disk = Disk { incarnation, stop: None, ..machine.disk };
+                *machine =
+                    Machine { disk, has_boot_record: true, process: Process::Signing, ..*machine };
+            }
+            Step::Answer(_, peer) => self.answer(state, machine, peer)?,
+            Step::Prove(_) => self.prove(state, machine)?,
+            Step::Remove(_, peer) => Self::remove(state, machine, peer)?,
+            Step::RecoverPeer(_, peer) => self.recover_peer(state, machine, peer)?,
+            Step::Restore(_) | Step::RestoreWatermark(_) => {
+                let image = state.image?;
+                let watermark_only = Disk { watermark: image.watermark, ..machine.disk };
+                machine.disk =
+                    if matches!(step, Step::Restore(_)) { image } else { watermark_only };
+                machine.has_boot_record = false;
+                machine.is_stale = true;
+                state.disk_faults += 1;
+                state.is_faulty = true;
+            }
+            Step::TakeImage => state.image = Some(machine.disk),
+            Step::RestartPeer(peer) => state.restart(1 << peer),
+            Step::RestorePeer(peer) => state.peers[peer] = self.first_peer(false),
+        }
+        Some(())
+    }
+
+    fn first_peer(&self, is_proven: bool) -> Peer {
+        let (watermark, peers) = (Watermark::default(), self.all());
+        Peer { watermark, peers, recorded: 1, seen_running: is_proven.into(), is_proven }
+    }
+
+    fn first_machine(&self, process: Process) -> Machine {
+        let watermark = Watermark::default();
+        let disk = Disk { watermark, incarnation: 1, peers: self.all(), stop: None };
+        Machine { disk, has_boot_record: process == Process::Signing, is_stale: false, process }
+    }
+
+    /// Whether a start that all its confirmers have answered can sign, if nothing else has failed.
+    /// A restart of the process must also survive a restart of a confirmer.
+    fn resumes(&self, state: &State) -> bool {
+        let Some(Machine { disk, process: Process::Recovering(recovery), .. }) = state.machines[0]
+        else {
+            return true;
+        };
+
+        let is_restart = self.event == Some(Event::PeerRestart) && recovery.has_boot_record;
+        let is_undisturbed = state.disk_faults == 0 && (!state.has_event_happened || is_restart);
+        let is_answered =
+            recovery.stop.is_some_and(|stop| stop.confirmers & !recovery.answered == 0);
+        !is_undisturbed || !is_answered || self.is_confirmed(disk, recovery)
+    }
+}
+
+impl Model for PlannedStop {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State {
+            machines: [Some(self.first_machine(Process::Signing)), None],
+            image: None,
+            peers: vec![self.first_peer(true); self.peers],
+            incarnations: 1 << 1,
+            is_taken: false,
+            disk_faults: 0,
+            is_faulty: false,
+            has_event_happened: false,
+        }]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        if !state.is_taken {
+            steps.extend(self.willing_sets(state).into_iter().map(|(at, set)| Step::Sign(at, set)));
+        }
+        for (at, machine) in state.machines() {
+            self.machine_steps(state, at, machine, steps);
+        }
+        self.event_steps(state, steps);
+
+        // Only one cosigner at a time has a faulty disk.
+        if state.disk_faults < self.disk_faults && state.peers.iter().all(|peer| peer.is_proven) {
+            steps.push(Step::TakeImage);
+            if state.machines[0].is_some_and(|machine| machine.process == Process::Stopped) {
+                steps.extend([Step::Restore(0), Step::RestoreWatermark(0)]);
+            }
+            if self.copies && state.machines[1].is_none() {
+                steps.push(Step::Restore(1));
+            }
+        }
+    }
+
+    fn next_state(&self, before: &State, step: Step) -> Option<State> {
+        use Step::*;
+
+        let mut state = before.clone();
+        if let Sign(_, peers) | Limit(_, peers) = step {
+            let is_limited = matches!(step, Limit(..));
+            for peer in members(peers) {
+                state.peers[peer].watermark = Watermark { has_signed: !is_limited, is_limited };
+            }
+            state.is_taken = true;
+        }
+        if let RestorePeer(peer) = step {
+            for machine in state.machines.iter_mut().flatten() {
+                if let Process::Recovering(recovery) = &mut machine.process {
+                    recovery.has_two_faults |=
+                        machine.is_stale && recovery.answered & 1 << peer != 0;
+                }
+            }
+        }
+        state.has_event_happened |= matches!(
+            step,
+            Limit(..) | TrustDisk(..) | Remove(..) | RestartPeer(_) | RestorePeer(_)
+        );
+
+        let at = match step {
+            Sign(None, _) | Limit(None, _) => return Some(state),
+            TakeImage | RestartPeer(_) | RestorePeer(_) => 0,
+            Sign(Some(at), _) | Limit(Some(at), _) | Stop(at, _) | Start(at, _) => at,
+            TrustDisk(at, _) | Answer(at, _) | Remove(at, _) | RecoverPeer(at, _) => at,
+            Crash(at) | Reboot(at) | Prove(at) | Restore(at) | RestoreWatermark(at) => at,
+        };
+        let mut machine =
+            state.machines[at].unwrap_or_else(|| self.first_machine(Process::Stopped));
+        self.apply_to(&mut state, &mut machine, step)?;
+        state.machines[at] = Some(machine);
+
+        // The image no longer matters, so states that differ only in it are merged.
+        state.image.take_if(|_| state.disk_faults == self.disk_faults);
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("two signatures", |model: &Self, state: &State| {
+                !state.is_taken || model.willing_sets(state).is_empty()
+            }),
+            Property::always("a planned stop does not resume", Self::resumes),
+            Property::always(STRANDED, |model: &Self, state: &State| {
+                let waits = |machine: Machine| matches!(machine.process, Process::Recovering(recovery) if recovery.has_boot_record);
+                !model.restarts_alone || !state.machines[0].is_some_and(waits)
+            }),
+        ]
+    }
+}

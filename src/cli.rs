@@ -70,6 +70,8 @@ enum Command {
     Leader(run::leader::Args),
     Reload(run::reload::Args),
     Drain(run::drain::Args),
+    #[command(subcommand)]
+    Relay(run::relay::RelayCommand),
     Invite(membership::change::invitation::Args),
     Join(membership::change::join::Args),
     Propose(membership::change::propose::Args),
@@ -135,7 +137,10 @@ pub fn main() -> ExitCode {
     let matches = program.get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
 
-    let is_start = matches!(cli.command, Command::Start(_));
+    let is_start = matches!(
+        cli.command,
+        Command::Start(_) | Command::Relay(run::relay::RelayCommand::Start(_))
+    );
     let (code, text) = match run(cli, &matches) {
         Ok(()) => (ExitCode::SUCCESS, String::new()),
         Err(Failure { exit, message }) => (
@@ -225,6 +230,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Leader(args) => run::leader::run(&home()?, &args),
         Command::Reload(args) => run::reload::run(&home()?, &args),
         Command::Drain(args) => run::drain::run(&home()?, &args),
+        Command::Relay(command) => run::relay::run(command),
         Command::Localnet(args) => tools::localnet::run(args),
         Command::Conformance(args) => tools::conformance::run(&args),
         Command::Chain(command) => chains::chain::run(&home()?, &command),

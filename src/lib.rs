@@ -60,6 +60,8 @@ pub mod protocol;
 #[doc(hidden)]
 pub mod raft;
 #[doc(hidden)]
+pub mod relay;
+#[doc(hidden)]
 pub mod rollback;
 #[doc(hidden)]
 pub mod rpc;

@@ -20,13 +20,14 @@ mod source;
 mod status;
 mod view;
 
+pub use connections::serve as serve_router;
 pub use durations::{Durations, SharedDurations};
 pub use findings::{Timeline, evaluate, refusal_status};
 pub use inventory::{Inventory, InventoryChanges, KeyVersion};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_exit_message;
-pub use metrics::{Metric, Sample, descriptions};
+pub use metrics::{CONTENT_TYPE as METRICS_CONTENT_TYPE, Metric, Sample, descriptions};
 pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;

@@ -41,6 +41,7 @@ pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
     RecoverySnapshot, Replica, Snapshot,
 };
+pub(crate) use placement::is_clear_gain;
 pub use placement::{Misplacement, NodeEvent, Obstacle};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;

@@ -3,17 +3,24 @@
 //! The node (the CometBFT process, which the settings call `validator`) listens, and uses one
 //! signer at a time. Every cosigner dials it, and all but one wait in its backlog as hot standbys.
 //! Requests on a connection are answered strictly in order. [`Sign`] decides what is signed.
+//!
+//! A relay connects to its node in the same way ([`pass_on`]). To a cosigner it is a node that also
+//! pings its standbys ([`RelaySignal`]).
 
 mod address;
 mod connection_log;
 mod control;
 mod dial;
 mod error;
+mod pass_on;
+mod relayed;
 mod run;
 mod serve;
 
 pub use address::{Address, AddressError};
 pub use control::{Connection, ConnectionState, Control};
+pub use pass_on::{NodeActivity, pass_on};
+pub use relayed::{RelaySignal, Relayed};
 pub use run::run;
 use std::future::Future;
 
@@ -52,6 +59,16 @@ pub trait Sign: Clone + Send + Sync + 'static {
     /// Decides on a request. The future is dropped if the node is no longer waiting. Dropping it
     /// must not stop anything that I1 to I5 depend on.
     fn sign(&self, chain: ChainId, request: SignRequest) -> impl Future<Output = Verdict> + Send;
+
+    /// Like [`Self::sign`], for a request from a relay.
+    fn sign_relayed(
+        &self,
+        chain: ChainId,
+        request: SignRequest,
+        _relayed: Relayed,
+    ) -> impl Future<Output = Verdict> + Send {
+        self.sign(chain, request)
+    }
 
     /// Decides on a request for raw bytes, under the same rules. By default raw bytes are not
     /// signed.

@@ -18,7 +18,7 @@ pub const GROUPS: &[Group] = &[
         heading: "Set up and migrate",
         commands: &["split-key", "init", "keygen", "begin", "config", "address", "peer-id"],
     },
-    Group { heading: "Run", commands: &["start", "reload", "drain"] },
+    Group { heading: "Run", commands: &["start", "reload", "drain", "relay"] },
     Group { heading: "Monitor", commands: &["status", "doctor", "explain"] },
     Group { heading: "Manage chains", commands: &["chain", "resume", "share"] },
     Group {

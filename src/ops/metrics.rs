@@ -22,7 +22,7 @@ use crate::signing::Misbehaviour;
 use crate::types::{ChainId, MemberId, UnixMillis};
 use table::TABLE;
 
-pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone, Debug)]
 pub struct Sample {

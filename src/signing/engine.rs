@@ -265,7 +265,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Leader(leader) => self.on_leader_change(leader),
             Input::HoldLeader(leader) => self.placement.hold_leader(cx, leader),
             Input::Node { chain, address, event } => {
-                self.placement.on_node_event(chain, address, event, now);
+                self.placement.on_node_event(cx, chain, address, event);
             }
             Input::Fault { member, kind } => cx.fault(member, kind),
             Input::Timer => self.timer(),

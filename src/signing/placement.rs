@@ -62,6 +62,8 @@ pub(crate) struct ChainRoute {
     pub(crate) assigned: Option<MemberId>,
     /// How long a request from here spends on the network with each coordinator.
     pub(crate) costs: BTreeMap<MemberId, Duration>,
+    /// Whether a relay has connected for the chain.
+    pub(crate) is_relayed: bool,
 }
 
 #[derive(Default)]
@@ -83,12 +85,15 @@ struct BlockClock {
 impl Placement {
     pub(crate) fn on_node_event(
         &mut self,
+        cx: &mut Context,
         chain: ChainId,
         address: String,
         event: NodeEvent,
-        now: Instant,
     ) {
-        self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, now);
+        if matches!(event, NodeEvent::Relayed { .. }) {
+            cx.routes.entry(chain.clone()).or_default().is_relayed = true;
+        }
+        self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, cx.now);
     }
 
     pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {

@@ -42,6 +42,10 @@ const MIN_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
 /// The upper bound. It also applies to a coordinator that has not signed any request yet.
 const MAX_FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// The upper bound behind a relay. A standby gets a request only if another cosigner is already
+/// late, and that is often the coordinator.
+const MAX_RELAYED_FORWARD_TIMEOUT: Duration = Duration::from_millis(75);
+
 /// The upper bound for a whole key, whose backend may be far away.
 const MAX_WHOLE_KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
 
@@ -318,8 +322,13 @@ impl Requests {
     }
 
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
-        let max_timeout =
-            if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
+        let max_timeout = if cx.is_whole(chain) {
+            MAX_WHOLE_KEY_FORWARD_TIMEOUT
+        } else if cx.routes.get(chain).is_some_and(|route| route.is_relayed) {
+            MAX_RELAYED_FORWARD_TIMEOUT
+        } else {
+            MAX_FORWARD_TIMEOUT
+        };
         // Until they are measured, the coordinator's signers count as being as far from it as this
         // cosigner is.
         let measured = cx.routes.get(chain).and_then(|route| route.costs.get(&to).copied());

@@ -48,9 +48,9 @@ pub struct Connection {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionState {
-    /// No node answers at the address.
+    /// No node answers at the address, or behind the relay there.
     Dialling,
-    /// The connection is in the node's accept backlog, while the node uses another signer.
+    /// The node is using another signer. The connection is in its backlog, or is a relay's standby.
     Waiting,
     Connected,
 }
@@ -150,7 +150,9 @@ impl Entry {
         {
             if state == ConnectionState::Connected {
                 connection.connects = connection.connects.saturating_add(1);
-            } else if connection.state == ConnectionState::Connected {
+            } else if (connection.state, state)
+                == (ConnectionState::Connected, ConnectionState::Dialling)
+            {
                 connection.losses = connection.losses.saturating_add(1);
             }
             connection.state = state;

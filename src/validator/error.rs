@@ -32,7 +32,8 @@ pub(super) enum ConnectionError {
     #[error(
         "the node closed the connection right after the handshake without sending a request, so it \
          probably pins another signer. This signer's peer ID is {ours}. To use it, set \
-         priv_validator_laddr = \"noise://{ours}@{at}\" in the node's config.toml"
+         priv_validator_laddr = \"noise://{ours}@{at}\" in the node's config.toml. For \
+         a relay, pass it to `cosigner relay init --signer`"
     )]
     IdentityRejected { ours: PeerId, at: SocketAddr },
     #[error("a noise:// address requires an identity. See `cosigner peer-id --help`")]
@@ -52,6 +53,9 @@ pub(super) enum ConnectionError {
     Write(io::Error),
     #[error("the node did not read the reply within {} s", WRITE_TIMEOUT.as_secs())]
     WriteTimeout,
+    /// The connection to the relay stays open.
+    #[error("the relay is not connected to its node")]
+    RelayWithoutNode,
     /// See [`super::Sign::has_peers`].
     #[error("this cosigner cannot sign at the moment, so the node should use another signer")]
     CannotSign,

@@ -1,5 +1,6 @@
 //! Maintains a connection to a node: dials, waits in the backlog, serves, redials.
 
+use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
+use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
@@ -44,18 +46,51 @@ pub async fn run<S: Sign>(
     signer: S,
     control: Control,
 ) {
-    let responder = Responder::new(chain, address, signer);
-    let lines_left_out = responder.connection_log.lines_left_out();
-    let (entry, commands) = control.register(&responder.chain, &responder.address, lines_left_out);
-    let mut link = Link { identity, entry, commands, responder };
+    let responder = Responder::new(chain.clone(), address.clone(), signer);
+    maintain(&chain, address, identity, responder, &control).await;
+}
+
+/// Answers the requests on a node's connection.
+pub(super) trait Serve {
+    fn log(&mut self) -> &mut ConnectionLog;
+
+    fn report(&self, event: NodeEvent);
+
+    /// The connection has been in the backlog for longer than a handshake takes.
+    fn on_waiting(&mut self) {
+        self.log().waiting();
+    }
+
+    /// Serves a connection from its first message, until it is lost.
+    async fn serve<R, W>(
+        &mut self,
+        control: (&mut Commands, &Entry),
+        reader: &mut MessageReader<R>,
+        writer: &mut W,
+        first: Vec<u8>,
+    ) -> Result<Infallible, ConnectionError>
+    where
+        R: AsyncRead + Unpin,
+        W: AsyncWrite + Unpin;
+}
+
+pub(super) async fn maintain(
+    chain: &ChainId,
+    address: Address,
+    identity: Option<Arc<Identity>>,
+    mut responder: impl Serve,
+    control: &Control,
+) {
+    let (entry, commands) = control.register(chain, &address, responder.log().lines_left_out());
+    let mut link = Link { address, identity, entry, commands, responder };
 
     loop {
-        let error = link.connect_and_serve().await;
+        let Err(error) = link.connect_and_serve().await;
         link.entry.set(ConnectionState::Dialling);
-        link.responder.connection_log.lost(&error);
+        link.responder.log().lost(&error);
         // A shutdown resets the connection, so it must not be reported as one that broke.
         if !matches!(error, ConnectionError::Shutdown) {
-            link.report(NodeEvent::Closed);
+            link.responder.report(NodeEvent::Closed);
         }
 
         let is_shutting_down = tokio::select! {
@@ -76,52 +111,40 @@ fn redial_delay() -> Duration {
 }
 
 struct Link<S> {
+    address: Address,
     identity: Option<Arc<Identity>>,
-    responder: Responder<S>,
+    responder: S,
     commands: Commands,
     entry: Entry,
 }
 
-impl<S: Sign> Link<S> {
-    fn report(&self, event: NodeEvent) {
-        let Responder { signer, chain, address, .. } = &self.responder;
-        signer.report_connection(chain, address, event);
-    }
-
+impl<S: Serve> Link<S> {
     /// Dials once, and serves the connection until it is lost.
-    async fn connect_and_serve(&mut self) -> ConnectionError {
+    async fn connect_and_serve(&mut self) -> Result<Infallible, ConnectionError> {
         let dialled = tokio::select! {
             biased;
-            () = wait_for_shutdown(&mut self.commands.shutdown) => return ConnectionError::Shutdown,
-            dialled = dial(&self.responder.address) => dialled,
+            () = wait_for_shutdown(&mut self.commands.shutdown) => return Err(ConnectionError::Shutdown),
+            dialled = dial(&self.address) => dialled,
         };
 
-        let (socket, distance) = match dialled {
-            Ok(dialled) => dialled,
-            Err(error) => return error.into(),
-        };
-        self.report(NodeEvent::Dialled { distance });
+        let (socket, distance) = dialled?;
+        self.responder.report(NodeEvent::Dialled { distance });
         // An earlier request to leave was meant for an earlier connection.
         self.commands.leave.mark_unchanged();
 
-        let result = match socket {
+        match socket {
             DialledSocket::Tcp(stream) => self.serve_tcp(stream).await,
             DialledSocket::Noise(stream, peer) => self.serve_noise(stream, peer).await,
             DialledSocket::Unix(stream) => {
                 let (reader, mut writer) = stream.into_split();
                 let mut reader = request_reader(reader);
-                match self.wait_in_backlog(first_request(&mut reader)).await {
-                    Ok(first) => Ok(self.serve(&mut reader, &mut writer, first).await),
-                    Err(error) => Err(error),
-                }
+                let first = self.wait_in_backlog(first_request(&mut reader)).await?;
+                self.serve(&mut reader, &mut writer, first).await
             }
-        };
-        result.unwrap_or_else(|error| error)
+        }
     }
 
-    /// Serves a `tcp://` connection. Returns why it ended: as `Err` if that was before the first
-    /// request, and as `Ok` afterwards.
-    async fn serve_tcp(&mut self, stream: TcpStream) -> Result<ConnectionError, ConnectionError> {
+    async fn serve_tcp(&mut self, stream: TcpStream) -> Result<Infallible, ConnectionError> {
         // Do not use `into_split`: dropping its halves closes the stream gracefully, not with the
         // RST that `dial` needs.
         let (reader, writer) = tokio::io::split(stream);
@@ -135,15 +158,14 @@ impl<S: Sign> Link<S> {
 
         let mut reader = request_reader(reader);
         let first = self.wait_in_backlog(first_request(&mut reader)).await?;
-        Ok(self.serve(&mut reader, &mut writer, first).await)
+        self.serve(&mut reader, &mut writer, first).await
     }
 
-    /// Like [`Self::serve_tcp`], for `noise://`.
     async fn serve_noise(
         &mut self,
         stream: TcpStream,
         peer: PeerId,
-    ) -> Result<ConnectionError, ConnectionError> {
+    ) -> Result<Infallible, ConnectionError> {
         let Some(identity) = self.identity.clone() else { return Err(ConnectionError::NoIdentity) };
         let at = stream.peer_addr().map_err(DialError::from)?;
 
@@ -157,7 +179,7 @@ impl<S: Sign> Link<S> {
         let mut reader = request_reader(reader);
         let ours = *identity.peer_id();
         let first = self.wait_in_backlog(first_request_after_noise(&mut reader, ours, at)).await?;
-        Ok(self.serve(&mut reader, &mut writer, first).await)
+        self.serve(&mut reader, &mut writer, first).await
     }
 
     /// Finishes a handshake. A node that has accepted the connection answers within a round trip.
@@ -193,8 +215,7 @@ impl<S: Sign> Link<S> {
                 _ = leave.changed() => return Err(ConnectionError::Left),
                 () = &mut log_wait, if !logged => {
                     logged = true;
-                    self.responder.connection_log.waiting();
-                    self.responder.clear_mismatch();
+                    self.responder.on_waiting();
                 }
             }
         }
@@ -205,15 +226,12 @@ impl<S: Sign> Link<S> {
         reader: &mut MessageReader<R>,
         writer: &mut W,
         first: Vec<u8>,
-    ) -> ConnectionError
+    ) -> Result<Infallible, ConnectionError>
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
-        self.entry.set(ConnectionState::Connected);
-        self.report(NodeEvent::Accepted);
-        self.responder.connection_log.connected();
-        self.responder.serve(&mut self.commands, reader, writer, Some(first)).await
+        self.responder.serve((&mut self.commands, &self.entry), reader, writer, first).await
     }
 }
 

@@ -3,6 +3,7 @@
 //! A request for a chain other than the connection's is refused here. [`Sign`] decides on all other
 //! signing requests.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,9 +13,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::trace;
 
 use super::connection_log::ConnectionLog;
-use super::control::{Commands, wait_for_shutdown};
+use super::control::{Commands, Entry, wait_for_shutdown};
 use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
-use super::{Address, Sign};
+use super::run::Serve;
+use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
     Dialect, Echo, Extension, FramingError, MAX_REQUEST_BYTES, MessageReader, RawMessage,
@@ -22,7 +24,7 @@ use crate::privval::{
     write_message,
 };
 use crate::protocol::Signed;
-use crate::signing::{RawVerdict, Verdict};
+use crate::signing::{NodeEvent, RawVerdict, Verdict};
 use crate::types::{ChainId, Step};
 
 /// CometBFT closes the connection when it has no reply after 5 s.
@@ -35,10 +37,10 @@ const REPLY_LINGER: Duration = Duration::from_millis(50);
 
 /// Answers one node. It is kept when the node is redialled.
 pub(super) struct Responder<S> {
-    pub(super) chain: ChainId,
-    pub(super) address: Address,
-    pub(super) signer: S,
-    pub(super) connection_log: ConnectionLog,
+    chain: ChainId,
+    address: Address,
+    signer: S,
+    connection_log: ConnectionLog,
     /// Kept across connections, so that a node does not get a new burst by reconnecting.
     rate_limiter: RateLimiter,
     /// How the node's last request contradicted the settings.
@@ -55,37 +57,45 @@ enum SettingsMismatch {
     VoteEncoding,
 }
 
-impl<S: Sign> Responder<S> {
-    pub(super) fn new(chain: ChainId, address: Address, signer: S) -> Self {
-        let connection_log = ConnectionLog::new(chain.clone(), address.clone());
-        let rate_limiter = RateLimiter::default();
-        // Start with a mismatch, so that the first valid request clears any that an earlier
-        // connection has reported.
-        let mismatch = Some(SettingsMismatch::Chain);
-        Self { chain, address, signer, connection_log, rate_limiter, mismatch }
+/// How the other end has been using one connection.
+#[derive(Default)]
+struct Usage {
+    state: Option<ConnectionState>,
+    is_relay: bool,
+    /// The previous message was [`RelaySignal::SecondOpinion`].
+    is_second_opinion: bool,
+}
+
+impl<S: Sign> Serve for Responder<S> {
+    fn log(&mut self) -> &mut ConnectionLog {
+        &mut self.connection_log
     }
 
-    /// Clears a reported mismatch while another signer has the node's connection. That signer
-    /// reports the mismatch if it persists.
-    pub(super) fn clear_mismatch(&mut self) {
+    fn report(&self, event: NodeEvent) {
+        self.signer.report_connection(&self.chain, &self.address, event);
+    }
+
+    /// Also clears a reported mismatch. The signer that is in use reports it if it persists.
+    fn on_waiting(&mut self) {
+        self.connection_log.waiting();
         if self.mismatch.take().is_some() {
             self.signer.report_mismatch(&self.chain, None);
         }
     }
 
-    /// Serves a connection that the node is using, until it is lost.
-    pub(super) async fn serve<R, W>(
+    async fn serve<R, W>(
         &mut self,
-        commands: &mut Commands,
+        (commands, entry): (&mut Commands, &Entry),
         reader: &mut MessageReader<R>,
         writer: &mut W,
-        first: Option<Vec<u8>>,
-    ) -> ConnectionError
+        first: Vec<u8>,
+    ) -> Result<Infallible, ConnectionError>
     where
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
-        let mut next = first;
+        let mut next = Some(first);
+        let mut usage = Usage::default();
         let mut replied_at = None;
         let mut follows_precommit = false;
         loop {
@@ -98,11 +108,12 @@ impl<S: Sign> Responder<S> {
                         if let (ConnectionError::Shutdown, Some(at)) = (&loss, replied_at) {
                             sleep_until(at + REPLY_LINGER).await;
                         }
-                        return loss;
+                        return Err(loss);
                     }
                 },
             };
             trace!(target: "cosigner::steps", step = "request read");
+            let relayed = self.track_usage(&mut usage, entry, RelaySignal::parse(&message));
 
             let dialect = self.signer.dialect(&self.chain);
             let request = parse_for(&message, &dialect);
@@ -113,14 +124,25 @@ impl<S: Sign> Responder<S> {
             // request after a precommit is usually for the public key, so no vote is delayed.
             let is_between_heights = follows_precommit || matches!(request, Ok(Request::Ping));
             if is_between_heights && commands.leave.has_changed().unwrap_or(false) {
-                return ConnectionError::Left;
+                return Err(ConnectionError::Left);
             }
             follows_precommit = matches!(&request, Ok(Request::Sign { request, .. })
                 if request.fields.hrs().step == Step::Precommit);
 
-            let reply = match self.answer(request, &dialect).await {
-                Ok(reply) => reply,
-                Err(loss) => return loss,
+            let can_wait = matches!(request, Ok(Request::Sign { .. } | Request::Raw { .. }));
+            let answer = self.answer(request, &dialect, relayed.as_ref());
+            let reply = match relayed.as_ref().filter(|_| can_wait) {
+                None => answer.await?,
+                // A relay sends nothing behind an open request, except to withdraw it.
+                Some(relayed) => tokio::select! {
+                    biased;
+                    withdrawal = reader.read() => {
+                        relayed.withdraw();
+                        next = Some(withdrawal?.ok_or(ConnectionError::Closed)?);
+                        Reply::Empty
+                    }
+                    reply = answer => reply?,
+                },
             };
 
             // Slow down a node whose requests are refused.
@@ -128,19 +150,72 @@ impl<S: Sign> Responder<S> {
                 self.rate_limiter.refused().await;
             }
 
-            let bytes = reply.encode();
-            match timeout(WRITE_TIMEOUT, write_message(writer, &bytes)).await {
-                Ok(Ok(())) => {
-                    trace!(target: "cosigner::steps", step = "reply written");
-                    replied_at = Some(Instant::now());
-                }
-                Ok(Err(error)) => return ConnectionError::Write(error),
-                Err(_) => return ConnectionError::WriteTimeout,
+            write(writer, &reply.encode()).await?;
+            trace!(target: "cosigner::steps", step = "reply written");
+            replied_at = Some(Instant::now());
+            if usage.state == Some(ConnectionState::Connected) {
+                self.connection_log.answered();
             }
-            self.connection_log.answered();
 
             // Let the other connections run, in case this node sends requests back to back.
             yield_now().await;
+        }
+    }
+}
+
+impl<S: Sign> Responder<S> {
+    pub(super) fn new(chain: ChainId, address: Address, signer: S) -> Self {
+        let connection_log = ConnectionLog::new(chain.clone(), address.clone());
+        let rate_limiter = RateLimiter::default();
+        // Start with a mismatch, so that the first valid request clears any that an earlier
+        // connection has reported.
+        let mismatch = Some(SettingsMismatch::Chain);
+        Self { chain, address, signer, connection_log, rate_limiter, mismatch }
+    }
+
+    /// Updates the connection's state for a message. Returns its mark if it is a relay's request.
+    fn track_usage(
+        &mut self,
+        usage: &mut Usage,
+        entry: &Entry,
+        signal: Option<RelaySignal>,
+    ) -> Option<Relayed> {
+        let announces_second_opinion = signal == Some(RelaySignal::SecondOpinion);
+        let is_second_opinion =
+            std::mem::replace(&mut usage.is_second_opinion, announces_second_opinion);
+        usage.is_relay |= signal.is_some();
+
+        let state = match signal {
+            Some(RelaySignal::Standby) => Some(ConnectionState::Waiting),
+            Some(RelaySignal::NoNode) => Some(ConnectionState::Dialling),
+            Some(RelaySignal::SecondOpinion) => None,
+            None => (!is_second_opinion).then_some(ConnectionState::Connected),
+        };
+        if let Some(state) = state.filter(|state| usage.state.replace(*state) != Some(*state)) {
+            entry.set(state);
+            let is_in_use = state == ConnectionState::Connected;
+            self.report(if usage.is_relay {
+                NodeEvent::Relayed { is_in_use }
+            } else {
+                NodeEvent::Accepted
+            });
+            match state {
+                ConnectionState::Connected => self.connection_log.connected(),
+                ConnectionState::Waiting => self.on_waiting(),
+                ConnectionState::Dialling => {
+                    self.connection_log.lost(&ConnectionError::RelayWithoutNode)
+                }
+            }
+        }
+
+        (usage.is_relay && signal.is_none()).then(|| Relayed::new(is_second_opinion))
+    }
+
+    async fn sign(&self, request: SignRequest, relayed: Option<&Relayed>) -> Verdict {
+        let chain = self.chain.clone();
+        match relayed {
+            Some(relayed) => self.signer.sign_relayed(chain, request, relayed.clone()).await,
+            None => self.signer.sign(chain, request).await,
         }
     }
 
@@ -149,6 +224,7 @@ impl<S: Sign> Responder<S> {
         &mut self,
         request: Result<Request, RequestError>,
         dialect: &Dialect,
+        relayed: Option<&Relayed>,
     ) -> Result<Reply, ConnectionError> {
         // Answer by kind. Each kind that names a chain is first checked against the connection's
         // chain.
@@ -177,8 +253,7 @@ impl<S: Sign> Responder<S> {
             }
             Ok(Request::Sign { request, echo, .. }) => {
                 self.check_settings(dialect, &request);
-                let verdict =
-                    timeout(ANSWER_TIMEOUT, self.signer.sign(self.chain.clone(), request)).await;
+                let verdict = timeout(ANSWER_TIMEOUT, self.sign(request, relayed)).await;
                 if matches!(verdict, Ok(Verdict::Repeated(_))) {
                     self.rate_limiter.repeated().await;
                 }
@@ -325,7 +400,15 @@ pub(super) fn request_reader<R: AsyncRead + Unpin>(reader: R) -> MessageReader<R
     MessageReader::new(reader, MAX_REQUEST_BYTES)
 }
 
-async fn read<R: AsyncRead + Unpin>(
+pub(super) async fn write<W: AsyncWrite + Unpin>(
+    writer: &mut W,
+    reply: &[u8],
+) -> Result<(), ConnectionError> {
+    let written = timeout(WRITE_TIMEOUT, write_message(writer, reply)).await;
+    written.map_err(|_| ConnectionError::WriteTimeout)?.map_err(ConnectionError::Write)
+}
+
+pub(super) async fn read<R: AsyncRead + Unpin>(
     commands: &mut Commands,
     reader: &mut MessageReader<R>,
 ) -> Result<Vec<u8>, ConnectionError> {
@@ -429,10 +512,12 @@ mod tests {
         let mut responder = Responder::new(chain, address, stuck);
 
         let served = tokio::spawn(async move {
-            let _entry = entry;
             let (reader, mut writer) = split(signer);
             let mut reader = request_reader(reader);
-            responder.serve(&mut commands, &mut reader, &mut writer, None).await
+            let first = first_request(&mut reader).await.unwrap();
+            let control = (&mut commands, &entry);
+            let Err(loss) = responder.serve(control, &mut reader, &mut writer, first).await;
+            loss
         });
         (node, served)
     }
@@ -484,6 +569,33 @@ mod tests {
         assert!(matches!(served.await.unwrap(), ConnectionError::CannotSign));
         assert_eq!(began.elapsed(), ANSWER_TIMEOUT);
         assert_eq!(node.read_u8().await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relay_signals_set_the_state_and_withdraw_an_open_request() {
+        let control = Control::new();
+        let (mut node, _served) = spawn_responder(&control);
+        let signal = |signal: RelaySignal| crate::privval::delimited(&signal.encode());
+        let request = [&[20, 0x1a, 18, 0x0a, 2, 0x08, 1, 0x12, 12][..], b"test-chain-1"].concat();
+        let mut state_after = async |message: &[u8], reply: &[u8]| {
+            node.write_all(message).await.unwrap();
+            let mut received = vec![0; reply.len()];
+            node.read_exact(&mut received).await.unwrap();
+            assert_eq!(received, reply);
+            sleep(Duration::from_millis(1)).await;
+            control.connections()[0].state.name()
+        };
+
+        let began = Instant::now();
+        assert_eq!(state_after(&signal(RelaySignal::NoNode), &PONG).await, "dialling");
+        assert_eq!(state_after(&signal(RelaySignal::Standby), &PONG).await, "waiting");
+        assert_eq!(state_after(&request, &[]).await, "connected");
+        assert_eq!(state_after(&signal(RelaySignal::Standby), &[0, 2, 0x42, 0]).await, "waiting");
+        assert!(began.elapsed() < ANSWER_TIMEOUT);
+
+        assert_eq!(state_after(&signal(RelaySignal::SecondOpinion), &PONG).await, "waiting");
+        assert_eq!(state_after(&request, &[]).await, "waiting");
+        assert_eq!(control.connections()[0].losses, 0);
     }
 
     #[tokio::test(start_paused = true)]

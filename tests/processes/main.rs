@@ -58,6 +58,7 @@ mod distance {
     pub mod holder;
     pub mod letting_go;
     pub mod raft;
+    pub mod relay;
 }
 
 /// Adding, activating and migrating keys.
@@ -136,6 +137,7 @@ mod signing {
 mod transports {
     pub mod hostile;
     pub mod noise;
+    pub mod relay;
     pub mod validator;
 }
 

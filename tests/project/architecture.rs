@@ -116,7 +116,7 @@ const CORE: [Module; 17] = [
 ];
 
 /// The modules of `src/`. Each may also use the core and the modules that re-export it.
-const BINARY: [Module; 25] = [
+const BINARY: [Module; 26] = [
     Module { name: "backoff", holds: "exponential backoff", uses: &[] },
     Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
     Module {
@@ -173,6 +173,11 @@ const BINARY: [Module; 25] = [
         name: "ops",
         holds: "findings, the status page, metrics and logs",
         uses: &["wire_text", "signing", "history"],
+    },
+    Module {
+        name: "relay",
+        holds: "the relay between a node and all cosigners",
+        uses: &["backoff", "backend", "signing", "validator", "ops"],
     },
     Module { name: "localnet", holds: "the demo cluster", uses: &["rpc", "ops"] },
     Module {
@@ -239,6 +244,7 @@ const BINARY: [Module; 25] = [
             "service",
             "rpc",
             "ops",
+            "relay",
             "localnet",
             "conformance",
             "config",

@@ -290,6 +290,11 @@ impl Cluster {
 
     /// Like [`Self::add_validator`], for the given members only.
     pub fn add_validator_at(&self, ids: &[usize], address: &str) {
+        self.add_validator_for(CHAIN, ids, address);
+    }
+
+    /// Like [`Self::add_validator_at`], for any chain.
+    pub fn add_validator_for(&self, chain: &str, ids: &[usize], address: &str) {
         for &id in ids {
             let path = self.home(id).join("cosigner.toml");
             let mut text = fs::read_to_string(&path).unwrap().replace("validator = []\n", "");

@@ -36,6 +36,7 @@ pub mod ports;
 pub mod process;
 pub mod raft;
 pub mod refusal;
+pub mod relay;
 pub mod rig;
 pub mod rng;
 pub mod rpc;

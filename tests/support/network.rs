@@ -120,11 +120,15 @@ impl Network {
 
     /// Starts a mock node at a site. Without namespaces, it is equally near to all cosigners.
     pub fn node_at(&self, site: usize, chain: &str) -> MockNode {
-        let ip = match &self.transport {
+        MockNode::listen_as(&format!("tcp://{}:0", self.node_ip(site)), chain)
+    }
+
+    /// The address of the nodes' machine at a site.
+    pub fn node_ip(&self, site: usize) -> Ipv4Addr {
+        match &self.transport {
             Transport::Proxies(_) => Ipv4Addr::LOCALHOST,
             Transport::Packets(subnet) => subnet.address(Host::Nodes(site)),
-        };
-        MockNode::listen_as(&format!("tcp://{ip}:0"), chain)
+        }
     }
 
     /// Sets the round trips between three sites.

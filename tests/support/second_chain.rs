@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
+use cosigner::types::PublicKey;
+
 use super::cli::{run, run_ok};
 use super::cluster::Cluster;
 use super::key;
@@ -127,14 +129,19 @@ pub fn add_chains(cluster: &Cluster, chains: &[&str]) -> Vec<MockNode> {
 
 /// Like [`add_chains`], for one chain whose node is already listening.
 pub fn add_chain(cluster: &Cluster, chain: &str, mut node: MockNode) -> MockNode {
+    node.verify_with(add_chain_at(cluster, chain, &node.address()));
+    node
+}
+
+/// Like [`add_chain`], for whatever listens at `address`. Returns the chain's public key.
+pub fn add_chain_at(cluster: &Cluster, chain: &str, address: &str) -> PublicKey {
     let homes: Vec<&str> =
         cluster.ids().into_iter().map(|id| cluster.home(id).to_str().unwrap()).collect();
     let file = cluster.directory().join(format!("{chain}.json"));
     key::write_throwaway(&file);
-    node.verify_with(key::public_of(&file));
 
     let split = ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"];
-    let extra = ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
+    let extra = ["--key-file", file.to_str().unwrap(), "--validator", address, "--join"];
     run_ok(cluster.home(1), &[&split[..], &extra, &homes].concat(), "");
-    node
+    key::public_of(&file)
 }

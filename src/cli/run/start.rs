@@ -11,7 +11,7 @@ use tracing::warn;
 
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::{Failure, common::variables};
-use crate::config::{ConfigError, LogFormat, Settings};
+use crate::config::{ConfigError, LogFormat, LogLevel, Settings};
 use crate::home::{Home, HomeError, LoadError, Loaded, load_with};
 use crate::keystore::remove_spare;
 use crate::node::{self, Origin, survive_hangup};
@@ -77,20 +77,23 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     })
 }
 
+pub(super) fn start_log(level: &LogLevel, format: LogFormat) -> Result<(), Failure> {
+    let style = match format {
+        LogFormat::Text => LogStyle::Text,
+        LogFormat::Json => LogStyle::Json,
+    };
+    init_log(level.as_str(), style).map_err(|error| match error {
+        LogError::Level(_) => Failure::usage(error),
+        LogError::System(_) => Failure::failed(error),
+    })
+}
+
 fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
     let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
     let mut warnings = variables::unknown_variable_warnings(&settings);
     warnings.extend(crate::cli::common::network::setting_warnings(&settings.chains));
 
-    let log = &settings.log;
-    let style = match log.format {
-        LogFormat::Text => LogStyle::Text,
-        LogFormat::Json => LogStyle::Json,
-    };
-    init_log(log.level.as_str(), style).map_err(|error| match error {
-        LogError::Level(_) => Failure::usage(error),
-        LogError::System(_) => Failure::failed(error),
-    })?;
+    start_log(&settings.log.level, settings.log.format)?;
     for warning in warnings {
         warn!("{warning}");
     }

@@ -17,7 +17,7 @@ use tracing::{debug, warn};
 use crate::node::clock::wall;
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
-use crate::node::runtime::event::{EngineStatus, Event, StopReason};
+use crate::node::runtime::event::{EngineStatus, Event, Requester, StopReason};
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
 use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};
 use crate::node::runtime::steps;
@@ -54,7 +54,7 @@ pub(in crate::node) struct EngineThread {
     raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
     /// How many messages of each link are on the compute thread (see `input_or_prepare`).
     preparing: HashMap<LinkId, usize>,
-    requests: HashMap<u64, (Instant, oneshot::Sender<Verdict>)>,
+    requests: HashMap<u64, (Instant, Requester)>,
     raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
     next_ticket: u64,
     deferred_work: DeferredWork,
@@ -221,10 +221,10 @@ impl EngineThread {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Sign(chain, SignRequest { fields, extension }, reply) => {
+            Event::Sign(chain, SignRequest { fields, extension }, requester) => {
                 steps::reached("asked");
                 let ticket = self.issue_ticket();
-                self.requests.insert(ticket, (Instant::now(), reply));
+                self.requests.insert(ticket, (Instant::now(), requester));
                 self.input_or_prepare(Input::Ask { ticket, chain, fields, extension }, None);
             }
             Event::SignRaw(chain, message, reply) => {
@@ -262,7 +262,7 @@ impl EngineThread {
     /// node is waiting.
     fn handle_timer(&mut self) {
         let abandoned =
-            self.requests.iter().filter(|(_, (_, reply_sender))| reply_sender.is_closed());
+            self.requests.iter().filter(|(_, (_, requester))| requester.reply.is_closed());
         for ticket in abandoned.map(|(ticket, _)| *ticket).collect::<Vec<u64>>() {
             self.handle_input(Input::Abandoned(ticket));
         }
@@ -430,9 +430,12 @@ impl EngineThread {
 
     fn reply(&mut self, mut reply: Conclusion) {
         steps::reached("settled");
-        if let Some((received, reply_sender)) = self.requests.remove(&reply.ticket) {
+        if let Some((received, requester)) = self.requests.remove(&reply.ticket) {
             reply.trace.received = received;
-            let is_gone = reply_sender.send(reply.verdict.clone()).is_err();
+            let is_gone = requester.reply.send(reply.verdict.clone()).is_err();
+            if requester.relayed.is_some_and(|relayed| relayed.is_duplicate(&reply.verdict)) {
+                return;
+            }
             if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
                 // The engine keeps the signature, and returns it if the node asks again.
                 let reason = "signed too late: the node had stopped waiting".to_owned();

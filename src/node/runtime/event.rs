@@ -11,12 +11,12 @@ use crate::privval::{RawMessage, SignRequest};
 use crate::raft::SettledSignature;
 use crate::signing::{Input, RawVerdict, Snapshot, Verdict};
 use crate::types::{ChainId, Incarnation, MemberId};
+use crate::validator::Relayed;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
 #[expect(clippy::large_enum_variant, reason = "boxing `Input` would allocate for each input")]
 pub(in crate::node) enum Event {
-    /// A node's signing request, with the channel for the verdict.
-    Sign(ChainId, SignRequest, oneshot::Sender<Verdict>),
+    Sign(ChainId, SignRequest, Requester),
     SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
     /// An input that the engine handles directly.
     Input(Input),
@@ -37,6 +37,12 @@ pub(in crate::node) enum Event {
         may_reboot: bool,
         stopped: oneshot::Sender<()>,
     },
+}
+
+/// The connection that is waiting for the verdict on a signing request.
+pub(in crate::node) struct Requester {
+    pub(in crate::node) reply: oneshot::Sender<Verdict>,
+    pub(in crate::node) relayed: Option<Relayed>,
 }
 
 /// What `/status` shows of the engine.

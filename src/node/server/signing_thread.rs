@@ -16,7 +16,7 @@ use crate::config::ValidatorSettings;
 use crate::node::chains::KeyFacts;
 use crate::node::error::NodeError;
 use crate::node::runtime::engine_thread::EngineThread;
-use crate::node::runtime::event::{Event, StopReason};
+use crate::node::runtime::event::{Event, Requester, StopReason};
 use crate::node::runtime::tasks::run_and_log_error;
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
@@ -24,7 +24,7 @@ use crate::privval::noise::Identity;
 use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
 use crate::signing::{Input, NodeEvent, RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
-use crate::validator::{self, Address, Control, Sign};
+use crate::validator::{self, Address, Control, Relayed, Sign};
 
 pub(in crate::node) struct EngineParts {
     pub(in crate::node) thread: EngineThread,
@@ -149,6 +149,21 @@ pub(in crate::node) struct Signer {
     pub(in crate::node) has_peers: bool,
 }
 
+impl Signer {
+    async fn ask(&self, chain: ChainId, request: SignRequest, relayed: Option<Relayed>) -> Verdict {
+        if let Some(facts) = self.chains.get(&chain)
+            && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
+        {
+            return verdict;
+        }
+
+        let (reply, verdict) = oneshot::channel();
+        // If the engine has stopped, `reply` is dropped, which is handled below.
+        let _ = self.events.send(Event::Sign(chain, request, Requester { reply, relayed }));
+        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
+    }
+}
+
 impl Sign for Signer {
     fn public_key(&self, chain: &str) -> Option<PublicKey> {
         Some(self.chains.get(&ChainId::new(chain).ok()?)?.public_key.clone())
@@ -180,16 +195,16 @@ impl Sign for Signer {
     }
 
     async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
-        if let Some(facts) = self.chains.get(&chain)
-            && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
-        {
-            return verdict;
-        }
+        self.ask(chain, request, None).await
+    }
 
-        let (reply, verdict) = oneshot::channel();
-        // If the engine has stopped, `reply` is dropped, which is handled below.
-        let _ = self.events.send(Event::Sign(chain, request, reply));
-        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
+    async fn sign_relayed(
+        &self,
+        chain: ChainId,
+        request: SignRequest,
+        relayed: Relayed,
+    ) -> Verdict {
+        self.ask(chain, request, Some(relayed)).await
     }
 
     async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {

@@ -2,7 +2,7 @@
 //!
 //! The sides exchange keys first, then the responder's identity, and then the initiator's. The
 //! signer is the initiator, and compares the node with the pinned peer ID before it sends its own
-//! identity. The responder side exists for the simulated node in `localnet`.
+//! identity. A relay and the simulated node in `localnet` are responders.
 
 use std::fmt;
 

@@ -25,6 +25,8 @@ pub enum NodeEvent {
     Dialled { distance: Duration },
     /// The node is using the connection.
     Accepted,
+    /// The other end is a relay. It chooses among the cosigners by itself, and has no backlog.
+    Relayed { is_in_use: bool },
     /// The connection has ended, or a dial has failed.
     Closed,
 }
@@ -54,6 +56,7 @@ struct Connection {
     backlog: Backlog,
     distance: Duration,
     is_accepted: bool,
+    is_relay: bool,
     is_leaving: bool,
     wants_move: Streak,
     /// Kept while a move is wanted, so that two equally good standbys do not take turns.
@@ -80,6 +83,7 @@ impl Node {
                     backlog: Backlog::new(now),
                     distance,
                     is_accepted: false,
+                    is_relay: false,
                     is_leaving: false,
                     wants_move: Streak::default(),
                     planned: None,
@@ -90,8 +94,13 @@ impl Node {
             NodeEvent::Accepted => {
                 self.connection.iter_mut().for_each(|connection| connection.is_accepted = true);
             }
+            NodeEvent::Relayed { is_in_use } => {
+                if let Some(connection) = &mut self.connection {
+                    (connection.is_relay, connection.is_accepted) = (true, is_in_use);
+                }
+            }
             NodeEvent::Closed => match self.connection.take() {
-                Some(old) if old.is_accepted => {}
+                Some(old) if old.is_accepted || old.is_relay => {}
                 Some(old) if old.is_leaving => self.stepped_back = Some(old),
                 Some(old) => self.lost = Some(old.backlog.dialled),
                 None => {
@@ -113,6 +122,9 @@ impl Node {
     pub(super) fn report(&self, now: Instant) -> NodeReport {
         let age = |since: Instant| now.saturating_duration_since(since);
         let connection = self.connection.as_ref().or(self.stepped_back.as_ref());
+        // A relay's standby is no successor, so the peers must not see it as waiting.
+        let connection =
+            connection.filter(|connection| connection.is_accepted || !connection.is_relay);
         NodeReport {
             connection: connection.map(|connection| ConnectionReport {
                 is_accepted: connection.is_accepted,
@@ -124,13 +136,16 @@ impl Node {
         }
     }
 
+    /// The connection, if placement may close it.
+    fn movable(&mut self) -> Option<&mut Connection> {
+        self.connection.as_mut().filter(|connection| !connection.is_leaving && !connection.is_relay)
+    }
+
     /// Handles the holder's request to step back. Returns whether to leave the backlog now. The
     /// request does not apply to a connection that the holder may not have heard of yet.
     pub(super) fn step_back(&mut self, now: Instant) -> bool {
-        let Some(connection) = &mut self.connection else { return false };
-        let applies = !connection.is_accepted
-            && !connection.is_leaving
-            && now >= connection.backlog.dialled + MAX_REPORT_AGE;
+        let Some(connection) = self.movable() else { return false };
+        let applies = !connection.is_accepted && now >= connection.backlog.dialled + MAX_REPORT_AGE;
         connection.is_leaving |= applies;
         applies
     }
@@ -139,13 +154,14 @@ impl Node {
     /// be closed now.
     pub(super) fn plan(&mut self, wanted: Option<Move>, situation: &Situation<'_>) -> Option<Move> {
         let Situation { node, peers, block_interval, now } = situation;
-        let connection = self.connection.as_mut().filter(|connection| !connection.is_leaving)?;
+        let is_paused = self.handovers.is_paused(*now);
+        let connection = self.movable()?;
         connection.step_back.clear();
         connection.misplacement = None;
 
         let planned = connection.planned.take();
         let is_due = connection.wants_move.update(wanted.is_some());
-        let wanted = wanted.filter(|_| is_due && !self.handovers.is_paused(*now))?;
+        let wanted = wanted.filter(|_| is_due && !is_paused)?;
 
         let with_entry = |to: Move| {
             let peer = (*peers.get(&to.successor)?).filter(|peer| peer.is_current(*now))?;

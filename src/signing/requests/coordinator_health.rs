@@ -196,7 +196,7 @@ mod tests {
     fn assigned_cosigner_is_preferred_and_a_distant_deputy_is_avoided() {
         let costs = [(1, 260), (2, 40), (3, 20)];
         let costs = costs.map(|(member, millis)| (id(member), Duration::from_millis(millis)));
-        let chain = ChainRoute { assigned: Some(id(2)), costs: costs.into() };
+        let chain = ChainRoute { assigned: Some(id(2)), costs: costs.into(), is_relayed: false };
         let route = |candidates| route(id(3), Some(id(4)), None, Some(&chain), &ids(candidates));
 
         assert_eq!(route(&[1, 2, 3, 4]), Some(Route::To { member: id(2), deputy: true }));

@@ -291,3 +291,16 @@ fn false_placement_reports_neither_crash_nor_stop_signing() {
         assert!(sites.cosigner(1).left.is_empty(), "a holder never steps back");
     }
 }
+
+#[test]
+fn connection_to_a_relay_is_never_given_up_and_leadership_follows_its_primary() {
+    // Cosigner 1 looks like a standby in a node's backlog, and is much better placed.
+    let mut sites = Sites::new(2, &[3, 1, 2]);
+    sites.event(3, NODE, NodeEvent::Relayed { is_in_use: true });
+    sites.event(2, NODE, NodeEvent::Relayed { is_in_use: false });
+    sites.run(60);
+
+    assert!((1..=3).all(|member| sites.cosigner(member).left.is_empty()));
+    assert_eq!(sites.obstacle(3), None);
+    assert_eq!(sites.cosigner(2).transfers.first(), Some(&id(3)));
+}

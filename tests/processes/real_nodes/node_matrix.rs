@@ -2,7 +2,7 @@
 //! combinations and prints a table.
 //!
 //! - `COSIGNER_COMETBFT` is the version, v0.38.23 by default. It is built with `scripts/cometbft`.
-//! - `COSIGNER_NODE_TRANSPORT` is `tcp` (the default), `unix` or `noise`.
+//! - `COSIGNER_NODE_TRANSPORT` is `tcp` (the default), `unix`, `noise` or `relay`.
 //! - `COSIGNER_NODE_EXTENSIONS` is `off`, or `on` (the default) for every version that has vote
 //!   extensions.
 
@@ -13,6 +13,7 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::comet::{Comet, Signer, has_extensions, is_v2};
 use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart};
 use crate::support::holders::reshare;
+use crate::support::relay::Relay;
 use crate::support::{key, ports};
 
 /// Enough for thirty blocks on a busy machine. On an idle one, they take three seconds.
@@ -31,10 +32,10 @@ fn makes_blocks(spec: ClusterSpec) {
     let mut node = Comet::init(extensions);
     let host_port = format!("127.0.0.1:{}", ports::free());
     let address = match transport.as_str() {
-        "tcp" => format!("tcp://{host_port}"),
+        "tcp" | "relay" => format!("tcp://{host_port}"),
         "unix" => node.socket(),
         "noise" => format!("noise://{}@{host_port}", node.peer_id()),
-        other => panic!("COSIGNER_NODE_TRANSPORT is {other}; it is tcp, unix or noise"),
+        other => panic!("COSIGNER_NODE_TRANSPORT is {other}; it is tcp, unix, noise or relay"),
     };
 
     let key_file = node.take_key();
@@ -42,12 +43,16 @@ fn makes_blocks(spec: ClusterSpec) {
         .algorithm(key::public_of(&key_file).algorithm())
         .key_file(key_file)
         .give_up_after("never");
-    spec = spec.shared_node(&address);
+    let has_relay = transport == "relay";
+    if !has_relay {
+        spec = spec.shared_node(&address);
+    }
     if is_v2() && extensions {
         spec = spec.chain_setting("privval_version", "v2");
         spec = spec.chain_setting("non_rp_extensions", true);
     }
     let mut cluster = Cluster::new(spec);
+    let _relay = has_relay.then(|| Relay::start_for(&cluster, &address));
     cluster.start_all();
 
     let listen_address = match transport.as_str() {

@@ -14,6 +14,7 @@ use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::holders::reload;
 use crate::support::process::{Process, tail};
+use crate::support::relay::Relay;
 use crate::support::{http, ports, secret, wait};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -232,15 +233,25 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     node.wait_height(3);
     local_signing.terminate();
 
-    let address = match std::env::var("COSIGNER_NODE_TRANSPORT").as_deref() {
-        Ok("unix") => format!("unix://{}", node.path("privval.sock").display()),
+    let transport = std::env::var("COSIGNER_NODE_TRANSPORT").unwrap_or_default();
+    let address = match transport.as_str() {
+        "unix" | "relay" => format!("unix://{}", node.path("privval.sock").display()),
         _ => format!("tcp://127.0.0.1:{}", ports::free()),
     };
     let key = node.path("data/secrets/priv_validator_key.json");
     let state = node.path("data/secrets/priv_validator_state.json");
     let begin = vec!["--state-file".to_owned(), state.display().to_string()];
     let spec = ClusterSpec { chain: "dev", begin, ..ClusterSpec::new(2, 3) }.key_file(key.clone());
-    let mut cluster = Cluster::new(spec.shared_node(&address).give_up_after("never"));
+    let has_relay = transport == "relay";
+    let spec = if has_relay { spec } else { spec.shared_node(&address) };
+    let mut cluster = Cluster::new(spec.give_up_after("never"));
+    let _relay = has_relay.then(|| {
+        let mut relay =
+            Relay::init(&cluster, "dev", &address, std::net::Ipv4Addr::LOCALHOST.into());
+        cluster.add_validator_for("dev", &cluster.ids(), &relay.address);
+        relay.start();
+        relay
+    });
     fs::remove_file(key).unwrap();
 
     let signers = run_ok(cluster.home(2), &["peer-id", "--format", "hex"], "");

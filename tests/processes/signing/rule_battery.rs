@@ -4,12 +4,14 @@
 //! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
 //! 1.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::conformance::{CHAIN, run_conformance};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::ports;
+use crate::support::relay::Relay;
 use cosigner::types::Algorithm;
 
 /// Allows for CometBFT's retries, which a busy machine may need.
@@ -31,13 +33,25 @@ const EXPECTED_TEXTS: [(&str, &str); 9] = [
 
 /// Checks that `cosigner conformance` reports no failure, with raw bytes enabled.
 fn assert_conforms(spec: ClusterSpec) {
+    assert_conforms_via(spec, false);
+}
+
+fn assert_conforms_via(spec: ClusterSpec, has_relays: bool) {
     let listen = [(); 2].map(|()| format!("tcp://127.0.0.1:{}", ports::free()));
     let last = spec.members;
     let all = Vec::from_iter(1..=spec.members);
     let spec =
         ClusterSpec { chain: CHAIN, ..spec }.raw_bytes(&all, "sign_bytes").give_up_after("never");
-    let mut cluster =
-        Cluster::new(spec.validator(1, listen[0].clone()).validator(last, listen[1].clone()));
+    let direct = |spec: ClusterSpec| spec.validator(1, &listen[0]).validator(last, &listen[1]);
+    let mut cluster = Cluster::new(if has_relays { spec } else { direct(spec) });
+
+    let start_relay = |node: &String| {
+        let mut relay = Relay::init(&cluster, CHAIN, node, Ipv4Addr::LOCALHOST.into());
+        cluster.add_validator_for(CHAIN, &all, &relay.address);
+        relay.start();
+        relay
+    };
+    let _relays: Vec<Relay> = listen.iter().filter(|_| has_relays).map(start_relay).collect();
     cluster.start_all();
 
     let key = hex::encode(cluster.public_key().address());
@@ -83,6 +97,11 @@ fn a_height_too_far_ahead_is_refused_and_changes_nothing() {
 #[test]
 fn shares_pass() {
     assert_conforms(ClusterSpec::new(2, 3));
+}
+
+#[test]
+fn shares_pass_through_relays() {
+    assert_conforms_via(ClusterSpec::new(2, 3), true);
 }
 
 #[test]

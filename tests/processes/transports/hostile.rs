@@ -10,34 +10,38 @@ pub mod streams;
 pub mod wire;
 
 use self::line::Listener;
-use self::rig::{Case, MaliciousNode, Rig, repeat_for};
+use self::rig::{Case, MaliciousNode, Rig, Target, repeat_for};
 use self::streams::FLOOD_DURATION;
 use crate::support::cluster::ClusterSpec;
 
 /// The limit on log lines other than signatures, however fast a node sends requests.
 const MAX_LOG_LINES_PER_SECOND: usize = 45;
 
-fn standalone() -> ClusterSpec {
-    ClusterSpec::file(1)
+fn standalone() -> Target {
+    Target { spec: ClusterSpec::file(1), has_relays: false }
 }
 
-fn cluster() -> ClusterSpec {
-    ClusterSpec::new(2, 3)
+fn cluster() -> Target {
+    Target { spec: ClusterSpec::new(2, 3), has_relays: false }
+}
+
+fn relayed() -> Target {
+    Target { has_relays: true, ..cluster() }
 }
 
 /// Starts a rig with one malicious node, on `tcp://` or on a Unix socket.
-fn rig(spec: ClusterSpec, unix: bool) -> (Rig, MaliciousNode, Option<tempfile::TempDir>) {
+fn rig(target: Target, unix: bool) -> (Rig, MaliciousNode, Option<tempfile::TempDir>) {
     let folder = unix.then(|| tempfile::tempdir().unwrap());
     let listener = match &folder {
         Some(folder) => Listener::unix(folder.path().join("privval.sock")),
         None => Listener::tcp(),
     };
-    let (rig, mut bad) = Rig::new(spec, vec![listener]);
+    let (rig, mut bad) = Rig::new(target, vec![listener]);
     (rig, bad.remove(0), folder)
 }
 
-fn survives_messages(spec: ClusterSpec, unix: bool) {
-    let (mut rig, mut bad, _folder) = rig(spec, unix);
+fn survives_messages(target: Target, unix: bool) {
+    let (mut rig, mut bad, _folder) = rig(target, unix);
     let messages = messages::all();
     println!("{} messages", messages.len());
     for message in messages {
@@ -80,7 +84,10 @@ fn cluster_survives_malformed_messages() {
 #[test]
 #[ignore = "needs minutes; step: hostile"]
 fn bls_cluster_survives_malformed_messages_and_floods() {
-    let bls = || cluster().algorithm(cosigner::types::Algorithm::Bls12381);
+    let bls = || Target {
+        spec: cluster().spec.algorithm(cosigner::types::Algorithm::Bls12381),
+        ..cluster()
+    };
     survives_messages(bls(), false);
     survives_floods(bls());
 }
@@ -92,8 +99,8 @@ fn standalone_signer_survives_malformed_messages_on_a_unix_socket() {
 }
 
 /// `step` is the distance in bytes between the points at which a valid request is truncated.
-fn survives_streams(spec: ClusterSpec, unix: bool, step: usize) {
-    let (mut rig, mut bad, _folder) = rig(spec, unix);
+fn survives_streams(target: Target, unix: bool, step: usize) {
+    let (mut rig, mut bad, _folder) = rig(target, unix);
     rig.run_cases(&mut bad, streams::breaks());
     streams::truncated(&mut bad, step);
     rig.assert_unharmed(&mut bad);
@@ -119,8 +126,8 @@ fn standalone_signer_survives_broken_streams_on_a_unix_socket() {
     survives_streams(standalone(), true, 3);
 }
 
-fn survives_handshakes(spec: ClusterSpec) {
-    let (mut rig, mut bad, _) = rig(spec, false);
+fn survives_handshakes(target: Target) {
+    let (mut rig, mut bad, _) = rig(target, false);
     rig.run_cases(&mut bad, handshakes::all());
     rig.finish(vec![bad]);
 }
@@ -138,10 +145,10 @@ fn cluster_survives_invalid_handshakes_and_frames() {
 }
 
 /// Runs all slow cases concurrently, each on its own node.
-fn survives_slowness(spec: ClusterSpec) {
+fn survives_slowness(target: Target) {
     let cases: Vec<Case> = handshakes::slow().into_iter().chain(streams::slow()).collect();
     let listeners = cases.iter().map(|_| Listener::tcp()).collect();
-    let (mut rig, bad) = Rig::new(spec, listeners);
+    let (mut rig, bad) = Rig::new(target, listeners);
 
     let case_threads: Vec<_> = cases
         .into_iter()
@@ -175,8 +182,8 @@ fn cluster_survives_stalling_nodes() {
     survives_slowness(cluster());
 }
 
-fn survives_floods(spec: ClusterSpec) {
-    let (mut rig, mut bad, _) = rig(spec, false);
+fn survives_floods(target: Target) {
+    let (mut rig, mut bad, _) = rig(target, false);
     for flood in streams::floods() {
         let votes = rig.votes();
         let lines = rig.log_lines();
@@ -213,4 +220,34 @@ fn standalone_signer_survives_request_floods() {
 #[ignore = "needs minutes; step: hostile"]
 fn cluster_survives_request_floods() {
     survives_floods(cluster());
+}
+
+#[test]
+#[ignore = "needs minutes; step: hostile"]
+fn relayed_cluster_survives_malformed_messages() {
+    survives_messages(relayed(), false);
+}
+
+#[test]
+#[ignore = "needs minutes; step: hostile"]
+fn relayed_cluster_survives_broken_streams() {
+    survives_streams(relayed(), true, 9);
+}
+
+#[test]
+#[ignore = "needs minutes; step: hostile"]
+fn relayed_cluster_survives_invalid_handshakes_and_frames() {
+    survives_handshakes(relayed());
+}
+
+#[test]
+#[ignore = "needs minutes; step: hostile"]
+fn relayed_cluster_survives_stalling_nodes() {
+    survives_slowness(relayed());
+}
+
+#[test]
+#[ignore = "needs minutes; step: hostile"]
+fn relayed_cluster_survives_request_floods() {
+    survives_floods(relayed());
 }

@@ -15,6 +15,7 @@ use super::wire::{bare_vote, block, prevote_with, time, vote_message};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::mock_node::{KINDS, MockNode, NodeRequest, SignOutcome};
 use crate::support::node::{Outcome, content};
+use crate::support::relay::Relay;
 use crate::support::wait;
 
 /// The limit on the median time to redial a lost connection.
@@ -192,22 +193,33 @@ impl HonestNode {
     }
 }
 
+/// What the malicious nodes talk to.
+pub struct Target {
+    pub spec: ClusterSpec,
+    /// Whether each malicious node has a relay.
+    pub has_relays: bool,
+}
+
 /// A cluster whose first cosigner serves all the nodes.
 pub struct Rig {
     pub cluster: Cluster,
+    relays: Vec<Relay>,
     honest_node: HonestNode,
     peak_kib: u64,
 }
 
 impl Rig {
     /// Starts the cluster, with a malicious node on each listener.
-    pub fn new(mut spec: ClusterSpec, listeners: Vec<Listener>) -> (Self, Vec<MaliciousNode>) {
+    pub fn new(target: Target, listeners: Vec<Listener>) -> (Self, Vec<MaliciousNode>) {
+        let Target { mut spec, has_relays } = target;
         let mut honest = MockNode::listen();
         spec = spec.validator(1, honest.address());
-        for listener in &listeners {
+        for listener in listeners.iter().filter(|_| !has_relays) {
             spec = spec.validator(1, listener.address());
         }
         let mut cluster = Cluster::new(spec);
+        let relayed = listeners.iter().filter(|_| has_relays);
+        let relays = relayed.map(|node| Relay::start_for(&cluster, &node.address())).collect();
         cluster.start_all();
 
         let key = cluster.public_key();
@@ -226,7 +238,7 @@ impl Rig {
         bad.iter_mut().for_each(MaliciousNode::assert_served);
 
         let peak_kib = cluster.peak_kib(1);
-        (Self { cluster, honest_node, peak_kib }, bad)
+        (Self { cluster, relays, honest_node, peak_kib }, bad)
     }
 
     /// The number of requests that the honest node has completed so far.
@@ -293,6 +305,10 @@ impl Rig {
             "redialled after {slowest:?}"
         );
         assert!(grown < MAX_GROWTH_KIB, "{grown} KiB grown");
+        for relay in &mut self.relays {
+            assert!(!relay.log().contains("cosigner disconnected"), "{}", relay.log());
+            assert!(relay.process().terminate().success());
+        }
 
         self.cluster.assert_running();
         for id in self.cluster.ids() {

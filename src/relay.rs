@@ -1,0 +1,163 @@
+//! The relay runs beside a node, and is its only signer. It accepts all cosigners at once, so that
+//! the node never has to wait for one that has failed.
+//!
+//! It has no key share and no signing state, and passes requests and replies on unchanged. Cosigners
+//! trust it no more than a node. `dispatcher` decides whom to ask, and this module does the I/O.
+
+mod accept;
+mod config;
+mod dispatcher;
+mod link;
+mod metrics;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::net::TcpListener;
+use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep_until;
+use tracing::{info, warn};
+
+use crate::ops::{VERSION, serve_router};
+use crate::validator::{NodeActivity, pass_on};
+use accept::{Connection, ConnectionEvent};
+use dispatcher::{Action, Dispatcher, LinkId, Request};
+use metrics::Metrics;
+
+pub use config::{Config, ConfigError, Settings};
+
+/// How many replies and connection changes may wait for the dispatcher.
+const MAX_QUEUED_EVENTS: usize = 64;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RelayError {
+    #[error("cannot listen on {1} ({0}): {2}")]
+    Listen(&'static str, SocketAddr, io::Error),
+    #[error("cannot start the relay: {0}")]
+    System(#[from] io::Error),
+}
+
+/// Runs a relay until SIGTERM or SIGINT. It uses one thread, so a request wakes no other.
+pub fn run(config: Config) -> Result<(), RelayError> {
+    Builder::new_current_thread().enable_all().build()?.block_on(serve(config))
+}
+
+async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> {
+    let Settings { chain, node, listen, signer, ops_listen } = settings;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let bind = async |flag, at| {
+        TcpListener::bind(at).await.map_err(|error| RelayError::Listen(flag, at, error))
+    };
+    let (listener, ops) =
+        (bind("--listen", listen).await?, bind("--ops-listen", ops_listen).await?);
+
+    let identity = Arc::new(identity);
+    let metrics = Metrics::default();
+    let (activity, from_node) = mpsc::unbounded_channel();
+    let (events, from_cosigners) = mpsc::channel(MAX_QUEUED_EVENTS);
+    let address = format!("noise://{}@{listen}", identity.peer_id());
+    info!(version = VERSION, %chain, %node, %address, "relay started");
+
+    tokio::spawn(serve_router(ops, metrics.router(&chain), std::future::pending()));
+    tokio::spawn(accept::accept(listener, Arc::clone(&identity), signer, events, metrics.clone()));
+    tokio::spawn(pass_on(chain, node, identity, activity));
+
+    let connections = BTreeMap::new();
+    let relay = Relay { dispatcher: Dispatcher::default(), connections, reply: None, metrics };
+    tokio::spawn(relay.run(from_node, from_cosigners));
+
+    // The node retries a request that is open now.
+    tokio::select! {
+        _ = terminate.recv() => info!("SIGTERM: stopping"),
+        _ = interrupt.recv() => info!("SIGINT: stopping"),
+    }
+    Ok(())
+}
+
+struct Relay {
+    dispatcher: Dispatcher,
+    connections: BTreeMap<LinkId, Connection>,
+    /// Takes the reply to the node's open request.
+    reply: Option<oneshot::Sender<Vec<u8>>>,
+    metrics: Metrics,
+}
+
+impl Relay {
+    async fn run(
+        mut self,
+        mut from_node: mpsc::UnboundedReceiver<NodeActivity>,
+        mut from_cosigners: mpsc::Receiver<ConnectionEvent>,
+    ) -> Infallible {
+        loop {
+            let wake = self.dispatcher.next_timer(Instant::now());
+            // Replies come first, so that a relay that was stalled does not take them for late.
+            tokio::select! {
+                biased;
+                Some(event) = from_cosigners.recv() => self.on_cosigner(event),
+                Some(activity) = from_node.recv() => self.on_node(activity),
+                () = sleep_until(wake.into()) => {}
+            }
+
+            let now = Instant::now();
+            for action in self.dispatcher.advance(now) {
+                self.carry_out(action);
+            }
+            self.metrics.set_connected(self.dispatcher.has_node(), self.dispatcher.responsive(now));
+        }
+    }
+
+    fn on_node(&mut self, activity: NodeActivity) {
+        match activity {
+            NodeActivity::Connected => self.dispatcher.set_node(true),
+            NodeActivity::Disconnected => self.dispatcher.set_node(false),
+            NodeActivity::Request { message, needs_signature, reply } => {
+                self.reply = Some(reply);
+                self.dispatcher.on_request(Request::new(&message, needs_signature, Instant::now()));
+            }
+        }
+    }
+
+    fn on_cosigner(&mut self, event: ConnectionEvent) {
+        match event {
+            ConnectionEvent::Opened(id, connection) => {
+                info!(cosigner = %connection.address, "cosigner connected");
+                self.connections.insert(id, connection);
+                self.dispatcher.add_link(id, Instant::now());
+            }
+            ConnectionEvent::Received(id, reply) => {
+                self.dispatcher.on_reply(id, &reply, Instant::now());
+            }
+            ConnectionEvent::Closed(id, reason) => {
+                self.dispatcher.remove_link(id);
+                self.close(id, &reason);
+            }
+        }
+    }
+
+    fn carry_out(&mut self, action: Action) {
+        match action {
+            Action::Send(id, message) => {
+                self.connections.get(&id).into_iter().for_each(|to| to.send(Arc::clone(&message)));
+            }
+            Action::Close(id, reason) => self.close(id, reason),
+            Action::Answer(answer) => {
+                self.metrics.count(&answer);
+                // The node's connection may have ended.
+                let _ = self.reply.take().map(|reply| reply.send(answer.message));
+            }
+        }
+    }
+
+    fn close(&mut self, id: LinkId, reason: &str) {
+        if let Some(connection) = self.connections.remove(&id) {
+            warn!(cosigner = %connection.address, why = reason, "cosigner disconnected");
+        }
+    }
+}

@@ -1,0 +1,369 @@
+//! Decides which cosigners get the node's request, and which reply the node gets. It does no I/O.
+//!
+//! A request goes to the *primary*, which is the nearest cosigner that signs. If that is late, the
+//! request also goes to the next one (a *hedge*). After a refusal it goes to all. The first success
+//! wins, and its cosigner becomes the primary. A refusal is passed on only when the others have
+//! refused too, or after a timeout.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use prost::Message as _;
+
+use super::link::{Awaited, Link};
+use crate::privval::proto::{Message, message::Sum};
+use crate::privval::{Reply, delimited};
+use crate::signing::is_clear_gain;
+use crate::validator::RelaySignal;
+
+/// The node is asked to retry after this long. CometBFT closes the connection after 5 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(4700);
+/// How long a refusal waits for another cosigner's signature.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A cosigner is late after this margin plus one and a half times its usual time.
+const HEDGE_MARGIN: Duration = Duration::from_millis(30);
+const MAX_HEDGE_DELAY: Duration = Duration::from_secs(2);
+/// The further time for each KiB of a request, so that large extensions are not sent to all.
+const HEDGE_DELAY_PER_KIB: Duration = Duration::from_micros(100);
+/// How often the links are checked while nothing else happens.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Twice the largest cluster, because a dead connection stays for a few seconds.
+const MAX_LINKS: usize = 30;
+
+const PING: [u8; 2] = [0x3a, 0];
+
+/// A message with its length prefix.
+pub(super) type Frame = Arc<[u8]>;
+
+/// Identifies a connection. Cosigners share one identity, so they cannot be told apart otherwise.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkId(u64);
+
+impl LinkId {
+    pub(super) const fn next(self) -> Self {
+        Self(self.0.wrapping_add(1))
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    Send(LinkId, Frame),
+    Close(LinkId, &'static str),
+    Answer(Answer),
+}
+
+/// The reply that the node gets.
+#[derive(Debug)]
+pub(super) struct Answer {
+    /// With its length prefix.
+    pub(super) message: Vec<u8>,
+    pub(super) outcome: Outcome,
+    pub(super) needs_signature: bool,
+    pub(super) took: Duration,
+    /// Whether a cosigner other than the first was needed.
+    pub(super) is_failover: bool,
+}
+
+/// Of two replies, the greater one is passed on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    /// The empty reply, after which the node retries.
+    Retry,
+    /// A denial or another error, after which the node continues without the signature.
+    Denied,
+    Success,
+}
+
+impl Outcome {
+    /// Returns `None` if the message is not a reply to a request.
+    fn from_reply(reply: &[u8]) -> Option<Self> {
+        let error = match Message::decode(reply).ok()?.sum {
+            None => return Some(Self::Retry),
+            Some(Sum::PubKeyResponse(response)) => response.error,
+            Some(Sum::SignedVoteResponse(response)) => response.error,
+            Some(Sum::SignedProposalResponse(response)) => response.error,
+            Some(Sum::SignBytesResponse(response)) => response.error,
+            Some(_) => return None,
+        };
+        Some(if error.is_some() { Self::Denied } else { Self::Success })
+    }
+}
+
+/// The node's open request.
+pub(super) struct Request {
+    frame: Frame,
+    needs_signature: bool,
+    received: Instant,
+    /// The cosigners that were asked, in order.
+    asked: Vec<LinkId>,
+    /// When the next cosigner is asked.
+    hedge_at: Instant,
+    best: Option<ReceivedReply>,
+}
+
+struct ReceivedReply {
+    from: LinkId,
+    outcome: Outcome,
+    message: Vec<u8>,
+    at: Instant,
+}
+
+impl Request {
+    pub(super) fn new(message: &[u8], needs_signature: bool, now: Instant) -> Self {
+        let frame = delimited(message).into();
+        Self { frame, needs_signature, received: now, asked: Vec::new(), hedge_at: now, best: None }
+    }
+
+    fn deadline(&self) -> Instant {
+        let refusal = self.best.as_ref().map(|refusal| refusal.at + REFUSAL_TIMEOUT);
+        refusal.into_iter().fold(self.received + REQUEST_TIMEOUT, Instant::min)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Dispatcher {
+    links: BTreeMap<LinkId, Link>,
+    primary: Option<LinkId>,
+    has_node: bool,
+    request: Option<Request>,
+    actions: Vec<Action>,
+}
+
+impl Dispatcher {
+    pub(super) fn add_link(&mut self, id: LinkId, now: Instant) {
+        if self.links.len() >= MAX_LINKS {
+            return self.close(id, "too many cosigners are connected");
+        }
+        self.links.insert(id, Link::new(now));
+        // The first message tells the cosigner that this is a relay.
+        self.ping(id, Some(self.standby_signal()), now);
+    }
+
+    pub(super) fn remove_link(&mut self, id: LinkId) {
+        self.links.remove(&id);
+    }
+
+    pub(super) fn set_node(&mut self, has_node: bool) {
+        self.has_node = has_node;
+        self.end_request();
+    }
+
+    pub(super) fn on_request(&mut self, request: Request) {
+        self.end_request();
+        self.request = Some(request);
+    }
+
+    pub(super) fn on_reply(&mut self, from: LinkId, reply: &[u8], now: Instant) {
+        let Some(link) = self.links.get_mut(&from) else { return };
+        let outcome = match link.record_received(now) {
+            Some(Awaited::Pong | Awaited::LateReply) => return,
+            Some(Awaited::Reply) => Outcome::from_reply(reply),
+            None => None,
+        };
+        let Some((outcome, request)) = outcome.zip(self.request.as_mut()) else {
+            return self.close(from, "it sent a message that answers no request");
+        };
+
+        if request.best.as_ref().is_none_or(|best| outcome > best.outcome) {
+            request.best =
+                Some(ReceivedReply { from, outcome, message: delimited(reply), at: now });
+        }
+    }
+
+    /// Takes the next steps. Call it after each input, and at [`Self::next_timer`].
+    pub(super) fn advance(&mut self, now: Instant) -> Vec<Action> {
+        for id in self.links_where(|_, link| link.is_silent(now)) {
+            self.close(id, "it has stopped responding");
+        }
+
+        if let Some(mut request) = self.request.take() {
+            self.ask_more(&mut request, now);
+            if self.is_settled(&request, now) {
+                self.answer(request, now);
+            } else {
+                self.request = Some(request);
+            }
+        }
+
+        // A signal would withdraw an open request, so roles change only between requests.
+        if self.request.is_none() {
+            self.choose_primary(now);
+            self.send_pings(now);
+        }
+        std::mem::take(&mut self.actions)
+    }
+
+    pub(super) fn next_timer(&self, now: Instant) -> Instant {
+        let timers = self.request.iter().flat_map(|request| [request.hedge_at, request.deadline()]);
+        timers.filter(|at| *at > now).fold(now + TICK_INTERVAL, Instant::min)
+    }
+
+    pub(super) const fn has_node(&self) -> bool {
+        self.has_node
+    }
+
+    /// The number of cosigners that answer pings.
+    pub(super) fn responsive(&self, now: Instant) -> usize {
+        self.links.values().filter(|link| link.is_responsive(now)).count()
+    }
+
+    // ---- requests -------------------------------------------------------------------------------
+
+    fn ask_more(&mut self, request: &mut Request, now: Instant) {
+        let outcome = request.best.as_ref().map(|best| best.outcome);
+        while outcome != Some(Outcome::Success) {
+            let is_awaited = self.links.values().any(|link| link.awaits(Awaited::Reply));
+            if outcome.is_none() && is_awaited && now < request.hedge_at {
+                return;
+            }
+
+            let is_candidate = |id: &LinkId| !request.asked.contains(id);
+            let primary =
+                self.primary.filter(is_candidate).filter(|id| self.is_available(*id, now));
+            let Some(id) = primary.or_else(|| self.ranked(now).into_iter().find(is_candidate))
+            else {
+                return;
+            };
+
+            if is_awaited || outcome == Some(Outcome::Denied) {
+                self.ping(id, Some(RelaySignal::SecondOpinion), now);
+            } else if let Some(link) = self.links.get_mut(&id) {
+                link.told = None;
+            }
+            self.send(id, Arc::clone(&request.frame), Awaited::Reply, now);
+            request.asked.push(id);
+            request.hedge_at = now + self.hedge_delay(id, request);
+        }
+    }
+
+    fn hedge_delay(&self, id: LinkId, request: &Request) -> Duration {
+        let link = self.links.get(&id);
+        let distance = link.and_then(Link::distance).unwrap_or_default();
+        // Until it is measured, a signature also takes the way to the nearest other cosigner.
+        let others = self.links.iter().filter(|(other, _)| **other != id);
+        let estimate =
+            || distance + others.filter_map(|(_, link)| link.distance()).min().unwrap_or_default();
+        let usual = if request.needs_signature {
+            link.and_then(Link::signing_time).unwrap_or_else(estimate)
+        } else {
+            distance
+        };
+
+        let kib = u32::try_from(request.frame.len() >> 10).unwrap_or(u32::MAX);
+        (HEDGE_MARGIN + usual * 3 / 2 + HEDGE_DELAY_PER_KIB * kib).min(MAX_HEDGE_DELAY)
+    }
+
+    fn is_settled(&self, request: &Request, now: Instant) -> bool {
+        let may_succeed = |link: &Link| link.awaits(Awaited::Reply) && link.is_responsive(now);
+        let is_final = |best: &ReceivedReply| {
+            best.outcome == Outcome::Success || !self.links.values().any(may_succeed)
+        };
+        request.best.as_ref().is_some_and(is_final) || now >= request.deadline()
+    }
+
+    fn answer(&mut self, request: Request, now: Instant) {
+        let Request { needs_signature, received, asked, best, .. } = request;
+        let took = now.saturating_duration_since(received);
+        let first = asked.first().copied();
+        let winner =
+            best.as_ref().filter(|best| best.outcome == Outcome::Success).map(|best| best.from);
+        let is_failover = winner.is_some() && winner != first;
+        let (outcome, message) = best.map_or_else(
+            || (Outcome::Retry, Reply::Empty.encode()),
+            |best| (best.outcome, best.message),
+        );
+
+        if let Some(link) = first.and_then(|first| self.links.get_mut(&first)) {
+            if is_failover {
+                link.demote(now);
+            } else if needs_signature && outcome == Outcome::Success {
+                link.record_signature(took);
+            }
+        }
+
+        self.primary = winner.or(self.primary);
+        self.end_request();
+        self.actions.push(Action::Answer(Answer {
+            message,
+            outcome,
+            needs_signature,
+            took,
+            is_failover,
+        }));
+    }
+
+    fn end_request(&mut self) {
+        self.request = None;
+        self.links.values_mut().for_each(Link::end_request);
+    }
+
+    // ---- roles ----------------------------------------------------------------------------------
+
+    fn is_available(&self, id: LinkId, now: Instant) -> bool {
+        self.links.get(&id).is_some_and(|link| !link.is_busy() && link.is_responsive(now))
+    }
+
+    /// The cosigners that can take a request, best first.
+    fn ranked(&self, now: Instant) -> Vec<LinkId> {
+        let mut ids = self.links_where(|id, _| self.is_available(id, now));
+        let rank =
+            |link: &Link| (link.is_on_probation(now), link.distance().unwrap_or(Duration::MAX));
+        ids.sort_by_key(|id| self.links.get(id).map(rank));
+        ids
+    }
+
+    /// Keeps the primary, unless it is unavailable or another cosigner is clearly nearer.
+    fn choose_primary(&mut self, now: Instant) {
+        let Some(best) = self.ranked(now).first().copied() else { return };
+        let current = self.primary.filter(|id| self.is_available(*id, now));
+
+        let distance = |id| self.links.get(&id).and_then(Link::distance);
+        let is_proven = self.links.get(&best).is_some_and(|link| !link.is_on_probation(now));
+        let distances = current.and_then(distance).zip(distance(best));
+        let is_nearer = distances.is_some_and(|(current, best)| is_clear_gain(current, best));
+        if current.is_none() || (is_proven && is_nearer) {
+            self.primary = Some(best);
+        }
+    }
+
+    const fn standby_signal(&self) -> RelaySignal {
+        if self.has_node { RelaySignal::Standby } else { RelaySignal::NoNode }
+    }
+
+    /// The signal for a cosigner, or `None` for the primary.
+    fn role(&self, id: LinkId) -> Option<RelaySignal> {
+        (!self.has_node || self.primary != Some(id)).then(|| self.standby_signal())
+    }
+
+    fn send_pings(&mut self, now: Instant) {
+        for id in self.links_where(|id, link| link.told != self.role(id) || link.is_ping_due(now)) {
+            self.ping(id, self.role(id), now);
+        }
+    }
+
+    fn ping(&mut self, id: LinkId, role: Option<RelaySignal>, now: Instant) {
+        let ping = role.map_or_else(|| delimited(&PING), |signal| delimited(&signal.encode()));
+        self.send(id, ping.into(), Awaited::Pong, now);
+        self.links.entry(id).and_modify(|link| link.told = role);
+    }
+
+    // ---- links ----------------------------------------------------------------------------------
+
+    fn links_where(&self, is_match: impl Fn(LinkId, &Link) -> bool) -> Vec<LinkId> {
+        self.links.iter().filter(|(id, link)| is_match(**id, link)).map(|(id, _)| *id).collect()
+    }
+
+    fn send(&mut self, id: LinkId, frame: Frame, awaited: Awaited, now: Instant) {
+        self.links.entry(id).and_modify(|link| link.record_sent(awaited, now));
+        self.actions.push(Action::Send(id, frame));
+    }
+
+    fn close(&mut self, id: LinkId, reason: &'static str) {
+        self.remove_link(id);
+        self.actions.push(Action::Close(id, reason));
+    }
+}
+
+#[cfg(test)]
+mod tests;

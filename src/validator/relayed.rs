@@ -1,0 +1,69 @@
+//! What a relay tells a cosigner beyond what a node does. It only affects the cosigner's status,
+//! statistics and placement, and never what is signed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::signing::Verdict;
+
+/// A ping with an extra field, which earlier releases ignore. A relay sends one first on every
+/// connection. Any other message means that the relay is using this cosigner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RelaySignal {
+    /// The relay is using another cosigner. This also withdraws an open request.
+    Standby = 1,
+    /// The relay is not connected to its node.
+    NoNode = 2,
+    /// Another cosigner has denied the request that follows, or is still working on it.
+    SecondOpinion = 3,
+}
+
+impl RelaySignal {
+    /// Encodes `Message { ping_request: { 1000: self } }`, without a length prefix.
+    pub const fn encode(self) -> [u8; 5] {
+        [0x3a, 3, 0xc0, 0x3e, self as u8]
+    }
+
+    pub(super) fn parse(message: &[u8]) -> Option<Self> {
+        let all = [Self::Standby, Self::NoNode, Self::SecondOpinion];
+        all.into_iter().find(|signal| signal.encode() == message)
+    }
+}
+
+/// Marks a request from a relay, which other cosigners may have received too.
+#[derive(Clone, Debug)]
+pub struct Relayed {
+    is_second_opinion: bool,
+    is_withdrawn: Arc<AtomicBool>,
+}
+
+impl Relayed {
+    pub(super) fn new(is_second_opinion: bool) -> Self {
+        Self { is_second_opinion, is_withdrawn: Arc::default() }
+    }
+
+    pub(super) fn withdraw(&self) {
+        self.is_withdrawn.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether another cosigner counts and records this request, so that this one must not.
+    pub fn is_duplicate(&self, verdict: &Verdict) -> bool {
+        let is_signed = matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_));
+        self.is_withdrawn.load(Ordering::Relaxed) || (self.is_second_opinion && !is_signed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::privval::{Request, parse};
+
+    #[test]
+    fn signals_are_pings_to_a_signer_that_does_not_know_them() {
+        for signal in [RelaySignal::Standby, RelaySignal::NoNode, RelaySignal::SecondOpinion] {
+            assert!(matches!(parse(&signal.encode()), Ok(Request::Ping)));
+            assert_eq!(RelaySignal::parse(&signal.encode()), Some(signal));
+        }
+        assert_eq!(RelaySignal::parse(&[0x3a, 0]), None);
+    }
+}

@@ -25,6 +25,7 @@ mod many;
 mod members;
 mod picture;
 mod planned;
+mod relay;
 mod row;
 mod run;
 mod site;
@@ -92,6 +93,12 @@ struct Arguments {
         conflicts_with_all = ["only", "crowd", "compare"]
     )]
     steady: Option<u64>,
+    /// Makes one cosigner fail this often behind a relay instead, with a real node
+    #[arg(long, value_name = "N", conflicts_with_all = ["only", "crowd", "compare", "distance", "steady"])]
+    relay_failures: Option<usize>,
+    /// The round trips in ms for --relay-failures, between cosigners 1-2, 1-3 and 2-3
+    #[arg(long, value_name = "MS", num_args = 3, default_values_t = [2, 2, 2], requires = "relay_failures")]
+    layout: Vec<u64>,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -143,6 +150,7 @@ const GROUPS: &[Group] = &[
     Group { name: "leader cut off", measure: |run| leaders::measure(run, LeaderFault::CutOff) },
     Group { name: "on purpose", measure: planned::measure },
     Group { name: "real node", measure: holder::measure },
+    Group { name: "relay", measure: relay::measure },
     Group { name: "many chains", measure: many::measure },
     Group { name: "chain check", measure: chain_check::measure },
     Group { name: "start", measure: start::measure },
@@ -164,7 +172,10 @@ fn main() -> ExitCode {
         let mut run = Run::new(arguments.heights);
         compare::measure(&mut run, &arguments.compare);
         report(run, arguments.out.as_deref());
-    } else if arguments.distance.is_some() || arguments.steady.is_some() {
+    } else if arguments.distance.is_some()
+        || arguments.steady.is_some()
+        || arguments.relay_failures.is_some()
+    {
         return measure_distance(&arguments);
     } else {
         return measure(&arguments);
@@ -205,9 +216,14 @@ fn measure_distance(arguments: &Arguments) -> ExitCode {
     }
 
     let mut run = Run::new(arguments.heights);
-    let wanted = arguments.distance.as_deref().unwrap_or_default();
-    let steady_time = arguments.steady.map(Duration::from_mins);
-    let failed = distance::measure(&mut run, wanted, steady_time);
+    let failed = if let Some(failures) = arguments.relay_failures {
+        let layout = arguments.layout.as_slice().try_into().unwrap();
+        relay::failures::measure(&mut run, failures, layout);
+        Vec::new()
+    } else {
+        let wanted = arguments.distance.as_deref().unwrap_or_default();
+        distance::measure(&mut run, wanted, arguments.steady.map(Duration::from_mins))
+    };
     report(run, arguments.out.as_deref());
     exit_code(&failed)
 }

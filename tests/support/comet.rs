@@ -376,6 +376,13 @@ impl Comet {
         self.set_consensus("timeout_commit", time);
     }
 
+    /// Sets the block interval, and makes gossip fast enough for short ones.
+    pub fn pace_blocks(&self, interval: &str) {
+        self.set_timeout_commit(interval);
+        self.set_consensus("peer_gossip_sleep_duration", "10ms");
+        self.edit_p2p(|p2p| drop(p2p.insert("flush_throttle_timeout".into(), "5ms".into())));
+    }
+
     /// Sets a value under `[consensus]`.
     pub fn set_consensus(&self, name: &str, value: &str) {
         let path = self.home().join("config/config.toml");

@@ -1145,8 +1145,9 @@ fn trust_disk_invalidates_the_boot_record_on_another_machine() {
     start_on(&mut cluster, &second);
     assert_signs(&mut mock_node, 20, 1);
 
-    // Cosigner 3 was offline, and learns of the new incarnation from a later start.
-    cluster.terminate(1);
+    // Cosigner 3 was offline, and learns of the new incarnation from a later start. A planned
+    // stop would begin yet another one.
+    cluster.kill(1);
     start_on(&mut cluster, &second);
     cluster.start(3);
     cluster.wait_peers_connected();

@@ -154,6 +154,7 @@ impl World {
 
     /// Closes the sockets of a process that has ended.
     pub fn close_sockets_of(&mut self, pid: Pid) {
+        self.placement.exits.insert(pid, self.now);
         for socket in 0..self.node.sockets.len() {
             if self.node.sockets[socket].pid == pid {
                 self.close_socket(socket);

@@ -23,6 +23,8 @@ const SLOW_VOTE_DIVISOR: u64 = 8;
 pub struct PlacementCheck {
     /// The machines that cannot reach the node, and from when their peers can know that.
     pub known_unreachable: BTreeMap<usize, Micros>,
+    /// When each process ended.
+    pub exits: BTreeMap<Pid, Micros>,
     /// How long the node waited for its last vote.
     pub vote_duration: Micros,
     /// The last move, new connection or lost vote.
@@ -58,8 +60,13 @@ impl World {
             !self.node.is_dead(socket) && !self.node.sockets[socket].is_closed_by_cosigner
         };
         let is_known_dead = |socket: &SocketId| {
-            let since = self.placement.known_unreachable.get(&self.node.sockets[*socket].machine);
-            since.is_some_and(|since| *since <= self.now)
+            let socket = &self.node.sockets[*socket];
+            // A process that exits before it has noticed the cut cannot report its entry.
+            let until = self.placement.exits.get(&socket.pid).unwrap_or(&self.now);
+            self.placement
+                .known_unreachable
+                .get(&socket.machine)
+                .is_some_and(|since| since <= until)
         };
         let mut ahead = self.node.backlog.iter().copied().take_while(|socket| !is_live(*socket));
         if let Some(socket) = ahead.find(is_known_dead) {

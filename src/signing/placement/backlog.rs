@@ -5,8 +5,8 @@
 //! dialled before the holder's own connection has already left the backlog. The holder has been
 //! running ever since, so its peers' reports tell it about all later entries.
 //!
-//! It cannot know about a cosigner that starts, dials and vanishes without ever reaching it, or about
-//! other programs that connect to the port.
+//! It cannot know about a cosigner that starts, dials and vanishes without ever reaching it, about a
+//! reset that never reached the node, or about other programs that connect to the port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

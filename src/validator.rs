@@ -4,7 +4,7 @@
 //! signer at a time. Every cosigner dials it, and all but one wait in its backlog as hot standbys.
 //! Requests on a connection are answered strictly in order. [`Sign`] decides what is signed.
 //!
-//! A relay connects to its node in the same way ([`pass_on`]). To a cosigner it is a node that also
+//! A relay connects to its node in the same way (`pass_on`). To a cosigner it is a node that also
 //! pings its standbys ([`RelaySignal`]).
 
 mod address;

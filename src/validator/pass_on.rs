@@ -36,7 +36,7 @@ pub enum NodeActivity {
     },
 }
 
-/// Maintains a connection to a node as [`super::run`] does, and reports to `activity`.
+/// Maintains a connection to a node as `run` does, and reports to `activity`.
 pub async fn pass_on(
     chain: ChainId,
     address: Address,

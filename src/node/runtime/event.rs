@@ -14,7 +14,6 @@ use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
-#[expect(clippy::large_enum_variant, reason = "boxing `Input` would allocate for each input")]
 pub(in crate::node) enum Event {
     Sign(ChainId, SignRequest, Requester),
     SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),

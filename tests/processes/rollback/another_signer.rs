@@ -1020,7 +1020,11 @@ fn standalone_signer_refuses_a_newer_image_after_an_older_one_has_signed() {
 #[test]
 fn export_refuses_a_stale_or_unverified_disk() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    // Without cosigner 3, cosigner 1 must take part.
+    cluster.kill(3);
     assert_signs(&mut mock_node, 90, 1);
+    cluster.start(3);
+    cluster.wait_peers_connected();
     cluster.terminate(1);
     let before = cluster.directory().join("before");
     disk::copy(cluster.home(1), &before);
@@ -1708,7 +1712,10 @@ fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
     assert_signs(&mut mock_node, 5, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
 
-    // The operator abandons cosigner 3, which keeps serving the chain.
+    // The operator abandons cosigner 3, which keeps serving the chain. It stops first, so that it
+    // is no confirmer.
+    cluster.kill(3);
+    cluster.wait_offline(1, &[3]);
     stop_all(&mut cluster);
     for id in [1, 2] {
         remove_chains(&cluster, id);

@@ -304,13 +304,12 @@ fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
         cluster.wait_fenced_for(1, &[3]);
         cluster.start(3);
         cluster.wait_all_ready();
-        cluster.kill(3);
-        cluster.terminate(1);
+        [1, 3].into_iter().for_each(|id| cluster.kill(id));
 
         // After state recovery, the disk stays proven for the rest of this boot.
         cluster.start(1);
         assert_eq!(cluster.recovery_status(1), None, "{args:?}");
-        cluster.terminate(1);
+        cluster.kill(1);
     }
 
     assert_eq!(disk::watermark(cluster.home(1)).0, 20);

@@ -72,7 +72,8 @@ impl Rig {
 #[test]
 fn node_never_retries_while_the_primary_is_killed_frozen_or_cut_off() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3));
-    let faults: [[fn(&mut Rig, usize); 2]; 3] = [
+    type Action = fn(&mut Rig, usize);
+    let faults: [[Action; 2]; 3] = [
         [|rig, id| rig.cluster.kill(id), |rig, id| rig.cluster.start(id)],
         [|rig, id| rig.cluster.pause(id), |rig, id| rig.cluster.resume(id)],
         [|rig, id| rig.network.cut_off(id), |rig, id| rig.network.heal(id)],

@@ -86,7 +86,9 @@ impl Attacker {
                 recorded: Vec::new(),
                 incarnation: incarnation(id(ATTACKER), number),
                 state_current: bits & 1 == 0,
-                raft_generation: number, confirms_stops: true }),
+                raft_generation: number,
+                confirms_stops: true,
+            }),
         };
         world.send_from_attacker(to, message);
     }

@@ -29,7 +29,10 @@ struct Rig {
 
 impl Rig {
     fn new(spec: ClusterSpec) -> Self {
-        let mut node = MockNode::listen();
+        Self::with_node(spec, MockNode::listen())
+    }
+
+    fn with_node(spec: ClusterSpec, mut node: MockNode) -> Self {
         let mut cluster = Cluster::new(spec.give_up_after("never"));
         node.verify_with(cluster.public_key());
         let network = Network::proxied(&cluster);
@@ -141,13 +144,17 @@ fn denial_is_passed_on_and_many_extensions_stay_below_the_limit() {
 
 #[test]
 fn signing_resumes_after_restarts_in_any_order() {
-    let mut rig = Rig::new(ClusterSpec::new(2, 3));
-    let address = rig.node.address();
+    // A TCP port could be in use when the node returns.
+    let directory = tempfile::tempdir().unwrap();
+    let socket = directory.path().join("privval.sock");
+    let address = format!("unix://{}", socket.display());
+    let mut rig = Rig::with_node(ClusterSpec::new(2, 3), MockNode::listen_on(&address));
 
     for order in ["nrc", "ncr", "rnc", "rcn", "cnr", "crn"] {
         rig.relay.process().kill();
         rig.cluster.ids().into_iter().for_each(|id| rig.cluster.kill(id));
         rig.node = MockNode::listen();
+        fs::remove_file(&socket).unwrap();
 
         for part in order.chars() {
             match part {

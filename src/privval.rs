@@ -9,10 +9,3 @@ pub mod secret_connection;
 #[doc(inline)]
 pub use cosigner_core::privval::*;
 pub use framing::{FramingError, MAX_REQUEST_BYTES, MessageReader, write_message};
-
-/// Prefixes a message with its length.
-pub(crate) fn delimited(body: &[u8]) -> Vec<u8> {
-    let mut prefix = Vec::new();
-    prost::encoding::encode_varint(body.len() as u64, &mut prefix);
-    [&prefix, body].concat()
-}

@@ -21,6 +21,8 @@ pub use raw::{MAX_RAW_BYTES, RawAllowed, RawMessage, RawRefused};
 pub use reply::{Echo, Reply, ReplyError, ReplyKind, SignedReply};
 pub use request::{InvalidRequest, Request, RequestError, parse, parse_for};
 pub use vote_encoding::VoteEncoding;
+#[doc(hidden)]
+pub use wire::delimited;
 
 // The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]

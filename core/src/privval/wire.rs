@@ -9,7 +9,7 @@ use super::fields::BlockId;
 use crate::types::Timestamp;
 
 /// Prefixes `body` with its length as a uvarint.
-pub(super) fn delimited(body: &[u8]) -> Vec<u8> {
+pub fn delimited(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(body.len().saturating_add(10));
     encode_varint(body.len() as u64, &mut bytes);
     bytes.extend_from_slice(body);

@@ -456,8 +456,8 @@ impl StateRecovery {
             Some(Progress::Wait) if was_resuming && recovery.awaited_confirmers().is_empty() => {
                 warn!(
                     "the planned stop was not confirmed, so a normal state recovery is needed. A \
-                 confirmer has restarted since, knows a later start of this cosigner, or disagrees \
-                 about the members or the state of a key"
+                     confirmer has restarted since, knows a later start of this cosigner, or disagrees \
+                     about the members or the state of a key"
                 )
             }
             Some(Progress::Wait) => {}

@@ -1,5 +1,5 @@
-//! What a relay tells a cosigner beyond what a node does. It only affects the cosigner's status,
-//! statistics and placement, and never what is signed.
+//! What a relay tells a cosigner beyond what a node does. It affects the cosigner's status,
+//! statistics, placement and timeouts, but never what may be signed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -49,6 +49,8 @@ use observations::ChainObservations;
 use seen::{PeersAhead, Sightings};
 
 pub(in crate::node) use calls::CheckCall;
+#[cfg(test)]
+pub(in crate::node) use calls::CheckReply;
 
 /// How long one call may keep retrying after transient errors.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);

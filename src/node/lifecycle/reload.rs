@@ -32,6 +32,8 @@ use crate::ops::{PendingAction, Status};
 use crate::types::ChainId;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
+#[cfg(test)]
+pub(in crate::node) use members::ReloadReply;
 pub(in crate::node) use members::{ReloadCall, ReloadPeers};
 pub use origin::Origin;
 pub(in crate::node) use origin::SettingsText;

@@ -48,6 +48,8 @@ use crate::types::{Cluster, ClusterKey, MemberId, name_members};
 use crate::validator::Control;
 use crate::watermark::{KeyState, peek};
 pub(in crate::node) use calls::ChangeCall;
+#[cfg(test)]
+pub(in crate::node) use calls::ChangeReply;
 pub(in crate::node) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
 

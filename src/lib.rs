@@ -32,6 +32,8 @@ pub mod backend;
 #[doc(hidden)]
 pub mod backoff;
 #[doc(hidden)]
+pub mod call;
+#[doc(hidden)]
 pub mod cli;
 #[doc(hidden)]
 pub mod config;

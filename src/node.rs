@@ -17,7 +17,7 @@
 mod chain_check;
 mod chains;
 mod clock;
-mod control;
+pub mod control;
 mod error;
 mod keepers;
 mod key_state;
@@ -33,11 +33,6 @@ mod start;
 mod status;
 
 pub use crate::custody::Shard;
-pub use control::{
-    ActivationProgress, BeginRequest, CertificateChange, ChainReply, ChainRequest, ChangeRequest,
-    ControlCall, ControlReply, ControlRequest, CreatedShares, CutoverRpc, KeyReport, KeyReports,
-    LeaderAddress, Reload, ResumeRequest, Withdrawal, ask_cosigner,
-};
 pub use error::NodeError;
 pub use lifecycle::reload::{Origin, try_keys};
 pub use membership::changes::{Welcome, ask_for_welcomes, check_change, list_for, roster_of};

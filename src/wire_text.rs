@@ -5,8 +5,6 @@
 //! **rewording one breaks rolling upgrades**. No other module may branch on the text of a message
 //! that `cosigner` wrote; it converts the text here, on receipt.
 
-use std::fmt::Display;
-
 use crate::types::MemberId;
 
 /// Starts a cosigner's answer to a call that it cannot parse.
@@ -58,13 +56,13 @@ impl Refusal {
 }
 
 /// The refusal of a peer's call that could not be parsed.
-pub fn unknown_call(error: &impl Display) -> String {
-    format!("{UNKNOWN_CALL}: {error}")
+pub fn unknown_call() -> String {
+    UNKNOWN_CALL.to_owned()
 }
 
 /// The refusal of a control request that could not be parsed.
-pub fn unknown_control_request(error: &impl Display) -> String {
-    format!("{UNKNOWN_CONTROL_REQUEST}: {error}")
+pub fn unknown_control_request() -> String {
+    UNKNOWN_CONTROL_REQUEST.to_owned()
 }
 
 /// A mismatch between a node and the settings, as it is passed on from the cosigner that observed
@@ -106,7 +104,7 @@ mod tests {
     fn an_unknown_call_is_written_and_read_as_earlier_releases_do() {
         let released = "it does not know this step: unknown variant `x`";
 
-        assert_eq!(unknown_call(&"unknown variant `x`"), released);
+        assert_eq!(unknown_call(), "it does not know this step");
         assert_eq!(Refusal::from_peer(released), Refusal::UnknownRequest);
     }
 
@@ -114,7 +112,7 @@ mod tests {
     fn an_unknown_control_request_is_written_and_read_as_earlier_releases_do() {
         let released = "malformed request: unknown variant `x`";
 
-        assert_eq!(unknown_control_request(&"unknown variant `x`"), released);
+        assert_eq!(unknown_control_request(), "malformed request");
         assert_eq!(Refusal::from_control_socket(released), Refusal::UnknownRequest);
     }
 

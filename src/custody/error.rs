@@ -5,6 +5,7 @@
 //!
 //! Invariant I6 is defined in `docs/internals/design.md`.
 
+use crate::call::CallError;
 use crate::frost::FrostError;
 use crate::frost::dkg::DkgError;
 use crate::types::{
@@ -31,8 +32,8 @@ pub enum CustodyError {
     /// The share data in the member list, or a received part, is invalid.
     #[error(transparent)]
     Frost(#[from] FrostError),
-    #[error("{0}")]
-    Vault(String),
+    #[error(transparent)]
+    Vault(#[from] CallError),
     /// These cosigners refused or did not answer, for the given reasons.
     #[error("{}", .0.iter().map(|(member, reason)| format!(
         "cosigner {member} {reason}")).collect::<Vec<_>>().join("; "))]

@@ -26,6 +26,7 @@ use super::ceremony::Ceremony;
 use super::error::CustodyError;
 use super::holders::{Holders, ReshareRequest};
 use super::secret::Bytes;
+use crate::call::CallError;
 use crate::frost::dkg::DkgError;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
@@ -39,7 +40,7 @@ pub trait Peers: Send + Sync {
         &self,
         to: MemberId,
         call: &Call,
-    ) -> impl Future<Output = Result<CallReply, String>> + Send;
+    ) -> impl Future<Output = Result<CallReply, CallError>> + Send;
 }
 
 /// This cosigner's storage for shares and watermarks. Errors are messages for the operator that say
@@ -49,14 +50,14 @@ pub trait Vault: Send + Sync {
     fn local_state(
         &self,
         chain: &ChainId,
-    ) -> impl Future<Output = Result<LocalKeyState, String>> + Send;
+    ) -> impl Future<Output = Result<LocalKeyState, CallError>> + Send;
 
     /// Returns the share that has this verifying share, from any generation that is held.
     fn share(
         &self,
         chain: &ChainId,
         public: Bytes,
-    ) -> impl Future<Output = Result<KeyShare, String>> + Send;
+    ) -> impl Future<Output = Result<KeyShare, CallError>> + Send;
 
     /// Stores an additional generation. On return, it is durable and this cosigner signs with it on
     /// request. For a key that is new here, the watermark is created first, above `past`.
@@ -65,7 +66,7 @@ pub trait Vault: Send + Sync {
         key: ClusterKey,
         share: KeyShare,
         past: SigningHistory,
-    ) -> impl Future<Output = Result<Generation, String>> + Send;
+    ) -> impl Future<Output = Result<Generation, CallError>> + Send;
 
     /// Activates a generation in version `serial` of the member list. It never activates a
     /// generation earlier than the active one. Returns what the operator still has to do, if
@@ -75,7 +76,7 @@ pub trait Vault: Send + Sync {
         key: ClusterKey,
         generation: Generation,
         serial: u64,
-    ) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send;
 
     /// Wipes all generations before `generation`, which must be the active one. Returns what the
     /// operator still has to do, if anything.
@@ -83,16 +84,19 @@ pub trait Vault: Send + Sync {
         &self,
         chain: &ChainId,
         generation: Generation,
-    ) -> impl Future<Output = Result<Option<String>, String>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send;
 
     /// This cosigner's encoded watermark record, if there is one.
-    fn marks(&self, chain: &ChainId) -> impl Future<Output = Result<Option<Bytes>, String>> + Send;
+    fn marks(
+        &self,
+        chain: &ChainId,
+    ) -> impl Future<Output = Result<Option<Bytes>, CallError>> + Send;
 
     /// The watermark record of a key that is held, even if it is not in the member list yet.
     fn record(
         &self,
         _: &ClusterKey,
-    ) -> impl Future<Output = Result<Option<Record>, String>> + Send {
+    ) -> impl Future<Output = Result<Option<Record>, CallError>> + Send {
         ready(Ok(None))
     }
 
@@ -103,11 +107,11 @@ pub trait Vault: Send + Sync {
         chain: &ChainId,
         records: Vec<Bytes>,
         min_generation: u32,
-    ) -> impl Future<Output = Result<(), String>> + Send;
+    ) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Records that this cosigner knows everything that was signed with the previous holders'
     /// shares.
-    fn settle(&self, chain: &ChainId) -> impl Future<Output = Result<(), String>> + Send;
+    fn settle(&self, chain: &ChainId) -> impl Future<Output = Result<(), CallError>> + Send;
 
     /// Keeps in memory what the local operator supplied with a key, until that is stored.
     fn keep(&self, _: &ChainId, _public_key: Bytes, _: ImportExtras) {}
@@ -118,12 +122,12 @@ pub trait Vault: Send + Sync {
         &self,
         _: ClusterKey,
         _: SigningHistory,
-    ) -> impl Future<Output = Result<Option<String>, String>> + Send {
-        ready(Err("it does not support whole keys".to_owned()))
+    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send {
+        ready(Err(CallError::Unsupported))
     }
 
     /// The chain's settings that peers may copy, as lines of `cosigner.toml`.
-    fn settings(&self, _: &ChainId) -> impl Future<Output = Result<String, String>> + Send {
+    fn settings(&self, _: &ChainId) -> impl Future<Output = Result<String, CallError>> + Send {
         ready(Ok(String::new()))
     }
 
@@ -132,7 +136,7 @@ pub trait Vault: Send + Sync {
         &self,
         _: &ChainId,
         _: String,
-    ) -> impl Future<Output = Result<(), String>> + Send {
+    ) -> impl Future<Output = Result<(), CallError>> + Send {
         ready(Ok(()))
     }
 }
@@ -582,7 +586,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             // This cosigner has left. It must also stop signing with the shares that are still in
             // memory.
             let result = self.vault.merge_watermarks(chain, Vec::new(), generation.number).await;
-            result.map_err(CustodyError::Vault)?;
+            result?;
         }
         self.vault.forget(chain, generation).await.map_err(CustodyError::Vault)
     }
@@ -667,7 +671,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let call = Call::Look { chain: chain.clone() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
 
-        let fails = |reply: &Result<CallReply, String>| match reply {
+        let fails = |reply: &Result<CallReply, CallError>| match reply {
             Ok(CallReply::Holds(holding)) => !condition(holding),
             _ => true,
         };
@@ -680,7 +684,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         members: impl Iterator<Item = MemberId>,
         call: &Call,
-    ) -> Vec<(MemberId, Result<CallReply, String>)> {
+    ) -> Vec<(MemberId, Result<CallReply, CallError>)> {
         let others = members.filter(|member| *member != self.me);
         join_all(others.map(|member| async move { (member, self.peers.call(member, call).await) }))
             .await
@@ -728,12 +732,13 @@ fn done_reply(follow_up: Option<String>) -> CallReply {
 /// Collects the answers of all members, or the reasons why some are missing. `answer` extracts the
 /// value, and returns an unexpected reply as its error.
 fn answers_of_all<T>(
-    replies: Vec<(MemberId, Result<CallReply, String>)>,
+    replies: Vec<(MemberId, Result<CallReply, CallError>)>,
     answer: impl Fn(CallReply) -> Result<T, CallReply>,
 ) -> Result<BTreeMap<MemberId, T>, CustodyError> {
     let mut answers = BTreeMap::new();
     let mut missing = Vec::new();
     for (member, reply) in replies {
+        let reply = reply.map_err(|error| error.to_string());
         match reply.and_then(|reply| answer(reply).map_err(describe_unexpected)) {
             Ok(answer) => drop(answers.insert(member, answer)),
             Err(reason) => missing.push((member, reason)),

@@ -76,6 +76,7 @@ impl Visitor<'_> for HexVisitor {
 }
 
 /// JSON that may contain a [`Secret`]. It is wiped on drop, and cannot be cloned or printed.
+#[derive(Default)]
 pub struct SecretJson(Zeroizing<Vec<u8>>);
 
 impl SecretJson {

@@ -18,6 +18,7 @@ use super::{
     Bytes, Call, CallReply, CustodyError, Generation, LocalKeyState, Member, Peers, Proposal,
     ReshareRequest, SplitKey, Vault,
 };
+use crate::call::CallError;
 use crate::custody::SigningHistory;
 use crate::frost::deal::deal;
 use crate::key_share::{KeyShare, combine, split};
@@ -323,7 +324,7 @@ impl Peers for Net {
         &self,
         to: MemberId,
         call: &Call,
-    ) -> impl Future<Output = Result<CallReply, String>> + Send {
+    ) -> impl Future<Output = Result<CallReply, CallError>> + Send {
         let from = self.0;
         let world = self.1.upgrade().unwrap();
         let call = call.clone();
@@ -333,7 +334,7 @@ impl Peers for Net {
                 tokio::task::yield_now().await;
             }
 
-            let crash_error = || "is gone".to_owned();
+            let crash_error = || CallError::failed("is gone");
             if !world.step(from) || !world.step(to) {
                 return Err(crash_error());
             }
@@ -348,9 +349,9 @@ impl Peers for Net {
 }
 
 impl Disk {
-    fn with<T>(&self, action: impl FnOnce(&mut DiskState) -> T) -> Result<T, String> {
+    fn with<T>(&self, action: impl FnOnce(&mut DiskState) -> T) -> Result<T, CallError> {
         let world = self.1.upgrade().unwrap();
-        let crash_error = || "is gone".to_owned();
+        let crash_error = || CallError::failed("is gone");
         if !world.step(self.0) {
             return Err(crash_error());
         }
@@ -363,7 +364,7 @@ impl Disk {
 }
 
 impl Vault for Disk {
-    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
         self.with(|state| LocalKeyState {
             cluster: state.cluster.clone(),
             active: generation(&state.cluster),
@@ -375,11 +376,11 @@ impl Vault for Disk {
         })
     }
 
-    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, String> {
+    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
         self.with(|state| {
             let mut all = state.held.values().map(share_of);
             let share = all.find(|share| *share.public() == public.0);
-            share.ok_or_else(|| "has no such share".to_owned())
+            share.ok_or_else(|| CallError::failed("has no such share"))
         })?
     }
 
@@ -388,7 +389,7 @@ impl Vault for Disk {
         key: ClusterKey,
         share: KeyShare,
         past: SigningHistory,
-    ) -> Result<Generation, String> {
+    ) -> Result<Generation, CallError> {
         self.with(|state| {
             state.initial_history = state.initial_history.max(Some(past));
 
@@ -398,7 +399,7 @@ impl Vault for Disk {
                 types::quorums_intersect((&next.0, next.1), (&held.0, held.1))
             };
             if !state.held.values().all(quorums_overlap) {
-                return Err("has shares that could sign beside these".to_owned());
+                return Err(CallError::failed("has shares that could sign beside these"));
             }
 
             let next = state.cluster.with_key(key.clone()).unwrap();
@@ -413,10 +414,10 @@ impl Vault for Disk {
         key: ClusterKey,
         generation: Generation,
         serial: u64,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, CallError> {
         self.with(|state| {
             if self::generation(&state.cluster) > Some(generation) {
-                return Err("newer shares are active".to_owned());
+                return Err(CallError::failed("newer shares are active"));
             }
 
             let present = state.cluster.keys().get(&chain()).map(|key| signers(key).0);
@@ -428,10 +429,14 @@ impl Vault for Disk {
         })?
     }
 
-    async fn forget(&self, _: &ChainId, generation: Generation) -> Result<Option<String>, String> {
+    async fn forget(
+        &self,
+        _: &ChainId,
+        generation: Generation,
+    ) -> Result<Option<String>, CallError> {
         self.with(|state| {
             if self::generation(&state.cluster) != Some(generation) {
-                return Err("newer shares are active".to_owned());
+                return Err(CallError::failed("newer shares are active"));
             }
 
             let key = &state.cluster.keys()[&chain()];
@@ -442,12 +447,12 @@ impl Vault for Disk {
         })?
     }
 
-    async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
+    async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
         let retired = self.1.upgrade().unwrap().retired_generations();
         self.with(|_| Some(Bytes(serde_json::to_vec(&retired).unwrap())))
     }
 
-    async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, String> {
+    async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, CallError> {
         self.with(|state| Some(state.initial_history?.record(None, types::UnixMillis(1))))
     }
 
@@ -456,7 +461,7 @@ impl Vault for Disk {
         _: &ChainId,
         records: Vec<Bytes>,
         _: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let world = self.1.upgrade().unwrap();
         // Only the generations that were already retired when the first peer answered become known.
         let retired = records
@@ -472,7 +477,7 @@ impl Vault for Disk {
         Ok(())
     }
 
-    async fn settle(&self, _: &ChainId) -> Result<(), String> {
+    async fn settle(&self, _: &ChainId) -> Result<(), CallError> {
         let never = *self.1.upgrade().unwrap().never_settles.lock().unwrap();
         self.with(|state| state.is_settled = never != Some(self.0))
     }

@@ -14,7 +14,7 @@
 //! from the key, but the holders did not sign it. A *suspended* key signs nothing until `cosigner
 //! resume`.
 
-mod calls;
+pub(super) mod calls;
 mod evidence;
 mod follow;
 mod gate;
@@ -47,10 +47,6 @@ use follow::Turn;
 use gate::Gate;
 use observations::ChainObservations;
 use seen::{PeersAhead, Sightings};
-
-pub(in crate::node) use calls::CheckCall;
-#[cfg(test)]
-pub(in crate::node) use calls::CheckReply;
 
 /// How long one call may keep retrying after transient errors.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -183,19 +179,21 @@ pub(in crate::node) struct ChainChecker {
     me: MemberId,
     chains: BTreeMap<ChainId, Arc<WatchedChain>>,
     events: UnboundedSender<Event>,
-    /// `None` for a standalone signer.
-    others: Option<PeerCaller>,
+    peers: PeerCaller,
 }
 
 impl ChainChecker {
     pub(in crate::node) fn start(
-        me: MemberId,
         chains: impl Iterator<Item = Arc<WatchedChain>>,
-        events: &UnboundedSender<Event>,
-        others: Option<PeerCaller>,
+        peers: &PeerCaller,
     ) -> Arc<Self> {
         let chains = chains.map(|chain| (chain.id.clone(), chain)).collect();
-        let checker = Arc::new(Self { me, chains, events: events.clone(), others });
+        let checker = Arc::new(Self {
+            me: peers.me,
+            chains,
+            events: peers.events.clone(),
+            peers: peers.clone(),
+        });
 
         for chain in checker.chains.values() {
             let checker = Arc::clone(&checker);

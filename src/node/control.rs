@@ -3,16 +3,19 @@
 
 mod caller;
 mod client;
-mod protocol;
+mod replies;
 mod requests;
 mod socket_path;
 
+use std::time::Duration;
+
 pub(super) use caller::Caller;
 pub use client::{ControlCall, ask_cosigner};
-pub use protocol::{CertificateChange, ControlReply, ControlRequest, CreatedShares, LeaderAddress};
-pub(super) use protocol::{MAX_REQUEST_BYTES, REQUEST_TIMEOUT, to_line};
-pub use requests::{
-    ActivationProgress, BeginRequest, ChainReply, ChainRequest, ChangeRequest, CutoverRpc,
-    KeyReport, KeyReports, Reload, ResumeRequest, Withdrawal,
-};
+pub use replies::*;
+pub use requests::*;
 pub(super) use socket_path::ShortSocketPath;
+
+/// The maximum request size, including the newline.
+pub(super) const MAX_REQUEST_BYTES: usize = 4096;
+/// How long the cosigner may take for a request. A change of leader takes a second or two.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,15 +1,20 @@
-//! The errors that keep a cosigner from starting, or make it stop.
+//! The errors that keep a cosigner from starting, make it stop, or fail a call.
 
 use std::io;
 use std::net::SocketAddr;
 
+use tokio::task::JoinError;
+
+use crate::call::CallError;
+use crate::config::ConfigError;
 use crate::frost::FrostError;
+use crate::keystore::KeystoreError;
 use crate::peer::SetupError;
 use crate::raft::RaftError;
 use crate::rollback::{PersistError, RollbackError};
 use crate::signing::ChainKeyError;
-use crate::types::Incarnation;
-use crate::watermark::FileError;
+use crate::types::{ClusterError, Incarnation};
+use crate::watermark::{FileError, Refusal};
 
 /// Why a cosigner did not start, or stopped on its own.
 #[derive(Debug, thiserror::Error)]
@@ -67,3 +72,23 @@ impl NodeError {
         }
     }
 }
+
+/// Local faults, which fail the call that met them.
+macro_rules! fail_calls_with {
+    ($($error:ty),*) => {$(
+        impl From<$error> for CallError {
+            fn from(error: $error) -> Self {
+                Self::failed(error)
+            }
+        }
+    )*};
+}
+fail_calls_with!(
+    io::Error,
+    JoinError,
+    ConfigError,
+    KeystoreError,
+    FileError,
+    ClusterError,
+    Refusal
+);

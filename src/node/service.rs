@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
+use crate::call::CallError;
 use crate::home::{LoadedService, LoadedServiceKey};
 use crate::node::error::NodeError;
 use crate::node::runtime::key_threads::spawn_watched;
@@ -118,15 +119,18 @@ fn wait_for_threads(threads: Vec<(String, mpsc::Receiver<()>)>) {
 impl ServiceView {
     /// Checks that a new chain key is not also a service key, with which gRPC clients can sign any
     /// bytes (I6). The next start would refuse it, but that is too late.
-    pub(in crate::node) fn check_not_service_key(&self, public_key: &[u8]) -> Result<(), String> {
+    pub(in crate::node) fn check_not_service_key(
+        &self,
+        public_key: &[u8],
+    ) -> Result<(), CallError> {
         self.directory.statuses().iter().try_for_each(|KeyStatus { facts, public_key: offered, .. }| match offered {
             Some(offered) if offered.as_bytes() != public_key => Ok(()),
-            Some(_) => Err(format!(
+            Some(_) => Err(CallError::Rejected(format!(
                 "this key is service key {:?}, which gRPC clients can sign with. Use a different \
-                 key for the chain", facts.id)),
-            None => Err(format!(
+                 key for the chain", facts.id))),
+            None => Err(CallError::Rejected(format!(
                 "cannot check that this key differs from service key {:?}, which is unavailable. \
-                 Fix the service key first", facts.id)),
+                 Fix the service key first", facts.id))),
         })
     }
 

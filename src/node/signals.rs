@@ -133,7 +133,8 @@ async fn reload_on_hangup(hangup: &mut Signal, reloader: &Reloader) -> Infallibl
     loop {
         hangup.recv().await;
         info!("SIGHUP: reloading the configuration");
-        reloader.request(Reload::Asked).await;
+        // The reloader logs a refusal.
+        let _ = reloader.request(Reload::Asked).await;
         tokio::time::sleep(MIN_SIGNAL_INTERVAL).await;
     }
 }

@@ -32,7 +32,7 @@ pub trait RaftHandler: Clone + Send + Sync + 'static {
 
     /// Performs one step of creating shares for `from`. The reply may be secret, so this module
     /// never copies it.
-    fn make_shares(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Bytes> + Send;
+    fn call_peer(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Bytes> + Send;
 }
 
 /// Makes Raft calls to the peers. Cheap to clone.
@@ -103,8 +103,8 @@ impl RaftChannels {
         await_reply(to, deadline, client.history(request)).await.map(Vec::from)
     }
 
-    /// Sends a custody call, which the peer answers with [`RaftHandler::make_shares`].
-    pub async fn make_shares(
+    /// Sends a custody call, which the peer answers with [`RaftHandler::call_peer`].
+    pub async fn call_peer(
         &self,
         to: MemberId,
         call: Vec<u8>,

@@ -173,7 +173,7 @@ impl<H: RaftHandler> Peer for PeerService<H> {
 
     async fn custody(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let (from, call) = self.check_same_cluster(request)?;
-        let payload = self.raft.make_shares(from, call).await;
+        let payload = self.raft.call_peer(from, call).await;
         Ok(Response::new(RaftReply { payload }))
     }
 }

@@ -116,9 +116,14 @@ const CORE: [Module; 17] = [
 ];
 
 /// The modules of `src/`. Each may also use the core and the modules that re-export it.
-const BINARY: [Module; 26] = [
+const BINARY: [Module; 27] = [
     Module { name: "backoff", holds: "exponential backoff", uses: &[] },
     Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
+    Module {
+        name: "call",
+        holds: "typed calls between cosigners and on the control socket",
+        uses: &["wire_text"],
+    },
     Module {
         name: "privval",
         holds: "node transports: framing, SecretConnection and Noise",
@@ -145,7 +150,7 @@ const BINARY: [Module; 26] = [
     Module {
         name: "custody",
         holds: "DKG, resharing, membership changes and key activation",
-        uses: &["wire_text"],
+        uses: &["wire_text", "call"],
     },
     Module {
         name: "backend",
@@ -206,6 +211,7 @@ const BINARY: [Module; 26] = [
         uses: &[
             "backoff",
             "wire_text",
+            "call",
             "store",
             "keystore",
             "raft",
@@ -234,6 +240,7 @@ const BINARY: [Module; 26] = [
         holds: "the commands",
         uses: &[
             "wire_text",
+            "call",
             "store",
             "keystore",
             "raft",

@@ -18,18 +18,19 @@ mod search;
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
+use crate::call::CallError;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
 use crate::cli::common::prompt::is_confirmed;
 use crate::cli::common::rpc::{ChainRpc, UrlParser, run_requests};
-use crate::cli::common::running::{ask, ask_with_hint, no_reply};
+use crate::cli::common::running::{ask, ask_with_hint, request_failure};
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
 use crate::cli::{Failure, note, print};
 use crate::custody::{AbortCheck, LastSigned, StaleStateError};
 use crate::home::{Home, consensus_keys};
-use crate::node::{
-    ActivationProgress, BeginRequest, ControlReply, ControlRequest, CutoverRpc, Withdrawal,
-    ask_cosigner,
+use crate::node::control::{
+    Activation, ActivationProgress, ApproveActivation, CutoverRpc, ShowActivation,
+    ShowActivationOf, WatchCutover, ask_cosigner,
 };
 use crate::rpc::RpcUrl;
 use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb, name_members};
@@ -209,15 +210,13 @@ pub(in crate::cli) fn approve_proposed(
     only: Option<&ChainId>,
     yes: bool,
 ) -> Result<bool, Failure> {
-    let request = only.cloned().map_or(BeginRequest::Show, BeginRequest::ShowChain);
-    let ControlReply::Beginning(ActivationProgress {
-        chain,
-        last,
-        by,
-        has_begun,
-        unresponsive,
-        ..
-    }) = ask(home, &ControlRequest::Begin(request))?
+    let activation = match only {
+        Some(chain) => ask(home, &ShowActivationOf(chain.clone()))?,
+        None => ask(home, &ShowActivation)?,
+    };
+    let Activation::InProgress(ActivationProgress {
+        chain, last, by, has_begun, unresponsive, ..
+    }) = activation
     else {
         return Ok(false);
     };
@@ -277,8 +276,8 @@ fn approve(
     }
 
     keep_watching(home, &chain, rpc_to_watch)?;
-    let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let ControlReply::Beginning(progress) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
+    let request = ApproveActivation(chain, last);
+    let Activation::InProgress(progress) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
         return print("the key is already active on this cosigner\n").map(|()| Vec::new());
     };
     if progress.is_late() {
@@ -306,14 +305,14 @@ fn approve(
 /// Asks the running cosigner to keep checking the chain for later votes until the key is active.
 fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
     let expects_watch = rpc.is_some();
-    let request = ControlRequest::Begin(BeginRequest::Watch(chain.clone(), rpc));
-    let reply =
-        ask_cosigner(home, &request).map_err(|error| no_reply(home, &error, NO_REPLY_ADVICE))?;
-    if expects_watch && !matches!(reply, ControlReply::Changed { .. }) {
-        note(format_args!(
-            "WARNING: the running cosigner will not keep checking the chain for later votes. It \
-             may be running an older release"
-        ));
+    match ask_cosigner(home, &WatchCutover(chain.clone(), rpc)) {
+        Err(error @ CallError::NoAnswer(..)) => {
+            return Err(request_failure(home, error, NO_REPLY_ADVICE));
+        }
+        Err(error) if expects_watch => note(format_args!(
+            "WARNING: the running cosigner will not keep checking the chain for later votes: {error}"
+        )),
+        _ => {}
     }
     Ok(())
 }
@@ -360,13 +359,6 @@ fn warn_of_unresponsive(unresponsive: &[MemberId]) {
              outdated",
             members_and_verb(unresponsive, "is", "are")
         ));
-    }
-}
-
-pub(in crate::cli) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
-    match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
-        ControlReply::Withdrawn(withdrawal) => Ok(withdrawal),
-        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
     }
 }
 

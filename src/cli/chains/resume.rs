@@ -10,7 +10,7 @@ use crate::cli::common::running::ask;
 use crate::cli::common::values::parse_height;
 use crate::cli::{Failure, note, print};
 use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, KeyReport, KeyReports, ResumeRequest};
+use crate::node::control::{KeyReport, KeyReports, Resume};
 use crate::rpc::{RpcError, RpcUrl, most_current};
 use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
 
@@ -134,10 +134,7 @@ fn resume_paused(
 /// Asks the running cosigner to resume the key above a height. With `None`, it only collects the
 /// holders' reports.
 fn request(home: &Home, chain: &ChainId, above: Option<i64>) -> Result<KeyReports, Failure> {
-    match ask(home, &ControlRequest::Resume(ResumeRequest { chain: chain.clone(), above }))? {
-        ControlReply::Keys(reports) => Ok(reports),
-        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
-    }
+    ask(home, &Resume { chain: chain.clone(), above })
 }
 
 fn holders_where(

@@ -6,77 +6,65 @@ use std::net::SocketAddr;
 
 use serde::de::DeserializeOwned;
 
+use crate::call::{Call, CallError};
 use crate::cli::Failure;
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, ask_cosigner};
+use crate::node::control::{Changed, ask_cosigner};
 use crate::ops::Status;
 use crate::rpc::{LocalError, get_local};
-use crate::wire_text::Refusal;
 
-/// Explains why the control socket did not answer. `hint` says what to do if the cosigner is
-/// running.
-pub(in crate::cli) fn no_reply(home: &Home, error: &io::Error, hint: &str) -> Failure {
+/// Converts the error of a request. `hint` says what to do if a running cosigner did not answer.
+pub(in crate::cli) fn request_failure(home: &Home, error: CallError, hint: &str) -> Failure {
     let socket = home.control_socket();
     let socket = socket.display();
-    Failure::failed(match error.kind() {
-        io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => format!(
-            "no cosigner is listening at {socket}: {error}. Run `cosigner status` to see whether it \
-             is running. If it is, its log says why it could not open the socket"
-        ),
-        _ => format!("the cosigner did not answer at {socket}: {error}. {hint}"),
-    })
-}
-
-/// Converts the cosigner's rejection of a request into a failure.
-pub(in crate::cli) fn rejection_failure(reason: String) -> Failure {
-    match Refusal::from_control_socket(&reason) {
-        Refusal::UnknownRequest => Failure::failed(
+    match error {
+        CallError::Rejected(reason) => Failure::usage(reason),
+        CallError::Failed(_) | CallError::NotReady => Failure::failed(error),
+        CallError::Unsupported => Failure::failed(
             "the running cosigner is an older release that does not support this command. Restart \
              it with this binary",
         ),
-        Refusal::AwaitsOperator | Refusal::Rejected => Failure::usage(reason),
+        CallError::NoAnswer(io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused, _) => {
+            Failure::failed(format!(
+                "no cosigner is listening at {socket}: {error}. Run `cosigner status` to see \
+                 whether it is running. If it is, its log says why it could not open the socket"
+            ))
+        }
+        CallError::NoAnswer(..) => {
+            Failure::failed(format!("the cosigner did not answer at {socket}: {error}. {hint}"))
+        }
     }
 }
 
-/// Sends a request to the control socket. A rejected or failed request becomes an error.
-pub(in crate::cli) fn ask(home: &Home, request: &ControlRequest) -> Result<ControlReply, Failure> {
+/// Sends a request to the control socket.
+pub(in crate::cli) fn ask<C: Call>(home: &Home, request: &C) -> Result<C::Reply, Failure> {
     ask_with_hint(home, request, "Check its log")
 }
 
 /// Like [`ask`], with a custom hint for when the cosigner does not answer.
-pub(in crate::cli) fn ask_with_hint(
+pub(in crate::cli) fn ask_with_hint<C: Call>(
     home: &Home,
-    request: &ControlRequest,
+    request: &C,
     hint: &str,
-) -> Result<ControlReply, Failure> {
-    match ask_cosigner(home, request).map_err(|error| no_reply(home, &error, hint))? {
-        ControlReply::Rejected { why } => Err(rejection_failure(why)),
-        ControlReply::Failed { why } => Err(Failure::failed(why)),
-        reply => Ok(reply),
-    }
+) -> Result<C::Reply, Failure> {
+    ask_cosigner(home, request).map_err(|error| request_failure(home, error, hint))
 }
 
-/// Asks the running cosigner to change its home directory. Returns whether anything changed.
+/// Asks the process that has locked the home directory to change it. Returns whether anything
+/// changed.
 pub(in crate::cli) fn request_change(
     home: &Home,
-    request: &ControlRequest,
+    request: &impl Call<Reply = Changed>,
 ) -> Result<bool, Failure> {
-    let reply = ask_cosigner(home, request).map_err(|error| {
-        let socket = home.control_socket();
-        Failure::failed(format!(
+    ask_cosigner(home, request).map(|reply| reply.changed).map_err(|error| match error {
+        CallError::NoAnswer(..) => Failure::failed(format!(
             "a process is using this home directory but did not answer at {}: {error}. Try again \
              once the cosigner has fully started or stopped",
-            socket.display()
-        ))
-    })?;
-
-    match reply {
-        ControlReply::Changed { changed } => Ok(changed),
-        ControlReply::Rejected { why } => Err(Failure::usage(why)),
-        ControlReply::Failed { why } => Err(Failure::failed(why)),
-        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
-    }
+            home.control_socket().display()
+        )),
+        error => request_failure(home, error, ""),
+    })
 }
 
 /// Where to ask.

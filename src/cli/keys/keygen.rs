@@ -11,7 +11,7 @@ use crate::cli::membership::reshare::{
 use crate::cli::{Failure, common::network};
 use crate::config::default_prefix;
 use crate::home::Home;
-use crate::node::ControlRequest;
+use crate::node::control::GenerateKey;
 use crate::types::{Algorithm, ChainId};
 
 /// Generate a new key with distributed key generation (DKG)
@@ -58,7 +58,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     network::warn_of_algorithm(&chain, args.algorithm);
 
     let is_bls = args.algorithm == Algorithm::Bls12381;
-    let request = ControlRequest::NewKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
+    let request = GenerateKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
     let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
 
     let mut text = String::new();

@@ -15,7 +15,8 @@ use crate::cli::{Failure, note};
 use crate::config::{Overrides, with_tables};
 use crate::custody::{ImportExtras, LastSigned, SigningHistory};
 use crate::home::{Home, HomeError, KnownMembers, known_members};
-use crate::node::{ControlRequest, CreatedShares, Shard};
+use crate::node::Shard;
+use crate::node::control::CreatedShares;
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
@@ -76,8 +77,7 @@ impl<'h> RunningMember<'h> {
                  stopped. Fix the problem, then run the same command again"
         };
 
-        let created =
-            run_share_request(self.home, &ControlRequest::AdoptShard(shard), failure_advice)?.pop();
+        let created = run_share_request(self.home, &shard, failure_advice)?.pop();
         if created.is_some() && is_staged {
             note(format_args!(
                 "the key is staged. When you are ready for the cutover, stop the old signer \

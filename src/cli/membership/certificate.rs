@@ -13,7 +13,7 @@ use crate::home::{
     Home, HomeError, KnownMembers, create_next_certificate, known_members, read_certificate_key,
     use_next_certificate, write_certificates,
 };
-use crate::node::{CertificateChange, ControlRequest, Reload};
+use crate::node::control::{CertificateChange, Reload};
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, MemberId, name_members};
 
@@ -277,7 +277,7 @@ fn apply_change(home: &Home, change: &CertificateChange) -> Result<bool, Failure
     let _lock = match home.lock() {
         Ok(lock) => lock,
         Err(HomeError::InUse { .. }) => {
-            return request_change(home, &ControlRequest::Certificate(change.clone()));
+            return request_change(home, change);
         }
         Err(error) => return Err(Failure::refused(error)),
     };

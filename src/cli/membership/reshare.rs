@@ -6,14 +6,15 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
+use crate::call::{Call, CallError};
 use crate::cli::Failure;
 use crate::cli::address::{chain_id, host_port};
-use crate::cli::common::running::{no_reply, rejection_failure};
+use crate::cli::common::running::request_failure;
 use crate::cli::run::leader::member;
 use crate::cli::run::reload::reload;
 use crate::config::HostPort;
 use crate::home::Home;
-use crate::node::{ControlCall, ControlReply, ControlRequest, CreatedShares, Reload};
+use crate::node::control::{ControlCall, CreatedShares, Reload, Reshare, ShareProgress};
 use crate::types::{ChainId, MemberId, PublicKey};
 
 /// The longest wait between two replies of the cosigner. In one step, every cosigner may write to
@@ -128,7 +129,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let with = args.add.iter().chain(&replacements).map(|member_ref| member_ref.resolve(home));
     let with = with.collect::<Result<_, Failure>>()?;
 
-    let request = ControlRequest::RenewShares { chain, threshold: args.threshold, with, without };
+    let request = Reshare { chain, threshold: args.threshold, with, without };
     let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
     if created.is_empty() {
         return crate::cli::print("No shares have changed.\n");
@@ -144,21 +145,24 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 /// `after_failure` is appended to errors, and says what still works and what to do next.
 pub(in crate::cli) fn run_share_request(
     home: &Home,
-    request: &ControlRequest,
+    request: &impl Call<Reply = ShareProgress>,
     after_failure: &str,
 ) -> Result<Vec<CreatedShares>, Failure> {
     let hint = format!("It may still complete the request, so check its log. {after_failure}");
-    let no_reply = |error| no_reply(home, &error, &hint);
-    let mut call = ControlCall::send(home, request).map_err(no_reply)?;
+    let failure = |error| match error {
+        CallError::Failed(reason) => Failure::failed(format!("{reason}. {after_failure}")),
+        error => request_failure(home, error, &hint),
+    };
+    let mut call = ControlCall::send(home, request).map_err(failure)?;
 
     let mut created = Vec::new();
     loop {
-        match call.next(STEP_TIMEOUT).map_err(no_reply)? {
-            Some(ControlReply::Step { what }) => {
+        match call.next(STEP_TIMEOUT).map_err(failure)? {
+            ShareProgress::Step { what } => {
                 crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&what)))
             }
-            Some(ControlReply::Shares(shares)) => created.push(shares),
-            Some(ControlReply::Finished) => {
+            ShareProgress::Shares(shares) => created.push(shares),
+            ShareProgress::Finished => {
                 if !created.is_empty()
                     && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
                 {
@@ -168,15 +172,6 @@ pub(in crate::cli) fn run_share_request(
                     ));
                 }
                 return Ok(created);
-            }
-            Some(ControlReply::Failed { why }) => {
-                return Err(Failure::failed(format!("{why}. {after_failure}")));
-            }
-            Some(ControlReply::Rejected { why }) => return Err(rejection_failure(why)),
-            _ => {
-                return Err(Failure::failed(format!(
-                    "the cosigner has stopped or is running an older release. {after_failure}"
-                )));
             }
         }
     }

@@ -1,11 +1,13 @@
 //! `drain`: stops the running cosigner gracefully.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
+use crate::call::CallError;
 use crate::cli::Failure;
-use crate::cli::common::running::no_reply;
+use crate::cli::common::running::request_failure;
 use crate::home::Home;
-use crate::node::{ControlCall, ControlReply, ControlRequest};
+use crate::node::control::{ControlCall, Drain, DrainProgress};
 
 /// How long the cosigner may take to transfer leadership.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -32,37 +34,37 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let request = ControlRequest::Drain { force: args.force };
-    let no_reply = |error| no_reply(home, &error, "Check its log");
-    let mut call = ControlCall::send(home, &request).map_err(no_reply)?;
+    let failure = |error| match error {
+        CallError::Failed(reason) => refused(&reason),
+        CallError::Unsupported => Failure::failed(
+            "the running cosigner is an older release that cannot be drained. Stop it with \
+             `systemctl stop cosigner` or SIGTERM",
+        ),
+        CallError::NoAnswer(ErrorKind::UnexpectedEof, _) => ended_early(),
+        error => request_failure(home, error, "Check its log"),
+    };
+    let mut call = ControlCall::send(home, &Drain { force: args.force }).map_err(failure)?;
 
-    match call.next(PREPARE_TIMEOUT).map_err(no_reply)? {
-        Some(ControlReply::Draining { leader, validators }) => {
-            crate::cli::print(&draining_message(leader, validators))?;
+    // The process reports that it is drained, and closes the connection when it exits.
+    let (mut limit, mut is_drained) = (PREPARE_TIMEOUT, false);
+    loop {
+        match call.next(limit) {
+            Ok(DrainProgress::Draining { leader, validators }) => {
+                crate::cli::print(&draining_message(leader, validators))?;
+                limit = FINISH_TIMEOUT;
+            }
+            Ok(DrainProgress::Drained) => is_drained = true,
+            Err(CallError::NoAnswer(ErrorKind::UnexpectedEof, _)) if is_drained => break,
+            Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) if limit == FINISH_TIMEOUT => {
+                return Err(Failure::failed(format!(
+                    "the cosigner did not exit within {} s. Check its log to see what it is \
+                     waiting for",
+                    limit.as_secs()
+                )));
+            }
+            Err(error) => return Err(failure(error)),
         }
-        Some(ControlReply::Failed { why: reason }) => return Err(refused(&reason)),
-        // An older release does not know the request.
-        Some(_) => {
-            return Err(Failure::failed(
-                "the running cosigner is an older release that cannot be drained. Stop it with \
-                 `systemctl stop cosigner` or SIGTERM",
-            ));
-        }
-        None => return Err(ended_early()),
     }
-
-    let timed_out = |_| {
-        let limit = FINISH_TIMEOUT.as_secs();
-        Failure::failed(format!(
-            "the cosigner did not exit within {limit} s. Check its log to see what it is waiting \
-             for"
-        ))
-    };
-    match call.next(FINISH_TIMEOUT).map_err(timed_out)? {
-        // Wait for the connection to close, which shows that the process is exiting.
-        Some(_) => call.next(FINISH_TIMEOUT).map_err(timed_out)?,
-        None => return Err(ended_early()),
-    };
 
     crate::cli::print("stopped\n")
 }

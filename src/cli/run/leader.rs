@@ -1,10 +1,10 @@
 //! `leader` and `leader transfer`: show the Raft leader, or transfer leadership.
 
 use crate::cli::Failure;
-use crate::cli::common::running::{RunningArgs, StatusClient, no_reply};
+use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
 use crate::config::Overrides;
 use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, LeaderAddress, ask_cosigner};
+use crate::node::control::{LeaderAddress, Leadership, TransferLeadership};
 use crate::ops::Status;
 use crate::types::MemberId;
 
@@ -82,9 +82,8 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<String, Failure> {
     }
 
     let to = to.map(MemberId::get);
-    let reply = ask_cosigner(home, &ControlRequest::LeaderTransfer { to }).map_err(|error| {
-        no_reply(home, &error, "Run `cosigner leader` to see the current leader")
-    })?;
+    let hint = "Run `cosigner leader` to see the current leader";
+    let reply = ask_with_hint(home, &TransferLeadership { to }, hint)?;
     outcome(reply, to)
 }
 
@@ -96,9 +95,9 @@ fn no_leader(me: u16) -> Failure {
     ))
 }
 
-fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
+fn outcome(reply: Leadership, to: Option<u16>) -> Result<String, Failure> {
     match reply {
-        ControlReply::Leads { member, term } => {
+        Leadership::Leads { member, term } => {
             let message = format!("cosigner {member} is now the leader (term {term})");
             Ok(match to.filter(|to| *to != member) {
                 Some(to) => {
@@ -107,29 +106,14 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
                 None => message,
             })
         }
-        ControlReply::NotLeader { me, leader: Some(LeaderAddress { member, address }) } => {
+        Leadership::NotLeader { me, leader: Some(LeaderAddress { member, address }) } => {
             let to = to.map_or_else(String::new, |to| format!(" --to {to}"));
             Err(Failure::failed(format!(
                 "this is cosigner {me}, but cosigner {member} is the leader. Run `cosigner leader \
                  transfer{to}` on the leader's machine, {address}"
             )))
         }
-        ControlReply::NotLeader { me, leader: None } => Err(no_leader(me)),
-        ControlReply::Rejected { why: reason } => Err(Failure::usage(reason)),
-        ControlReply::Failed { why: reason } => Err(Failure::failed(reason)),
-        // Replies to other requests.
-        ControlReply::Changed { .. }
-        | ControlReply::Step { .. }
-        | ControlReply::Proposed { .. }
-        | ControlReply::Beginning(_)
-        | ControlReply::Withdrawn(_)
-        | ControlReply::Keys(_)
-        | ControlReply::Chain(_)
-        | ControlReply::Shares(_)
-        | ControlReply::Finished => Err(Failure::failed("unexpected reply from the cosigner")),
-        ControlReply::Draining { .. } | ControlReply::Drained => {
-            Err(Failure::failed("the cosigner is stopping"))
-        }
+        Leadership::NotLeader { me, leader: None } => Err(no_leader(me)),
     }
 }
 
@@ -145,7 +129,7 @@ mod tests {
 
     #[test]
     fn leader_transfer_reports_the_new_leader_even_if_not_the_target() {
-        let leads = || ControlReply::Leads { member: 2, term: 7 };
+        let leads = || Leadership::Leads { member: 2, term: 7 };
         assert_eq!(outcome(leads(), None).unwrap(), "cosigner 2 is now the leader (term 7)");
         assert_eq!(outcome(leads(), Some(2)).unwrap(), "cosigner 2 is now the leader (term 7)");
         let other = outcome(leads(), Some(3)).unwrap();
@@ -158,7 +142,7 @@ mod tests {
     #[test]
     fn leader_transfer_on_a_follower_names_the_leader_and_the_command() {
         let at = LeaderAddress { member: 3, address: "10.0.0.13:2222".to_owned() };
-        let reply = |leader| ControlReply::NotLeader { me: 1, leader };
+        let reply = |leader| Leadership::NotLeader { me: 1, leader };
         let text = outcome(reply(Some(at)), Some(1)).unwrap_err().message;
         for part in
             ["cosigner 3 is the leader", "10.0.0.13:2222", "cosigner leader transfer --to 1"]

@@ -1,13 +1,13 @@
 //! `reload`: asks the running cosigner to apply its changed settings, and waits for the result.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use crate::cli::common::running::no_reply;
+use crate::call::CallError;
+use crate::cli::common::running::request_failure;
 use crate::cli::{Failure, note, print, replace_control_chars};
 use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, Reload, ask_cosigner};
-use crate::wire_text::Refusal;
+use crate::node::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
 
 /// How long the command waits. This is less than the 90 s that `systemctl reload` allows.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,15 +46,15 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 /// Sends the request. Waits if the cosigner is restarting, as it does after it receives its first
 /// share.
-fn request(home: &Home, reload: Reload, deadline: Instant) -> io::Result<ControlReply> {
-    let ask = || ask_cosigner(home, &ControlRequest::Reload(reload));
+fn request(home: &Home, reload: Reload, deadline: Instant) -> Result<ReloadProgress, CallError> {
+    let ask = || ask_cosigner(home, &reload);
     let mut reply = ask();
     if !reply.as_ref().is_err_and(may_be_restarting) {
         return reply;
     }
 
     note(format_args!("waiting for the cosigner to start"));
-    while reply.is_err() && Instant::now() < deadline {
+    while matches!(reply, Err(CallError::NoAnswer(..))) && Instant::now() < deadline {
         std::thread::sleep(POLL_INTERVAL);
         reply = ask();
     }
@@ -62,66 +62,68 @@ fn request(home: &Home, reload: Reload, deadline: Instant) -> io::Result<Control
 }
 
 /// A restart leaves the socket in place, whereas a clean stop removes it.
-fn may_be_restarting(error: &io::Error) -> bool {
+fn may_be_restarting(error: &CallError) -> bool {
     matches!(
-        error.kind(),
-        ErrorKind::ConnectionRefused
-            | ErrorKind::ConnectionReset
-            | ErrorKind::BrokenPipe
-            | ErrorKind::UnexpectedEof
+        error,
+        CallError::NoAnswer(
+            ErrorKind::ConnectionRefused
+                | ErrorKind::ConnectionReset
+                | ErrorKind::BrokenPipe
+                | ErrorKind::UnexpectedEof,
+            _
+        )
     )
 }
 
 /// Asks the running cosigner to reload, and waits until it has. Returns whether anything changed.
 pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
-    let no_reply = |error| no_reply(home, &error, "Check its log");
     let started_at = Instant::now();
     let mut last_step = String::new();
-    let mut reply = Ok(request(home, reload, started_at + RELOAD_TIMEOUT).map_err(no_reply)?);
+    let mut reply = request(home, reload, started_at + RELOAD_TIMEOUT);
+    let has_answered = !matches!(reply, Err(CallError::NoAnswer(..)));
 
     loop {
         let is_late = started_at.elapsed() > RELOAD_TIMEOUT;
-        let mut next = ControlRequest::Reloaded;
+        let mut asks_again = false;
         match reply {
-            Ok(ControlReply::Changed { changed: false }) => return Ok(!last_step.is_empty()),
-            // The restart may have been for an earlier request with an older file, so ask again.
-            Ok(ControlReply::Changed { changed: true }) if !is_late => {
-                next = ControlRequest::Reload(reload)
+            Ok(ReloadProgress::Applied(Changed { changed: false })) => {
+                return Ok(!last_step.is_empty());
             }
-            Ok(ControlReply::Changed { changed: true }) => return Ok(true),
-            Ok(ControlReply::Step { what }) if is_late => {
+            Ok(ReloadProgress::Applied(_)) if is_late => return Ok(true),
+            // The restart may have been for an earlier request with an older file.
+            Ok(ReloadProgress::Applied(_)) => asks_again = true,
+            Ok(ReloadProgress::Pending { what }) if is_late => {
                 return Err(Failure::failed(format!(
                     "the reload is not applied yet ({what}). The cosigner will restart by itself \
                      as soon as it can. To skip the wait, run `cosigner reload --force`"
                 )));
             }
-            Ok(ControlReply::Step { what }) if what != last_step => {
+            Ok(ReloadProgress::Pending { what }) if what != last_step => {
                 note(format_args!("{}", replace_control_chars(&what)));
                 last_step = what;
             }
-            Ok(ControlReply::Step { .. }) => {}
-            Ok(ControlReply::Rejected { why })
-                if Refusal::from_control_socket(&why) == Refusal::Rejected =>
-            {
+            Ok(ReloadProgress::Pending { .. }) => {}
+            Err(CallError::Rejected(reason)) => {
                 return Err(Failure::usage(format!(
-                    "{why}\nReload failed. The previous configuration is still active."
+                    "{reason}\nReload failed. The previous configuration is still active."
                 )));
             }
             // An older release cannot reload, but its `/readyz` reports any share that it is not
             // using.
-            Ok(_) if reload == Reload::ForShares => return Ok(false),
-            Ok(_) => {
+            Err(CallError::Unsupported) if reload == Reload::ForShares => return Ok(false),
+            Err(CallError::Unsupported) => {
                 return Err(Failure::failed(
                     "the running cosigner is an older release that cannot reload. Restart it \
                      instead",
                 ));
             }
-            Err(error) if is_late => return Err(no_reply(error)),
             // The cosigner is restarting.
-            Err(_) => {}
+            Err(CallError::NoAnswer(..)) if has_answered && !is_late => {}
+            Err(error) => return Err(request_failure(home, error, "Check its log")),
         }
 
         std::thread::sleep(POLL_INTERVAL);
-        reply = ask_cosigner(home, &next);
+        reply =
+            if asks_again { ask_cosigner(home, &reload) } else { ask_cosigner(home, &ShowReload) };
     }
 }

@@ -116,7 +116,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let chain = key.chain.clone();
         let is_covered = async |past: SigningHistory| {
             self.check_proven(&view.local)?;
-            let own = self.vault.record(key).await.map_err(CustodyError::Vault)?;
+            let own = self.vault.record(key).await?;
             Ok::<_, CustodyError>(own.is_some_and(|own| SigningHistory::from_record(&own) >= past))
         };
 
@@ -195,7 +195,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
                     missing.push((member, "has not imported the key yet".to_owned()))
                 }
                 Ok(reply) => missing.push((member, describe_unexpected(reply))),
-                Err(reason) => missing.push((member, reason)),
+                Err(error) => missing.push((member, error.to_string())),
             }
         }
 

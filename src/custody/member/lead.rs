@@ -15,6 +15,7 @@ use super::{
     LocalKeyState, MAX_VERSION_LAG, Member, Peers, RUN_ID_BYTES, Vault, answers_of_all,
     describe_unexpected,
 };
+use crate::call::CallError;
 use crate::custody::holders::{Holders, ReshareRequest};
 use crate::custody::{
     Bytes, Call, CallReply, CustodyError, Generation, Holding, Proposal, SplitKey,
@@ -302,7 +303,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
         for &member in members {
             let call = Call::Settings { chain: chain.clone(), lines: lines.to_owned() };
-            if let Ok(CallReply::Refused(reason)) | Err(reason) = self.ask(member, call).await {
+            let reply = self.ask(member, call).await.map_err(|error| error.to_string());
+            if let Ok(CallReply::Refused(reason)) | Err(reason) = reply {
                 progress(format!(
                     "cosigner {member} is using the default settings for the chain: {reason}"
                 ));
@@ -310,7 +312,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
     }
 
-    async fn ask(&self, member: MemberId, call: Call) -> Result<CallReply, String> {
+    async fn ask(&self, member: MemberId, call: Call) -> Result<CallReply, CallError> {
         if member == self.me {
             Ok(self.answer(member, call).await)
         } else {
@@ -335,7 +337,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 Ok(CallReply::Holds(holding)) => drop(holdings.insert(member, holding)),
                 _ if offline.contains(&member) => {}
                 Ok(reply) => missing.push((member, describe_unexpected(reply))),
-                Err(reason) => missing.push((member, reason)),
+                Err(error) => missing.push((member, error.to_string())),
             }
         }
         if !missing.is_empty() {

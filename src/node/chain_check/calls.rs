@@ -1,149 +1,140 @@
 //! The calls of the chain check between cosigners: sending them, and answering them.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cosigner_core::provenance::{Claim, Statement};
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesUnordered;
 use serde::{Deserialize, Serialize};
 
 use super::{ChainChecker, WatchedChain};
+use crate::call::CallError::{self, NotReady};
 use crate::config::ChainCheck;
 use crate::home::EncodedVote;
 use crate::node::control::KeyReport;
-use crate::node::runtime::peer_calls::CallError;
-use crate::types::{ChainId, Height, Hrs, MemberId};
-use crate::wire_text::Refusal;
+use crate::node::runtime::peer_calls::{PeerCall, Replies, peer_call};
+use crate::types::{ChainId, Height, Hrs};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than [`ANSWER_TIMEOUT`], because a peer that examines a vote asks all holders itself.
 const EXAMINE_TIMEOUT: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum CheckCall {
-    Testify(ChainId, EncodedVote),
-    /// Like `Testify`, for a vote of which only the height, round and step are known.
-    TestifyStep(ChainId, Hrs),
-    /// The caller cannot explain this vote. The receiver judges it independently.
-    #[serde(rename = "suspend")]
-    Examine(ChainId, EncodedVote),
-    /// Asks for the highest vote that is not known to be the cosigners' own, and for any evidence.
-    ShowSightings(ChainId),
-    /// Asks whether the receiver's initial check has succeeded, and nothing is in doubt since.
-    Vouch(ChainId),
-    /// Resume above this height, if one is given, and report the state of the key.
-    Resume(ChainId, Option<i64>),
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Testify(pub(super) ChainId, pub(super) EncodedVote);
+peer_call!(Testify: "testify" => Statement: "statement", ANSWER_TIMEOUT);
+
+/// Like [`Testify`], for a vote of which only the height, round and step are known.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct TestifyStep(pub(super) ChainId, pub(super) Hrs);
+peer_call!(TestifyStep: "testify_step" => Statement: "statement", ANSWER_TIMEOUT);
+
+/// The caller cannot explain this vote. The receiver judges it independently.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Examine(pub(super) ChainId, pub(super) EncodedVote);
+peer_call!(Examine: "suspend" => KeyReport: "key", EXAMINE_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct ShowSightings(pub(super) ChainId);
+peer_call!(ShowSightings: "show_sightings" => PeerSightings: "sightings", ANSWER_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct PeerSightings {
+    /// The highest vote that is not known to be the cosigners' own.
+    pub(super) highest: Option<EncodedVote>,
+    pub(super) double_sign: Option<[EncodedVote; 2]>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum CheckReply {
-    Statement(Statement),
-    Sightings {
-        highest: Option<EncodedVote>,
-        double_sign: Option<[EncodedVote; 2]>,
-    },
-    /// The peer's initial check has succeeded. `held` is a height that it refuses to sign.
-    Vouched {
-        held: Option<i64>,
-    },
-    Key(KeyReport),
-    /// What any release answers to a call that it does not accept.
-    Refused(String),
+/// Asks whether the receiver's initial check has succeeded, and nothing is in doubt since.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Vouch(pub(super) ChainId);
+peer_call!(Vouch: "vouch" => Vouched: "vouched", ANSWER_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Vouched {
+    /// A height that the peer refuses to sign.
+    pub(super) held: Option<i64>,
 }
 
-/// The outcome of a call to one peer.
-pub(super) enum PeerReply {
-    Given(CheckReply),
-    /// The peer runs a release without this call.
-    UnknownCall,
-    Missing,
-}
-
-type Replies<'c> = FuturesUnordered<BoxFuture<'c, (MemberId, PeerReply)>>;
+/// Resume above this height, if one is given, and report the state of the key.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct ResumeKey(pub(super) ChainId, pub(super) Option<i64>);
+peer_call!(ResumeKey: "resume" => KeyReport: "key", ANSWER_TIMEOUT);
 
 impl ChainChecker {
     /// Calls the holders of the chain's key that are connected. The others could only time out.
-    pub(super) async fn ask_holders<'c>(
+    pub(super) async fn ask_holders<'c, C: PeerCall>(
         &'c self,
         chain: &WatchedChain,
-        call: &'c CheckCall,
-    ) -> Replies<'c> {
-        let Some((engine, mut own)) = self.snapshot(&chain.id).await else { return Replies::new() };
-        own.holders.retain(|member| engine.reachable.contains_key(member));
-        self.ask(own.holders, call)
-    }
-
-    /// Calls these cosigners, except the local one.
-    pub(super) fn ask<'c>(
-        &'c self,
-        members: BTreeSet<MemberId>,
-        call: &'c CheckCall,
-    ) -> Replies<'c> {
-        let Some(others) = &self.others else { return Replies::new() };
-        let limit =
-            if matches!(call, CheckCall::Examine(..)) { EXAMINE_TIMEOUT } else { ANSWER_TIMEOUT };
-
-        let ask = |member| -> BoxFuture<'c, _> {
-            Box::pin(async move {
-                let reply = match others.try_ask(member, call, limit).await {
-                    Ok(Some(CheckReply::Refused(text)))
-                        if Refusal::from_peer(&text) == Refusal::UnknownRequest =>
-                    {
-                        PeerReply::UnknownCall
-                    }
-                    Err(CallError::UnknownCall) => PeerReply::UnknownCall,
-                    Ok(Some(reply)) => PeerReply::Given(reply),
-                    Ok(None) | Err(CallError::NoAnswer(_)) => PeerReply::Missing,
-                };
-                (member, reply)
-            })
+        call: &'c C,
+    ) -> Replies<'c, C> {
+        let Some((engine, mut own)) = self.snapshot(&chain.id).await else {
+            return Replies::<C>::new();
         };
-        members.into_iter().filter(|member| *member != self.me).map(ask).collect()
+        own.holders.retain(|member| engine.reachable.contains_key(member));
+        self.peers.ask_each(own.holders, call)
     }
 
-    pub(in crate::node) async fn answer(&self, call: CheckCall) -> Option<CheckReply> {
-        match call {
-            CheckCall::Testify(chain, vote) => {
-                let chain = self.chains.get(&chain)?;
-                let claim = chain.verify_encoded(&vote)?.claim();
-                self.testify(chain, claim).await.map(CheckReply::Statement)
-            }
-            CheckCall::TestifyStep(chain, hrs) => {
-                let chain = self.chains.get(&chain)?;
-                self.testify(chain, Claim::Step(hrs)).await.map(CheckReply::Statement)
-            }
-            CheckCall::Examine(chain, vote) => {
-                let chain =
-                    self.chains.get(&chain).filter(|chain| chain.mode != ChainCheck::Off)?;
-                self.adopt(chain, &chain.verify_encoded(&vote)?).await;
-                self.report(chain).await.map(CheckReply::Key)
-            }
-            CheckCall::ShowSightings(chain) => {
-                let chain = self.chains.get(&chain)?;
-                let sightings = chain.sightings.borrow();
-                let encode = |vote| chain.encode(vote);
-                Some(CheckReply::Sightings {
-                    highest: sightings.votes.highest().map(encode),
-                    double_sign: sightings
-                        .double_sign
-                        .as_ref()
-                        .map(|pair| pair.each_ref().map(encode)),
-                })
-            }
-            CheckCall::Vouch(chain) => {
-                // A cosigner that only warns has not acted on what it found.
-                let chain = self.chains.get(&chain).filter(|chain| chain.mode.is_enforced())?;
-                let is_checked = self.report(chain).await?.is_active && chain.gate.is_checked();
-                let hold = chain.hold();
-                let can_vouch = is_checked && hold.unexplained.is_none() && hold.in_doubt.is_none();
-                can_vouch.then(|| CheckReply::Vouched { held: chain.gate.held().map(Height::get) })
-            }
-            CheckCall::Resume(chain, above) => {
-                self.resume(self.chains.get(&chain)?, above).await.map(CheckReply::Key)
-            }
+    fn chain(&self, chain: &ChainId) -> Result<&WatchedChain, CallError> {
+        self.chains.get(chain).map(AsRef::as_ref).ok_or(NotReady)
+    }
+
+    pub(in crate::node) async fn testify_to_vote(
+        &self,
+        Testify(chain, vote): Testify,
+    ) -> Result<Statement, CallError> {
+        let chain = self.chain(&chain)?;
+        let claim = chain.verify_encoded(&vote).ok_or(NotReady)?.claim();
+        self.testify(chain, claim).await.ok_or(NotReady)
+    }
+
+    pub(in crate::node) async fn testify_to_step(
+        &self,
+        TestifyStep(chain, hrs): TestifyStep,
+    ) -> Result<Statement, CallError> {
+        self.testify(self.chain(&chain)?, Claim::Step(hrs)).await.ok_or(NotReady)
+    }
+
+    pub(in crate::node) async fn examine_for_peer(
+        &self,
+        Examine(chain, vote): Examine,
+    ) -> Result<KeyReport, CallError> {
+        let chain = self.chain(&chain)?;
+        if chain.mode == ChainCheck::Off {
+            return Err(NotReady);
         }
+        self.adopt(chain, &chain.verify_encoded(&vote).ok_or(NotReady)?).await;
+        self.report(chain).await.ok_or(NotReady)
+    }
+
+    pub(in crate::node) async fn show_sightings(
+        &self,
+        ShowSightings(chain): ShowSightings,
+    ) -> Result<PeerSightings, CallError> {
+        let chain = self.chain(&chain)?;
+        let sightings = chain.sightings.borrow();
+        let encode = |vote| chain.encode(vote);
+        Ok(PeerSightings {
+            highest: sightings.votes.highest().map(encode),
+            double_sign: sightings.double_sign.as_ref().map(|pair| pair.each_ref().map(encode)),
+        })
+    }
+
+    pub(in crate::node) async fn vouch(&self, Vouch(chain): Vouch) -> Result<Vouched, CallError> {
+        let chain = self.chain(&chain)?;
+        // A cosigner that only warns has not acted on what it found.
+        if !chain.mode.is_enforced() {
+            return Err(NotReady);
+        }
+
+        let is_active = self.report(chain).await.ok_or(NotReady)?.is_active;
+        let is_checked = is_active && chain.gate.is_checked();
+        let hold = chain.hold();
+        let can_vouch = is_checked && hold.unexplained.is_none() && hold.in_doubt.is_none();
+        can_vouch.then(|| Vouched { held: chain.gate.held().map(Height::get) }).ok_or(NotReady)
+    }
+
+    pub(in crate::node) async fn resume_key(
+        &self,
+        ResumeKey(chain, above): ResumeKey,
+    ) -> Result<KeyReport, CallError> {
+        self.resume(self.chain(&chain)?, above).await.ok_or(NotReady)
     }
 }

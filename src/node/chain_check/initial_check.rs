@@ -19,7 +19,7 @@ use futures_util::StreamExt as _;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
-use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::calls::{Vouch, Vouched};
 use super::inquiry::Inquiry;
 use super::{ChainChecker, WatchedChain, unix_millis};
 use crate::config::ChainCheck;
@@ -222,10 +222,10 @@ impl ChainChecker {
     /// holding back, if any.
     async fn wait_for_peer_check(&self, chain: &WatchedChain) -> Option<Height> {
         loop {
-            let call = CheckCall::Vouch(chain.id.clone());
+            let call = Vouch(chain.id.clone());
             let mut replies = self.ask_holders(chain, &call).await;
             while let Some((_, reply)) = replies.next().await {
-                if let PeerReply::Given(CheckReply::Vouched { held }) = reply {
+                if let Ok(Vouched { held }) = reply {
                     return held.and_then(|height| Height::new(height).ok());
                 }
             }

@@ -13,10 +13,12 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::error;
 
-use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
+use crate::call::CallError;
 use crate::history::Author;
 use crate::node::runtime::event::Event;
+use crate::node::runtime::peer_calls::PeerCall;
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
 
@@ -111,7 +113,7 @@ impl ChainChecker {
 
     /// Asks about a vote whose signature cannot be verified. The verdict can suspend no key.
     pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Option<Inquiry> {
-        let call = CheckCall::TestifyStep(chain.id.clone(), hrs);
+        let call = TestifyStep(chain.id.clone(), hrs);
         let own = self.testify(chain, Claim::Step(hrs)).await?;
         Some(self.collect(chain, own, &call, |_| {}).await)
     }
@@ -135,7 +137,7 @@ impl ChainChecker {
         let is_in_doubt = matches!(own.testimony, Testimony::Denied | Testimony::Unknown);
         let _doubt = is_in_doubt.then(|| Doubt::raise(chain, hrs));
 
-        let call = CheckCall::Testify(chain.id.clone(), chain.encode(vote));
+        let call = Testify(chain.id.clone(), chain.encode(vote));
         let inquiry = self.collect(chain, own, &call, record).await;
 
         let denies = inquiry.own.testimony == Testimony::Denied;
@@ -154,7 +156,7 @@ impl ChainChecker {
             record(&inquiry);
         }
         if should_pass_on(&inquiry) {
-            let call = CheckCall::Examine(chain.id.clone(), chain.encode(vote));
+            let call = Examine(chain.id.clone(), chain.encode(vote));
             self.ask_holders(chain, &call).await.count().await;
         }
         if waits_for_peers {
@@ -191,7 +193,7 @@ impl ChainChecker {
         &self,
         chain: &WatchedChain,
         own: Statement,
-        call: &CheckCall,
+        call: &impl PeerCall<Reply = Statement>,
         on_interim: impl Fn(&Inquiry),
     ) -> Inquiry {
         let mut inquiry = Inquiry { own, others: BTreeMap::new() };
@@ -207,15 +209,15 @@ impl ChainChecker {
             };
             let Some((member, reply)) = next else { break };
             let statement = match reply {
-                PeerReply::Given(CheckReply::Statement(statement)) => Some(statement),
+                Ok(statement) => Some(statement),
                 // An older release can sign but never answers, so it counts as unable to tell.
-                PeerReply::UnknownCall => Some(Statement {
+                Err(CallError::Unsupported) => Some(Statement {
                     member,
                     incarnations: BTreeMap::new(),
                     testimony: Testimony::Covered,
                     ..inquiry.own
                 }),
-                PeerReply::Given(_) | PeerReply::Missing => None,
+                Err(_) => None,
             };
             inquiry.others.extend(statement.map(|statement| (member, statement)));
 

@@ -8,40 +8,33 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::StreamExt as _;
 use tracing::warn;
 
-use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::calls::ResumeKey;
 use super::{ChainChecker, WatchedChain};
-use crate::node::control::ControlReply;
-use crate::node::control::{KeyReport, KeyReports, ResumeRequest};
+use crate::call::CallError;
+use crate::node::control::{KeyReport, KeyReports, Resume};
 use crate::node::runtime::event::Event;
+use crate::node::runtime::peer_calls::not_served;
 use crate::signing::Input;
 use crate::types::Height;
 
 impl ChainChecker {
-    pub(in crate::node) async fn request(&self, request: ResumeRequest) -> ControlReply {
-        let ResumeRequest { chain: id, above } = request;
-        let Some((chain, (_, own))) = self.chains.get(&id).zip(self.snapshot(&id).await) else {
-            return ControlReply::Rejected {
-                why: format!("this cosigner does not serve chain {id}"),
-            };
-        };
+    pub(in crate::node) async fn resume_on_all(
+        &self,
+        Resume { chain: id, above }: Resume,
+    ) -> Result<KeyReports, CallError> {
+        let served = self.chains.get(&id).zip(self.snapshot(&id).await);
+        let (chain, (_, own)) = served.ok_or_else(|| not_served(&id))?;
 
-        let mut holders = BTreeMap::from([(self.me, self.resume(chain, above).await)]);
-        let call = CheckCall::Resume(id, above);
-        let mut replies = self.ask(own.holders, &call);
-        while let Some((member, reply)) = replies.next().await {
-            let report = if let PeerReply::Given(CheckReply::Key(report)) = reply {
-                Some(report)
-            } else {
-                None
-            };
-            holders.insert(member, report);
-        }
+        let own_report = self.resume(chain, above).await;
+        let mut reports = self.peers.ask_all(own.holders.clone(), &ResumeKey(id, above)).await;
+        let mut holders: BTreeMap<_, _> =
+            own.holders.into_iter().map(|member| (member, reports.remove(&member))).collect();
+        holders.insert(self.me, own_report);
 
         let threshold = own.threshold.map_or(u16::MAX, |threshold| threshold.t());
-        ControlReply::Keys(KeyReports { threshold, holders: holders.into_iter().collect() })
+        Ok(KeyReports { threshold, holders: holders.into_iter().collect() })
     }
 
     /// Resumes the key here if a height is given, and reports its state afterwards.

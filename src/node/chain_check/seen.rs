@@ -12,7 +12,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, sleep_until, timeout, timeout_at};
 use tracing::error;
 
-use super::calls::{CheckCall, CheckReply, PeerReply};
+use super::calls::{PeerSightings, ShowSightings};
 use super::{ChainChecker, WatchedChain};
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::config::ChainCheck;
@@ -196,10 +196,10 @@ impl ChainChecker {
 
     /// Merges what the connected peers have seen.
     pub(super) async fn fetch_sightings(&self, chain: &WatchedChain) {
-        let call = CheckCall::ShowSightings(chain.id.clone());
+        let call = ShowSightings(chain.id.clone());
         let mut replies = self.ask_holders(chain, &call).await;
         while let Some((_, reply)) = replies.next().await {
-            let PeerReply::Given(CheckReply::Sightings { highest, double_sign }) = reply else {
+            let Ok(PeerSightings { highest, double_sign }) = reply else {
                 continue;
             };
 

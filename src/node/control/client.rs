@@ -1,11 +1,13 @@
 //! The commands' end of the control socket.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::marker::PhantomData;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use super::protocol::{ControlReply, ControlRequest, to_line};
 use super::socket_path::ShortSocketPath;
+use crate::call::{self, Call, CallError};
+use crate::custody::SecretJson;
 use crate::home::Home;
 
 /// A reply may report on every chain, or on every cosigner.
@@ -16,30 +18,40 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request to the cosigner that is running in a home directory, and its replies.
 #[derive(Debug)]
-pub struct ControlCall {
+pub struct ControlCall<C> {
     replies: BufReader<UnixStream>,
+    request: PhantomData<C>,
 }
 
-impl ControlCall {
-    pub fn send(home: &Home, request: &ControlRequest) -> io::Result<Self> {
-        let mut stream = UnixStream::connect(ShortSocketPath::new(&home.control_socket())?.path())?;
-        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        stream.write_all(to_line(request).as_ref())?;
-        Ok(Self { replies: BufReader::new(stream) })
+impl<C: Call> ControlCall<C> {
+    pub fn send(home: &Home, request: &C) -> Result<Self, CallError> {
+        let connect = || {
+            let path = ShortSocketPath::new(&home.control_socket())?;
+            let mut stream = UnixStream::connect(path.path())?;
+            stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
+            stream.write_all(SecretJson::encode(&call::encode(request), b"\n").as_ref())?;
+            Ok(stream)
+        };
+        Ok(Self { replies: BufReader::new(connect().map_err(no_answer)?), request: PhantomData })
     }
 
-    /// Waits for the next reply. Returns `None` if the cosigner has closed the connection. Fails if
-    /// nothing arrives within `limit`, or if the line is not a valid reply.
-    pub fn next(&mut self, limit: Duration) -> io::Result<Option<ControlReply>> {
-        self.replies.get_ref().set_read_timeout(Some(limit))?;
-        let mut line = String::new();
-        self.replies.by_ref().take(MAX_REPLY_BYTES).read_line(&mut line)?;
-        if line.is_empty() { Ok(None) } else { Ok(Some(serde_json::from_str(&line)?)) }
+    /// Waits at most `limit` for the next reply.
+    pub fn next(&mut self, limit: Duration) -> Result<C::Reply, CallError> {
+        self.replies.get_ref().set_read_timeout(Some(limit)).map_err(no_answer)?;
+        let mut line = Vec::new();
+        let mut reader = self.replies.by_ref().take(MAX_REPLY_BYTES);
+        if reader.read_until(b'\n', &mut line).map_err(no_answer)? == 0 {
+            return Err(no_answer(io::ErrorKind::UnexpectedEof.into()));
+        }
+        call::decode_reply::<C>(&line)
     }
 }
 
 /// Sends a request to the running cosigner, and returns its first reply.
-pub fn ask_cosigner(home: &Home, request: &ControlRequest) -> io::Result<ControlReply> {
-    let reply = ControlCall::send(home, request)?.next(REPLY_TIMEOUT)?;
-    reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+pub fn ask_cosigner<C: Call>(home: &Home, request: &C) -> Result<C::Reply, CallError> {
+    ControlCall::send(home, request)?.next(REPLY_TIMEOUT)
+}
+
+fn no_answer(error: io::Error) -> CallError {
+    CallError::NoAnswer(error.kind(), error.to_string())
 }

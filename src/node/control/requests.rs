@@ -1,76 +1,119 @@
-//! The requests and replies of the individual commands on the control socket. Their serde names are
-//! part of the protocol.
-//!
-//! A key's *holders* are the cosigners that sign with it. In a migration, a *state* is the last
-//! message that the validator's old signer signed. The key is activated above that state once a
-//! threshold of operators have approved it.
+//! The requests on the control socket, each paired with its reply. A request is one line of JSON.
+//! Tags and serde names are part of the protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::custody::{AbortCheck, Bytes, ChainProposal, Change, HolderReports, LastSigned};
+use super::replies::{
+    Activation, ChainReports, Changed, DrainProgress, KeyReports, Leadership, ProposedChange,
+    ReloadProgress, ShareProgress, Withdrawal,
+};
+use crate::call::call;
+use crate::custody::{ChainProposal, Change, LastSigned, Shard};
+use crate::home::MemberChange;
+use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
-use crate::types::{ChainId, MemberId};
+use crate::types::{CertificatePin, ChainId, MemberId};
 
-/// A request about activating an imported key (`cosigner begin`).
+/// The tags that enclose another tag.
+pub(in crate::node) const TAG_GROUPS: [&str; 3] = ["begin", "chain", "change"];
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TransferLeadership {
+    /// The new leader, or `None` for any peer.
+    pub to: Option<u16>,
+}
+call!(TransferLeadership: "leader_transfer" => Leadership);
+
+/// Transfer leadership, finish, and end the process. The connection stays open until then.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Drain {
+    /// Drain even if the peers cannot sign without this cosigner.
+    pub force: bool,
+}
+call!(Drain: "drain" => DrainProgress);
+
+/// Reload the home directory, for this reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reload {
+    /// The operator has requested it.
+    Asked,
+    /// The operator has requested it, even if nothing can be signed during the restart.
+    Forced,
+    /// The cosigner may have received a share for a chain that it does not serve. If it has not,
+    /// nothing happens.
+    ForShares,
+}
+call!(Reload: "reload" => ReloadProgress);
+
+/// Report the outcome of the last reload.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowReload;
+call!(ShowReload: "reloaded" => ReloadProgress);
+
+call!(MemberChange: "members" => Changed: "changed");
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum BeginRequest {
-    /// Show the state that peers have approved for a key that is inactive here.
-    Show,
-    /// Like `Show`, but only for this chain.
-    ShowChain(ChainId),
-    /// Keep checking the approved state against this RPC until the key is activated. `None` ends
-    /// the check.
-    Watch(ChainId, Option<CutoverRpc>),
-    /// Approve this state as the last one of the old signer, which has stopped permanently.
-    Approve(ChainId, LastSigned),
-    Withdraw,
+pub enum CertificateChange {
+    Accept {
+        member: MemberId,
+        certificate: CertificatePin,
+    },
+    /// Stop accepting a member's next certificate, which it has not used yet.
+    Cancel {
+        member: MemberId,
+    },
 }
+call!(CertificateChange: "certificate" => Changed: "changed");
 
-/// The activation progress of a chain's key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ActivationProgress {
-    pub chain: ChainId,
-    pub last: LastSigned,
-    /// The cosigners that have approved this state, or are already signing.
-    pub by: Vec<MemberId>,
-    /// The threshold.
-    pub needed: u16,
-    /// Whether a threshold of peers are already signing.
-    pub has_begun: bool,
-    /// The holders that have not answered. They may know of a later state.
-    #[serde(rename = "unheard")]
-    pub unresponsive: Vec<MemberId>,
-    /// The peers that activated the key below this state.
-    pub below: Vec<MemberId>,
-    /// Whether this cosigner also activated the key below this state, and has now raised its
-    /// watermark.
-    pub is_raised: bool,
-}
-
-impl ActivationProgress {
-    /// Whether any cosigner activated the key below this state.
-    pub const fn is_late(&self) -> bool {
-        self.is_raised || !self.below.is_empty()
+impl CertificateChange {
+    /// Applies the change. Returns whether the certificates changed.
+    pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
+        let changed = match *self {
+            Self::Accept { member, certificate } => certificates.accept(member, certificate),
+            Self::Cancel { member } => certificates.cancel(member),
+        };
+        changed.map_err(|error| error.to_string())
     }
 }
 
-/// The result of a withdrawal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Withdrawal {
-    /// Whether an approval was withdrawn.
-    pub changed: bool,
-    /// The chains whose keys are inactive here, or for which the local operator had approved a
-    /// state.
-    pub concerned: BTreeSet<ChainId>,
-    /// For each served chain, whether its old signer may resume.
-    #[serde(rename = "ways_back")]
-    pub abort_checks: BTreeMap<ChainId, AbortCheck>,
-}
+/// Announce this cosigner's new address to its peers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AnnounceAddress(pub String);
+call!(AnnounceAddress: "change.address" => Changed: "changed");
+
+/// Show the membership change that is waiting for approvals.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowChange;
+call!(ShowChange: "change.show" => ProposedChange: "proposed");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApproveChange(pub Change);
+call!(ApproveChange: "change.approve" => Changed: "changed");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WithdrawChange;
+call!(WithdrawChange: "change.withdraw" => Changed: "changed");
+
+/// Show the state that peers have approved for a key that is inactive here.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowActivation;
+call!(ShowActivation: "begin.show" => Activation);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowActivationOf(pub ChainId);
+call!(ShowActivationOf: "begin.show_chain" => Activation);
+
+/// Keep checking the approved state against this RPC until the key is activated. `None` ends the
+/// check.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WatchCutover(pub ChainId, pub Option<CutoverRpc>);
+call!(WatchCutover: "begin.watch" => Changed: "changed");
 
 /// The RPC against which a command has checked a state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,84 +127,79 @@ pub struct CutoverRpc {
     pub searched: i64,
 }
 
-/// A request about pausing, resuming, exporting or removing a chain.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ChainRequest {
-    Report(ChainId),
-    /// List the proposals that are waiting for approvals on the peers.
-    Proposals,
-    Approve(ChainProposal),
-    Withdraw,
-    /// Remove the chain from the settings of each holder that permits it.
-    Remove(ChainId),
-}
+/// Approve this state as the last one of the old signer, which has stopped permanently.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApproveActivation(pub ChainId, pub LastSigned);
+call!(ApproveActivation: "begin.approve" => Activation);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ChainReply {
-    Reports {
-        holders: HolderReports,
-        /// The sign bytes and signature that Raft replicated last. They are not verified.
-        last_signed: Option<(Bytes, Bytes)>,
-    },
-    Proposals(Vec<ChainProposal>),
-    /// For each holder, the error that kept it from removing the chain, if any.
-    Removed(Vec<(MemberId, Option<String>)>),
-}
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WithdrawActivations;
+call!(WithdrawActivations: "begin.withdraw" => Withdrawal: "withdrawn");
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Resume a suspended key on all its holders.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ResumeRequest {
+pub struct Resume {
     pub chain: ChainId,
     /// The height above which to resume. `None` only reports the state of the key.
     pub above: Option<i64>,
 }
+call!(Resume: "resume" => KeyReports: "keys");
 
-/// The state of a chain's key on one cosigner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReport {
-    pub is_active: bool,
-    pub suspended_at: Option<i64>,
-    /// The height of its watermark.
-    pub height: Option<i64>,
-    /// The height of the highest vote that is not known to be the cosigners' own.
-    #[serde(default)]
-    pub seen_height: Option<i64>,
-    /// The height of a double sign for which a block has evidence.
-    #[serde(default)]
-    pub double_sign_height: Option<i64>,
-}
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReportChain(pub ChainId);
+call!(ReportChain: "chain.report" => ChainReports: "chain.reports");
 
-/// The state of a chain's key on all its holders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReports {
+/// List the chain actions that are waiting for approvals on the peers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowActions;
+call!(ShowActions: "chain.proposals" => Vec<ChainProposal>: "chain.proposals");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApproveAction(pub ChainProposal);
+call!(ApproveAction: "chain.approve" => ChainReports: "chain.reports");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct WithdrawActions;
+call!(WithdrawActions: "chain.withdraw" => Vec<ChainProposal>: "chain.proposals");
+
+/// Remove the chain from the settings of each holder that permits it. The reply has each holder
+/// with the error that prevented this, if any.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RemoveChain(pub ChainId);
+call!(RemoveChain: "chain.remove" => Vec<(MemberId, Option<String>)>: "chain.removed");
+
+/// Generate a key with all cosigners (DKG).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GenerateKey {
+    pub chain: ChainId,
     pub threshold: u16,
-    /// `None` for a holder that has not answered.
-    pub holders: Vec<(MemberId, Option<KeyReport>)>,
+    /// Whether the key is BLS12-381 rather than Ed25519.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bls: bool,
+    /// The `rpc` setting of the new chain on all cosigners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rpc: Option<RpcUrls>,
 }
+call!(GenerateKey: "new_key" => ShareProgress);
 
-/// A request about a membership or certificate change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ChangeRequest {
-    /// Show the change that is waiting for approvals.
-    Show,
-    Approve(Change),
-    Withdraw,
-    /// Announce this cosigner's new address to its peers.
-    Address(String),
-}
+// Imports this cosigner's shard. If it is the last one, all cosigners get shares of the key.
+call!(Shard: "adopt_shard" => ShareProgress);
 
-/// The reason for a reload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reload {
-    /// The operator has requested it.
-    Asked,
-    /// The operator has requested it, even if nothing can be signed during the restart.
-    Forced,
-    /// The cosigner may have received a share for a chain that it does not serve. If it has not,
-    /// nothing happens.
-    ForShares,
+/// Reshare keys with all cosigners.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reshare {
+    /// The chain, or `None` for all chains that have a split key.
+    pub chain: Option<ChainId>,
+    /// The new threshold, or `None` to keep the current one.
+    pub threshold: Option<u16>,
+    /// The members to add as holders.
+    #[serde(default)]
+    pub with: BTreeSet<MemberId>,
+    /// The members to remove as holders.
+    #[serde(default)]
+    pub without: BTreeSet<MemberId>,
 }
+call!(Reshare: "renew_shares" => ShareProgress);

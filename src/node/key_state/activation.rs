@@ -26,16 +26,17 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
+use crate::call::CallError;
 use crate::custody::{AbortCheck, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState};
 use crate::fs::sync;
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
-use crate::node::control::CutoverRpc;
-use crate::node::control::{ActivationProgress, BeginRequest, Withdrawal};
-use crate::node::control::{Caller, ControlReply};
+use crate::node::control::{
+    Activation, ActivationProgress, ApproveActivation, Caller, Changed, WatchCutover, Withdrawal,
+};
 use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
 use crate::node::runtime::event::Event;
-use crate::node::runtime::peer_calls::{self, PeerCaller};
+use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains};
 use crate::ops::PendingAction;
 use crate::signing::{ChainSnapshot, InitialChainState, Input};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
@@ -55,12 +56,9 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A call between cosigners. Releases up to 0.2.0 refuse it.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum BeginCall {
-    HasBegun(ChainId),
-}
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct HasBegun(ChainId);
+peer_call!(HasBegun: "has_begun" => BeginReply, PEER_TIMEOUT);
 
 pub(in crate::node) struct BeginKeeper {
     me: MemberId,
@@ -72,8 +70,7 @@ pub(in crate::node) struct BeginKeeper {
     watermarks: PathBuf,
     events: UnboundedSender<Event>,
     checker: Arc<ChainChecker>,
-    /// `None` for a standalone signer.
-    others: Option<PeerCaller>,
+    peers: PeerCaller,
     /// Locked until an activation has been sent to the engine. A withdrawal therefore either
     /// prevents the activation or sees it.
     approved: Mutex<ApprovedStates>,
@@ -98,12 +95,10 @@ fn required_approvals(chain: &ChainSnapshot) -> u16 {
 
 impl BeginKeeper {
     pub(in crate::node) fn start<'s>(
-        me: MemberId,
         home: &Home,
         chains: impl Iterator<Item = &'s InitialChainState> + Clone,
-        events: &UnboundedSender<Event>,
         checker: &Arc<ChainChecker>,
-        others: Option<PeerCaller>,
+        peers: &PeerCaller,
     ) -> Arc<Self> {
         let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
         let undialled_chains =
@@ -117,7 +112,7 @@ impl BeginKeeper {
         }
 
         let keeper = Arc::new(Self {
-            me,
+            me: peers.me,
             public_keys: chains
                 .clone()
                 .map(|chain| (chain.key.chain.clone(), chain.key.public_key.clone()))
@@ -125,9 +120,9 @@ impl BeginKeeper {
             watches: Mutex::default(),
             keys: chains.map(|chain| (chain.key.chain.clone(), chain.key.id)).collect(),
             watermarks: home.watermarks(),
-            events: events.clone(),
+            events: peers.events.clone(),
             checker: Arc::clone(checker),
-            others,
+            peers: peers.clone(),
             approved: Mutex::default(),
             withdrawn_by: AtomicU64::new(0),
             approval_added: Notify::new(),
@@ -142,7 +137,7 @@ impl BeginKeeper {
     async fn run(self: Arc<Self>) {
         let mut activated_at = BTreeMap::new();
         loop {
-            let Ok(chains) = self.chains().await else {
+            let Ok(chains) = proven_chains(&self.events).await else {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
@@ -278,67 +273,63 @@ impl BeginKeeper {
     }
 
     /// Sets the RPC that is searched for later votes. `None` ends the search.
-    async fn watch(&self, chain: ChainId, rpc: Option<CutoverRpc>) -> Result<ControlReply, String> {
+    pub(in crate::node) async fn watch(
+        &self,
+        WatchCutover(chain, rpc): WatchCutover,
+    ) -> Result<Changed, CallError> {
         let watch = rpc.zip(self.public_keys.get(&chain));
-        let watch = watch.map(|(rpc, key)| CutoverWatch::new(&rpc, &chain, key)).transpose()?;
+        let watch = watch.map(|(rpc, key)| CutoverWatch::new(&rpc, &chain, key));
+        let watch = watch.transpose().map_err(CallError::Rejected)?;
 
         let mut watches = self.watches.lock().await;
         match watch {
             Some(watch) => watches.insert(chain, Arc::new(Mutex::new(watch))),
             None => watches.remove(&chain),
         };
-        Ok(ControlReply::Changed { changed: true })
+        Ok(Changed { changed: true })
     }
 
-    pub(in crate::node) async fn answer(
+    pub(in crate::node) async fn has_begun(
         &self,
-        BeginCall::HasBegun(chain): BeginCall,
-    ) -> Option<BeginReply> {
+        HasBegun(chain): HasBegun,
+    ) -> Result<BeginReply, CallError> {
+        self.own_reply(&chain).await.ok_or(CallError::NotReady)
+    }
+
+    async fn own_reply(&self, chain: &ChainId) -> Option<BeginReply> {
         // Lock before reading the record. During an activation, the reply then shows either the
         // approval or the active key.
         let approved = self.approved.lock().await;
-        let own = self.chains().await.ok()?.remove(&chain)?;
-        Some(approved.reply(&chain, *self.keys.get(&chain)?, own.record?, own.unable.is_none()))
-    }
-
-    pub(in crate::node) async fn request(
-        &self,
-        request: BeginRequest,
-        caller: &Caller<'_>,
-    ) -> ControlReply {
-        let reply = match request {
-            BeginRequest::Show => Ok(self.show(None).await),
-            BeginRequest::ShowChain(chain) => Ok(self.show(Some(&chain)).await),
-            BeginRequest::Watch(chain, rpc) => self.watch(chain, rpc).await,
-            BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
-            BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
-        };
-        reply.unwrap_or_else(|reason| ControlReply::Rejected { why: reason })
+        let own = self.chain(chain).await.ok()?;
+        Some(approved.reply(chain, *self.keys.get(chain)?, own.record?, own.unable.is_none()))
     }
 
     /// Reports the highest state that a peer has approved, for the first chain that has one.
-    async fn show(&self, only: Option<&ChainId>) -> ControlReply {
-        let chains = self.chains().await.into_iter().flatten();
+    pub(in crate::node) async fn show(
+        &self,
+        only: Option<ChainId>,
+    ) -> Result<Activation, CallError> {
+        let only = only.as_ref();
+        let chains = proven_chains(&self.events).await.into_iter().flatten();
         for (chain, own) in
             chains.filter(|(chain, own)| is_inactive(own) && only.is_none_or(|only| only == chain))
         {
             let replies = self.ask_holders(&chain, &own).await;
             if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
-                return ControlReply::Beginning(
+                return Ok(Activation::InProgress(
                     self.activation_progress(chain, last, &own, &replies),
-                );
+                ));
             }
         }
-        ControlReply::Changed { changed: false }
+        Ok(Activation::Unneeded(Changed { changed: false }))
     }
 
     /// Records the local operator's approval of `last` as the old signer's final state.
-    async fn approve(
+    pub(in crate::node) async fn approve(
         &self,
-        chain: ChainId,
-        last: LastSigned,
+        ApproveActivation(chain, last): ApproveActivation,
         caller: &Caller<'_>,
-    ) -> Result<ControlReply, String> {
+    ) -> Result<Activation, CallError> {
         let replies = self.ask_holders(&chain, &self.chain(&chain).await?).await;
         let given = last.hrs;
 
@@ -361,29 +352,29 @@ impl BeginKeeper {
             let reason = "the command exited or the approval was withdrawn before this cosigner processed \
                  it";
             warn!(%chain, last = %given, "the old signer's state was not approved: {reason}");
-            return Err(format!("{given} is not approved: {reason}"));
+            return Err(CallError::Rejected(format!("{given} is not approved: {reason}")));
         }
 
         let has_begun = replies.has_begun(required_approvals(&own));
         // Check the blocks seen earlier, because the node that served them may have been the old
         // signer, and may have stopped.
         if let Some(height) = self.checker.vote_after(&chain, given).filter(|_| !has_begun) {
-            return Err(format!(
+            return Err(CallError::Rejected(format!(
                 "{given} is not approved: the cosigners have seen a vote from this validator in \
                  block {height}. Stop the old signer permanently, then copy its state again"
-            ));
+            )));
         }
 
         let last = approved
             .approve(&chain, last, own.record.as_ref(), &replies)
-            .map_err(|error| format!("{given} is not approved: {error}"))?;
+            .map_err(|error| CallError::Rejected(format!("{given} is not approved: {error}")))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
         self.approval_added.notify_one();
 
         let mut progress = self.activation_progress(chain, last, &own, &replies);
         progress.by.push(self.me);
         progress.by.sort_unstable();
-        Ok(ControlReply::Beginning(progress))
+        Ok(Activation::InProgress(progress))
     }
 
     /// Handles a state that arrives after the key was activated here, and raises the watermark if
@@ -394,7 +385,7 @@ impl BeginKeeper {
         last: LastSigned,
         own: &ChainSnapshot,
         replies: &BeginReplies,
-    ) -> Result<ControlReply, String> {
+    ) -> Result<Activation, CallError> {
         let is_raised = match own.record.as_ref().map(|own| LateState::classify(&chain, &last, own))
         {
             // The watermark already protects this state.
@@ -406,13 +397,13 @@ impl BeginKeeper {
                 true
             }
             Some(LateState::Doubtful) | None => {
-                return Err(format!(
+                return Err(CallError::Rejected(format!(
                     "the key of chain {chain} is already active on this cosigner, with a watermark \
                      below {}. If the old signer has signed since the activation, stop it and all \
                      cosigners. Then run `cosigner state import` or `cosigner state raise` on each \
                      cosigner",
                     last.hrs
-                ));
+                )));
             }
         };
 
@@ -425,15 +416,19 @@ impl BeginKeeper {
         let progress =
             ActivationProgress { is_raised, ..self.activation_progress(chain, last, own, replies) };
         Ok(if progress.is_late() {
-            ControlReply::Beginning(progress)
+            Activation::InProgress(progress)
         } else {
-            ControlReply::Changed { changed: false }
+            Activation::Unneeded(Changed { changed: false })
         })
     }
 
     /// Waits until the watermark file durably covers `last`. A raise that exists only in the
     /// engine's memory would be lost with this process (I2).
-    async fn wait_until_durable(&self, chain: &ChainId, last: &LastSigned) -> Result<(), String> {
+    async fn wait_until_durable(
+        &self,
+        chain: &ChainId,
+        last: &LastSigned,
+    ) -> Result<(), CallError> {
         let check_file = async || {
             let dir = self.watermarks.clone();
             let key = *self.keys.get(chain)?;
@@ -459,12 +454,12 @@ impl BeginKeeper {
         if covered.await.is_ok() && !self.chain(chain).await?.stopped {
             return Ok(());
         }
-        Err(format!(
+        Err(CallError::Rejected(format!(
             "{} was NOT written to disk, so this cosigner would forget it. Keep the validator's \
              node stopped. Repair the disk or free up space, restart the cosigner, and submit this \
              state again",
             last.hrs
-        ))
+        )))
     }
 
     /// Summarises the peers' progress with the state `last`.
@@ -495,11 +490,14 @@ impl BeginKeeper {
 
     /// Withdraws the approvals of keys that are still inactive here. Only then does it check
     /// whether each old signer may resume.
-    async fn withdraw(&self, caller: &Caller<'_>) -> ControlReply {
+    pub(in crate::node) async fn withdraw(
+        &self,
+        caller: &Caller<'_>,
+    ) -> Result<Withdrawal, CallError> {
         let mut approved = self.approved.lock().await;
         self.withdrawn_by.fetch_max(caller.number, Ordering::Relaxed);
 
-        let chains = self.chains().await.unwrap_or_default();
+        let chains = proven_chains(&self.events).await.unwrap_or_default();
         let is_active = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
         let mut cutover_chains = approved.chains();
         cutover_chains.extend(self.keys.keys().filter(|chain| !is_active(chain)).cloned());
@@ -510,7 +508,7 @@ impl BeginKeeper {
             (chain.clone(), self.check_abort(chain, chains.get(chain)).await)
         };
         let abort_checks = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
-        ControlReply::Withdrawn(Withdrawal { changed, concerned: cutover_chains, abort_checks })
+        Ok(Withdrawal { changed, concerned: cutover_chains, abort_checks })
     }
 
     /// Asks the holders whether the chain's old signer may resume.
@@ -519,40 +517,19 @@ impl BeginKeeper {
             Some(own) => self.ask_holders(chain, own).await,
             None => BeginReplies(BTreeMap::new()),
         };
-        let own_reply = self.answer(BeginCall::HasBegun(chain.clone())).await;
+        let own_reply = self.own_reply(chain).await;
         replies.0.extend(own_reply.map(|reply| (self.me, reply)));
         let holders = own.into_iter().flat_map(|own| own.holders.iter().copied());
         replies.abort_check(&holders.chain([self.me]).collect())
     }
 
-    async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, String> {
-        let own = self.chains().await?.remove(chain);
-        own.ok_or_else(|| format!("this cosigner does not serve chain {chain}"))
-    }
-
-    /// Returns the served chains. Fails unless the disk is proven to be current (I8).
-    async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, String> {
-        let snapshot = peer_calls::status(&self.events).await?.snapshot;
-        match snapshot.recovery {
-            None => Ok(snapshot.chains),
-            Some(_) => {
-                Err("this cosigner is still in state recovery. Run `cosigner status` to see which \
-                 cosigners it is waiting for"
-                    .to_owned())
-            }
-        }
+    async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, CallError> {
+        proven_chain(&self.events, chain).await
     }
 
     /// Asks the other holders of the chain's key for their progress. Omits holders that do not
     /// answer.
     async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
-        let call = BeginCall::HasBegun(chain.clone());
-        let ask = async |member: MemberId| {
-            let reply: Option<BeginReply> =
-                self.others.as_ref()?.ask(member, &call, PEER_TIMEOUT).await.ok()?;
-            Some((member, reply?))
-        };
-        let holders = own.holders.iter().copied().filter(|member| *member != self.me);
-        BeginReplies(join_all(holders.map(ask)).await.into_iter().flatten().collect())
+        BeginReplies(self.peers.ask_all(own.holders.clone(), &HasBegun(chain.clone())).await)
     }
 }

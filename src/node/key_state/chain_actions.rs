@@ -9,61 +9,62 @@
 
 mod removal;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cosigner_core::participant::KeyCommand;
-use futures_util::future::join_all;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use crate::call::CallError;
 use crate::custody::{
-    Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports, SecretJson,
+    Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports,
 };
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
 use crate::node::chains::KeyFacts;
-use crate::node::control::ControlReply;
-use crate::node::control::{ChainReply, ChainRequest};
+use crate::node::control::ChainReports;
 use crate::node::key_state::activation::BeginKeeper;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::event::Event;
-use crate::node::runtime::peer_calls::{self, PeerCaller};
+use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
 use crate::ops::PendingAction;
 use crate::raft::Raft;
 use crate::signing::{ChainSnapshot, Input};
 use crate::types::{ChainId, Height, MemberId};
-use std::collections::BTreeMap;
-use tokio::sync::watch;
 
 /// How long a cosigner may take to report its state, which it must first write to disk.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer, because a cosigner collects the reports of all holders before it applies a proposal.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A call between cosigners. Older releases refuse these calls.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum ActionCall {
-    ReportKey(ChainId),
-    OpenProposals,
-    /// Carries the default ceiling for a pause without a height, so that all holders set the same
-    /// ceiling.
-    ApplyProposal(ChainProposal, i64),
-    RemoveChain(ChainId),
-}
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct ReportKey(ChainId);
+peer_call!(ReportKey: "report_key" => HolderReport, REPORT_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct OpenProposals;
+peer_call!(OpenProposals: "open_proposals" => Vec<ChainProposal>, REPORT_TIMEOUT);
+
+/// Carries the default ceiling for a pause without a height, so that all holders set the same
+/// ceiling.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct ApplyProposal(ChainProposal, i64);
+peer_call!(ApplyProposal: "apply_proposal" => bool, APPLY_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct RemoveHere(ChainId);
+peer_call!(RemoveHere: "remove_chain" => Result<(), String>, APPLY_TIMEOUT);
 
 pub(in crate::node) struct ChainActions {
     me: MemberId,
     home: Home,
     events: UnboundedSender<Event>,
-    /// `None` for a standalone signer.
-    others: Option<PeerCaller>,
+    peers: PeerCaller,
     reloader: Reloader,
     activations: Arc<BeginKeeper>,
     checker: Arc<ChainChecker>,
@@ -75,19 +76,17 @@ pub(in crate::node) struct ChainActions {
 
 impl ChainActions {
     pub(in crate::node) fn new(
-        me: MemberId,
         home: &Home,
-        events: &UnboundedSender<Event>,
-        others: Option<PeerCaller>,
+        peers: &PeerCaller,
         reloader: &Reloader,
         activations: &Arc<BeginKeeper>,
         checker: &Arc<ChainChecker>,
     ) -> Self {
         Self {
-            me,
+            me: peers.me,
             home: home.clone(),
-            events: events.clone(),
-            others,
+            events: peers.events.clone(),
+            peers: peers.clone(),
             reloader: reloader.clone(),
             activations: Arc::clone(activations),
             checker: Arc::clone(checker),
@@ -96,40 +95,29 @@ impl ChainActions {
         }
     }
 
-    pub(in crate::node) async fn request(
+    pub(in crate::node) async fn report_key(
         &self,
-        request: ChainRequest,
-        raft: &watch::Receiver<Option<Raft>>,
-        chains: &BTreeMap<ChainId, KeyFacts>,
-    ) -> ControlReply {
-        let reply = match request {
-            ChainRequest::Report(chain) => self.reports_with_signature(&chain, raft, chains).await,
-            ChainRequest::Proposals => Ok(ChainReply::Proposals(self.proposals().await)),
-            ChainRequest::Approve(proposal) => match self.approve(&proposal).await {
-                Ok(()) => self.reports_with_signature(&proposal.chain, raft, chains).await,
-                Err(reason) => Err(reason),
-            },
-            ChainRequest::Withdraw => {
-                Ok(ChainReply::Proposals(self.approvals().withdraw(Instant::now())))
-            }
-            ChainRequest::Remove(chain) => {
-                self.remove_on_all(&chain).await.map(ChainReply::Removed)
-            }
-        };
-        reply.map_or_else(|reason| ControlReply::Rejected { why: reason }, ControlReply::Chain)
+        ReportKey(chain): ReportKey,
+    ) -> Result<HolderReport, CallError> {
+        self.report(&chain).await.ok_or(CallError::NotReady)
     }
 
-    pub(in crate::node) async fn answer(&self, call: ActionCall) -> SecretJson {
-        match call {
-            ActionCall::ReportKey(chain) => SecretJson::encode(&self.report(&chain).await, b""),
-            ActionCall::OpenProposals => {
-                SecretJson::encode(&self.approvals().open(Instant::now()), b"")
-            }
-            ActionCall::ApplyProposal(proposal, ceiling) => {
-                SecretJson::encode(&self.apply(&proposal, ceiling).await.is_ok(), b"")
-            }
-            ActionCall::RemoveChain(chain) => SecretJson::encode(&self.remove(&chain).await, b""),
-        }
+    pub(in crate::node) async fn open_proposals(
+        &self,
+        _: OpenProposals,
+    ) -> Result<Vec<ChainProposal>, CallError> {
+        Ok(self.approvals().open(Instant::now()))
+    }
+
+    pub(in crate::node) async fn apply_proposal(
+        &self,
+        ApplyProposal(proposal, ceiling): ApplyProposal,
+    ) -> Result<bool, CallError> {
+        Ok(self.apply(&proposal, ceiling).await.is_ok())
+    }
+
+    pub(in crate::node) fn withdraw(&self) -> Vec<ChainProposal> {
+        self.approvals().withdraw(Instant::now())
     }
 
     pub(in crate::node) fn pending(&self) -> Vec<PendingAction> {
@@ -155,7 +143,7 @@ impl ChainActions {
     }
 
     /// Stores the approval. If it is the last one needed, all holders apply the proposal.
-    async fn approve(&self, proposal: &ChainProposal) -> Result<(), String> {
+    pub(in crate::node) async fn approve(&self, proposal: &ChainProposal) -> Result<(), CallError> {
         self.snapshot(&proposal.chain).await?;
         self.approvals().approve(proposal.clone(), Instant::now());
         info!(chain = %proposal.chain, action = ?proposal.action, "approved a chain action");
@@ -167,15 +155,15 @@ impl ChainActions {
 
         // Allow one more height, because it may begin before all holders have the ceiling.
         let ceiling = holders.highest().map_or(0, |hrs| hrs.height.get()).saturating_add(1);
-        let call = ActionCall::ApplyProposal(proposal.clone(), ceiling);
-        let members = holders.holders.iter().map(|(member, _)| *member).collect();
+        let call = ApplyProposal(proposal.clone(), ceiling);
+        let members: Vec<_> = holders.holders.iter().map(|(member, _)| *member).collect();
 
-        let others = self.ask::<bool>(&members, &call, APPLY_TIMEOUT);
+        let others = self.peers.ask_all(members, &call);
         tokio::join!(self.apply(proposal, ceiling), others).0
     }
 
-    async fn apply(&self, proposal: &ChainProposal, default_ceiling: i64) -> Result<(), String> {
-        let height = |height: i64| Height::new(height).map_err(|error| error.to_string());
+    async fn apply(&self, proposal: &ChainProposal, default_ceiling: i64) -> Result<(), CallError> {
+        let height = |height: i64| Height::new(height).map_err(CallError::rejected);
         let command = match proposal.action {
             ChainAction::Pause(at) => {
                 Some(KeyCommand::Pause(height(at.unwrap_or(default_ceiling))?))
@@ -206,43 +194,38 @@ impl ChainActions {
     }
 
     /// The proposals that are waiting for approvals on the peers.
-    async fn proposals(&self) -> Vec<ChainProposal> {
-        let members = self.others.iter().flat_map(|others| others.channels.others()).collect();
-        let answers = self
-            .ask::<Vec<ChainProposal>>(&members, &ActionCall::OpenProposals, REPORT_TIMEOUT)
-            .await;
-        answers.into_iter().flat_map(|(_, open)| open.unwrap_or_default()).collect()
+    pub(in crate::node) async fn proposals(&self) -> Result<Vec<ChainProposal>, CallError> {
+        let open = self.peers.ask_all(self.peers.others(), &OpenProposals).await;
+        Ok(open.into_values().flatten().collect())
     }
 
     /// Collects the holders' reports, and adds the newest signature that Raft has replicated.
-    async fn reports_with_signature(
+    pub(in crate::node) async fn full_reports(
         &self,
-        chain: &ChainId,
+        chain: ChainId,
         raft: &watch::Receiver<Option<Raft>>,
         chains: &BTreeMap<ChainId, KeyFacts>,
-    ) -> Result<ChainReply, String> {
-        let holders = self.reports(chain).await?;
+    ) -> Result<ChainReports, CallError> {
+        let holders = self.reports(&chain).await?;
 
         let raft = raft.borrow().clone();
         let replicated = raft
-            .zip(chains.get(chain))
-            .and_then(|(raft, key)| raft.settled(chain, &key.public_key.id(), None));
+            .zip(chains.get(&chain))
+            .and_then(|(raft, key)| raft.settled(&chain, &key.public_key.id(), None));
         let last_signed = replicated
             .map(|signed| (Bytes(signed.sign_bytes), Bytes(signed.signature.as_bytes().to_vec())));
-        Ok(ChainReply::Reports { holders, last_signed })
+        Ok(ChainReports { holders, last_signed })
     }
 
     /// Collects the reports of all holders, including this cosigner.
-    async fn reports(&self, chain: &ChainId) -> Result<HolderReports, String> {
+    async fn reports(&self, chain: &ChainId) -> Result<HolderReports, CallError> {
         let own = self.snapshot(chain).await?;
-        let call = ActionCall::ReportKey(chain.clone());
-        let others = self.ask::<Option<HolderReport>>(&own.holders, &call, REPORT_TIMEOUT);
-        let (own_report, others) = tokio::join!(self.report(chain), others);
+        let call = ReportKey(chain.clone());
+        let others = self.peers.ask_all(own.holders.clone(), &call);
+        let (own_report, mut reports) = tokio::join!(self.report(chain), others);
+        reports.extend(own_report.map(|report| (self.me, report)));
 
-        let others = others.into_iter().map(|(member, report)| (member, report.ok().flatten()));
-        let own_report = own.holders.contains(&self.me).then_some((self.me, own_report));
-        let mut holders: Vec<_> = others.chain(own_report).collect();
-        holders.sort_by_key(|(member, _)| *member);
+        let holders = own.holders.iter().map(|member| (*member, reports.remove(member))).collect();
         Ok(HolderReports {
             threshold: own.threshold.map_or(u16::MAX, |threshold| threshold.t()),
             holders,
@@ -279,30 +262,8 @@ impl ChainActions {
     }
 
     /// Returns a snapshot of the chain. Fails unless the disk is proven to be current (I8).
-    async fn snapshot(&self, chain: &ChainId) -> Result<ChainSnapshot, String> {
-        let mut snapshot = peer_calls::status(&self.events).await?.snapshot;
-        if snapshot.recovery.is_some() {
-            return Err(
-                "this cosigner is still in state recovery. See `cosigner status`".to_owned()
-            );
-        }
-
-        snapshot
-            .chains
-            .remove(chain)
-            .ok_or_else(|| format!("this cosigner does not serve chain {chain}"))
-    }
-
-    /// Calls all `members` except this cosigner concurrently.
-    async fn ask<R: DeserializeOwned>(
-        &self,
-        members: &BTreeSet<MemberId>,
-        call: &ActionCall,
-        call_timeout: Duration,
-    ) -> Vec<(MemberId, Result<R, String>)> {
-        let Some(others) = &self.others else { return Vec::new() };
-        let ask = async |member: MemberId| (member, others.ask(member, call, call_timeout).await);
-        join_all(members.iter().copied().filter(|member| *member != self.me).map(ask)).await
+    async fn snapshot(&self, chain: &ChainId) -> Result<ChainSnapshot, CallError> {
+        proven_chain(&self.events, chain).await
     }
 
     fn approvals(&self) -> MutexGuard<'_, ChainApprovals> {

@@ -25,16 +25,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use crate::node::control::ControlReply;
-use crate::node::control::Reload;
+use crate::call::CallError;
+use crate::node::control::{Changed, Reload, ReloadProgress};
 use crate::node::lifecycle::drain::ClusterHealth;
 use crate::ops::{PendingAction, Status};
 use crate::types::ChainId;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
-#[cfg(test)]
-pub(in crate::node) use members::ReloadReply;
-pub(in crate::node) use members::{ReloadCall, ReloadPeers};
+pub(in crate::node) use members::{ReloadPeers, Serve, WantsTurn};
 pub use origin::Origin;
 pub(in crate::node) use origin::SettingsText;
 
@@ -117,11 +115,14 @@ impl Reloader {
 
     /// Reads the home directory again. If a start would accept the changes, this process restarts
     /// as soon as the peers can do without it.
-    pub(in crate::node) async fn request(&self, reload: Reload) -> ControlReply {
+    pub(in crate::node) async fn request(
+        &self,
+        reload: Reload,
+    ) -> Result<ReloadProgress, CallError> {
         if reload == Reload::ForShares {
             let active_config = Arc::clone(&self.active_config);
             if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {
-                return ControlReply::Changed { changed: false };
+                return Ok(ReloadProgress::Applied(Changed { changed: false }));
             }
             // A peer must not be able to make this cosigner retry a failed reload over and over.
             if *self.state.borrow() != State::Applied {
@@ -133,7 +134,7 @@ impl Reloader {
             Ok(None) => {
                 info!("reload: nothing has changed");
                 self.state.send_replace(State::Applied);
-                return ControlReply::Changed { changed: false };
+                return Ok(ReloadProgress::Applied(Changed { changed: false }));
             }
             Ok(Some(changes)) => {
                 info!(changed = %changes.names(), "reload: this cosigner will restart");
@@ -142,7 +143,7 @@ impl Reloader {
                     if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
                 State::Pending { chains, what, is_waiting: false }
             }
-            Err(reason) => refused(reason),
+            Err(error) => refused(&error),
         };
 
         self.state.send_replace(state);
@@ -150,11 +151,11 @@ impl Reloader {
     }
 
     /// The result of the last request, even if the previous process received it.
-    pub(in crate::node) fn outcome(&self) -> ControlReply {
+    pub(in crate::node) fn outcome(&self) -> Result<ReloadProgress, CallError> {
         match self.state.borrow().clone() {
-            State::Applied => ControlReply::Changed { changed: true },
-            State::Refused(reason) => ControlReply::Rejected { why: reason },
-            State::Pending { what, .. } => ControlReply::Step { what },
+            State::Applied => Ok(ReloadProgress::Applied(Changed { changed: true })),
+            State::Refused(reason) => Err(CallError::Rejected(reason)),
+            State::Pending { what, .. } => Ok(ReloadProgress::Pending { what }),
         }
     }
 
@@ -186,22 +187,23 @@ impl Reloader {
             let state = match self.changes().await {
                 Ok(Some(changes)) => return changes.text,
                 Ok(None) => State::Applied,
-                Err(reason) => refused(reason),
+                Err(error) => refused(&error),
             };
             self.state.send_replace(state);
         }
     }
 
-    async fn changes(&self) -> Result<Option<Changes>, String> {
+    async fn changes(&self) -> Result<Option<Changes>, CallError> {
         let active_config = Arc::clone(&self.active_config);
         let list = self.members.as_ref().map(ReloadPeers::list);
         let failing_keys = self.failing_keys.borrow().clone();
         let changes = spawn_blocking(move || active_config.changes(list.as_deref(), &failing_keys));
-        changes.await.map_err(|error| error.to_string())?
+        changes.await?
     }
 }
 
-fn refused(reason: String) -> State {
+fn refused(error: &CallError) -> State {
+    let reason = error.to_string();
     warn!(why = reason, "reload: failed, the previous configuration is still active");
     State::Refused(reason)
 }

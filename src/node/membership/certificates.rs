@@ -8,8 +8,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use crate::call::CallError;
 use crate::home::{Home, write_certificates};
-use crate::node::control::{CertificateChange, ControlReply};
+use crate::node::control::{CertificateChange, Changed};
 use crate::protocol::Certificates;
 use crate::types::Cluster;
 
@@ -39,28 +40,25 @@ impl CertificateKeeper {
     }
 
     /// Applies a change, and replies once it is on disk.
-    pub(in crate::node) async fn change(&self, change: &CertificateChange) -> ControlReply {
+    pub(in crate::node) async fn change(
+        &self,
+        change: CertificateChange,
+    ) -> Result<Changed, CallError> {
         let mut applied = Ok(false);
         self.certificates.send_if_modified(|certificates| {
             applied = change.apply(certificates);
             applied == Ok(true)
         });
-        let changed = match applied {
-            Ok(changed) => changed,
-            Err(reason) => return ControlReply::Rejected { why: reason },
-        };
+        let changed = applied.map_err(CallError::Rejected)?;
 
-        info!(change = describe(change).as_str(), changed, "certificates changed by a command");
-        match self.store().await {
-            Ok(()) => ControlReply::Changed { changed },
-            Err(error) => {
-                let reason = format!(
-                    "the certificate change is applied but could not be stored, so a restart will \
-                     undo it: {error}"
-                );
-                ControlReply::Failed { why: reason }
-            }
-        }
+        info!(change = describe(&change).as_str(), changed, "certificates changed by a command");
+        self.store().await.map_err(|error| {
+            CallError::Failed(format!(
+                "the certificate change is applied but could not be stored, so a restart will undo \
+                 it: {error}"
+            ))
+        })?;
+        Ok(Changed { changed })
     }
 
     async fn store(&self) -> io::Result<()> {
@@ -114,12 +112,12 @@ mod tests {
         let accept =
             CertificateChange::Accept { member: MemberId::new(2).unwrap(), certificate: next };
         for changed in [true, false] {
-            assert_eq!(keeper.change(&accept).await, ControlReply::Changed { changed });
+            assert_eq!(keeper.change(accept.clone()).await, Ok(Changed { changed }));
             assert!(stored().accepts(other, next));
         }
 
         let unknown_member = CertificateChange::Cancel { member: MemberId::new(3).unwrap() };
-        assert!(matches!(keeper.change(&unknown_member).await, ControlReply::Rejected { .. }));
+        assert!(matches!(keeper.change(unknown_member).await, Err(CallError::Rejected(_))));
 
         tokio::spawn(keeper.clone().persist_changes());
         tokio::task::yield_now().await;

@@ -20,7 +20,6 @@ mod steps;
 mod welcome;
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,14 +27,13 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
+use crate::call::CallError;
 use crate::custody::{Change, Machine, Role, Roster};
 use crate::home::{
     Approval, Home, MemberChange, NewMember, Validators, read_approval, without_ended_whole_keys,
     write_approval,
 };
-use crate::node::control::CertificateChange;
-use crate::node::control::ChangeRequest;
-use crate::node::control::ControlReply;
+use crate::node::control::{ApproveChange, CertificateChange, Changed, ProposedChange};
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::members::MemberListUpdater;
@@ -47,9 +45,7 @@ use crate::signing::Start;
 use crate::types::{Cluster, ClusterKey, MemberId, name_members};
 use crate::validator::Control;
 use crate::watermark::{KeyState, peek};
-pub(in crate::node) use calls::ChangeCall;
-#[cfg(test)]
-pub(in crate::node) use calls::ChangeReply;
+pub(in crate::node) use calls::{Leave, Moved, ShowProgress};
 pub(in crate::node) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
 
@@ -57,7 +53,7 @@ pub use welcome::{Welcome, ask_for_welcomes};
 pub(in crate::node) struct ChangeContext {
     pub(in crate::node) home: Home,
     pub(in crate::node) me: MemberId,
-    pub(in crate::node) others: PeerCaller,
+    pub(in crate::node) peers: PeerCaller,
     pub(in crate::node) certificates: CertificateKeeper,
     pub(in crate::node) members: MemberListUpdater,
     pub(in crate::node) shares: Arc<ShareMaker>,
@@ -85,8 +81,8 @@ pub fn roster_of(list: &Cluster, certificates: &Certificates) -> Roster {
 
 /// Returns the member list that a change applies to. When members join, the whole keys of removed
 /// chains are dropped from the list.
-pub fn list_for(home: &Home, has_joining: bool) -> Result<Cluster, String> {
-    let list = home.cluster().map_err(error_text)?;
+pub fn list_for(home: &Home, has_joining: bool) -> Result<Cluster, CallError> {
+    let list = home.cluster()?;
     Ok(if has_joining { without_ended_whole_keys(home, &list) } else { list })
 }
 
@@ -96,16 +92,19 @@ pub fn check_change(
     me: MemberId,
     certificates: &Certificates,
     change: &Change,
-) -> Result<(), String> {
+) -> Result<(), CallError> {
     let joining = joining(change);
     let list = list_for(home, joining.is_some())?;
-    change.check(&list, &roster_of(&list, certificates)).map_err(error_text)?;
+    change.check(&list, &roster_of(&list, certificates)).map_err(CallError::rejected)?;
     if change.machines.iter().any(|machine| machine.role != Role::Renews) {
         check_no_staged_or_suspended_key(home, &list)?;
     }
 
-    let extended_list =
-        joining.map(|addition| addition.apply(&list, certificates, me)).transpose()?.flatten();
+    let extended_list = joining
+        .map(|addition| addition.apply(&list, certificates, me))
+        .transpose()
+        .map_err(CallError::Rejected)?
+        .flatten();
     for machine in &change.machines {
         let member = machine.member;
         let certificate = machine.certificate;
@@ -114,26 +113,26 @@ pub fn check_change(
                 if extended_list.as_ref().unwrap_or(&list).member_by_pin(certificate)
                     != Some(member) =>
             {
-                return Err(format!(
+                return Err(CallError::Rejected(format!(
                     "{} would not get member ID {member} in this cosigner's member \
                      list",
                     machine.address
-                ));
+                )));
             }
             Role::Joins => {}
             Role::Replaces if member == me && certificates.current(me) != Some(certificate) => {
-                return Err(format!(
+                return Err(CallError::Rejected(format!(
                     "the change replaces this cosigner (member {me}) with another machine. If that \
                      is intended, stop this cosigner permanently"
-                ));
+                )));
             }
             Role::Replaces if change.thresholds.len() < list.keys().len() => {
-                return Err(
-                    "a cosigner cannot be replaced in a cluster that has a whole key".to_owned()
-                );
+                return Err(CallError::rejected(
+                    "a cosigner cannot be replaced in a cluster that has a whole key",
+                ));
             }
             Role::Replaces | Role::Renews => {
-                certificates.clone().accept(member, certificate).map_err(error_text)?;
+                certificates.clone().accept(member, certificate).map_err(CallError::rejected)?;
             }
         }
     }
@@ -142,7 +141,7 @@ pub fn check_change(
 
 /// Refuses while a key is staged or suspended (inactive until `cosigner begin` or `resume`),
 /// because a new machine would treat its chain as removed.
-fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), String> {
+fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), CallError> {
     list.keys().values().try_for_each(|ClusterKey { chain, public_key, .. }| {
         let stored = peek(&home.watermarks(), chain, &public_key.id());
         let command = match stored.map(|stored| stored.record.state()) {
@@ -150,10 +149,10 @@ fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), S
             Ok(KeyState::Suspended(_)) => "resume",
             _ => return Ok(()),
         };
-        Err(format!(
+        Err(CallError::Rejected(format!(
             "chain {chain} is waiting for `cosigner {command}`. No machine can join until that is \
              done"
-        ))
+        )))
     })
 }
 
@@ -205,19 +204,9 @@ impl ChangeKeeper {
         self.is_removed.load(Ordering::SeqCst)
     }
 
-    pub(in crate::node) async fn request(&self, request: ChangeRequest) -> ControlReply {
-        let reply = match request {
-            ChangeRequest::Show => self.show().await,
-            ChangeRequest::Approve(change) => self.approve(change).await,
-            ChangeRequest::Withdraw => self.withdraw().await,
-            ChangeRequest::Address(address) => return self.announce_address(address).await,
-        };
-        reply.unwrap_or_else(|reason| ControlReply::Rejected { why: reason })
-    }
-
     /// Reports the change that this cosigner or its peers have approved. Fails unless there is
     /// exactly one valid change.
-    async fn show(&self) -> Result<ControlReply, String> {
+    pub(in crate::node) async fn show(&self) -> Result<ProposedChange, CallError> {
         let own = self.change().map(|change| (self.context.me, change));
         let others = self
             .ask_all(None)
@@ -237,31 +226,31 @@ impl ChangeKeeper {
         }
 
         match (valid.as_slice(), invalid.first_key_value()) {
-            ([(change, by)], _) => {
-                Ok(ControlReply::Proposed { change: change.clone(), by: by.clone() })
-            }
-            ([], Some((member, reason))) => Err(format!(
+            ([(change, by)], _) => Ok(ProposedChange { change: change.clone(), by: by.clone() }),
+            ([], Some((member, reason))) => Err(CallError::Rejected(format!(
                 "the change approved by cosigner {member} is not valid on this cosigner: {reason}"
+            ))),
+            ([], None) => Err(CallError::rejected(
+                "nothing to approve: no reachable cosigner has a pending proposal. Start one \
+                     with `cosigner propose` or `cosigner begin`",
             )),
-            ([], None) => {
-                Err("nothing to approve: no reachable cosigner has a pending proposal. Start one \
-                     with `cosigner propose` or `cosigner begin`"
-                    .to_owned())
-            }
             (several, _) => {
                 let by: Vec<String> =
                     several.iter().map(|(_, by)| format!("one by {}", name_members(by))).collect();
-                Err(format!(
+                Err(CallError::Rejected(format!(
                     "different changes are approved: {}. Run `cosigner approve --withdraw` on the \
                      cosigners that approved the wrong one, or repeat the correct `cosigner \
                      propose` command on this cosigner",
                     by.join(", ")
-                ))
+                )))
             }
         }
     }
 
-    async fn approve(&self, change: Change) -> Result<ControlReply, String> {
+    pub(in crate::node) async fn approve(
+        &self,
+        ApproveChange(change): ApproveChange,
+    ) -> Result<Changed, CallError> {
         self.check(&change).await?;
         self.check_releases(&change).await?;
         if self.change().is_none() {
@@ -271,11 +260,10 @@ impl ChangeKeeper {
         let _acting = self.acting.lock().await;
         let previous_approval = self.approval.borrow().clone();
         if previous_approval.as_ref().is_some_and(|approval| approval.change != change) {
-            return Err(
+            return Err(CallError::rejected(
                 "this cosigner has already approved a different change. Run `cosigner approve` to \
-                 see it, or `cosigner approve --withdraw` to withdraw that approval"
-                    .to_owned(),
-            );
+                 see it, or `cosigner approve --withdraw` to withdraw that approval",
+            ));
         }
 
         let machines: Vec<&str> =
@@ -285,13 +273,13 @@ impl ChangeKeeper {
         let changed = previous_approval.is_none();
         let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
         self.store(previous_approval.or(Some(new))).await?;
-        Ok(ControlReply::Changed { changed })
+        Ok(Changed { changed })
     }
 
-    async fn withdraw(&self) -> Result<ControlReply, String> {
+    pub(in crate::node) async fn withdraw(&self) -> Result<Changed, CallError> {
         let _acting = self.acting.lock().await;
         let Some(change) = self.change() else {
-            return Ok(ControlReply::Changed { changed: false });
+            return Ok(Changed { changed: false });
         };
 
         // Cancel the change's unused certificates. A replacement machine that stayed accepted would
@@ -301,21 +289,20 @@ impl ChangeKeeper {
             known.get(machine.member).is_some_and(|pins| pins.next == Some(machine.certificate))
         };
         for &Machine { member, .. } in change.machines.iter().filter(is_unused) {
-            reply_to_result(
-                self.context.certificates.change(&CertificateChange::Cancel { member }).await,
-            )?;
+            self.context.certificates.change(CertificateChange::Cancel { member }).await?;
         }
 
-        self.store(None).await.map(|()| ControlReply::Changed { changed: true })
+        self.store(None).await.map(|()| Changed { changed: true })
     }
 
     /// Stores or clears the approval. The caller must hold `acting`.
-    async fn store(&self, approval: Option<Approval>) -> Result<(), String> {
+    async fn store(&self, approval: Option<Approval>) -> Result<(), CallError> {
         // I8: count this change first. An earlier copy of this disk is then detected as rolled
         // back, and cannot bring an approval back.
         self.context.shares.vault().count_change().await?;
         let stored = approval.clone();
-        self.in_home(move |home| write_approval(home, stored.as_ref()).map_err(error_text)).await?;
+        self.in_home(move |home| write_approval(home, stored.as_ref()).map_err(CallError::failed))
+            .await?;
 
         if approval.is_none() {
             self.context.shares.clear_approvals();
@@ -333,37 +320,23 @@ impl ChangeKeeper {
         self.context.certificates.certificates.borrow().clone()
     }
 
-    async fn check(&self, change: &Change) -> Result<(), String> {
+    async fn check(&self, change: &Change) -> Result<(), CallError> {
         let me = self.context.me;
         let certificates = self.certificates();
         let change = change.clone();
         self.in_home(move |home| check_change(home, me, &certificates, &change)).await
     }
 
-    async fn list(&self) -> Result<Cluster, String> {
-        self.in_home(|home| home.cluster().map_err(error_text)).await
+    async fn list(&self) -> Result<Cluster, CallError> {
+        self.in_home(|home| home.cluster().map_err(CallError::failed)).await
     }
 
     /// Runs blocking file access to the home directory on another thread.
     async fn in_home<T: Send + 'static>(
         &self,
-        action: impl FnOnce(&Home) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        action: impl FnOnce(&Home) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
         let home = self.context.home.clone();
-        spawn_blocking(move || action(&home)).await.map_err(error_text)?
+        spawn_blocking(move || action(&home)).await?
     }
-}
-
-/// Converts the reply of another component to a `Result`.
-fn reply_to_result(reply: ControlReply) -> Result<(), String> {
-    match reply {
-        ControlReply::Rejected { why: reason } | ControlReply::Failed { why: reason } => {
-            Err(reason)
-        }
-        _ => Ok(()),
-    }
-}
-
-fn error_text(error: impl Display) -> String {
-    error.to_string()
 }

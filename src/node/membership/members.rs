@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tracing::info;
 
+use crate::call::CallError;
 use crate::home::MemberChange;
-use crate::node::control::ControlReply;
+use crate::node::control::Changed;
 use crate::node::shares::maker::ShareMaker;
 use crate::peer::Setup;
 use crate::types::name_members;
@@ -25,15 +26,12 @@ impl MemberListUpdater {
     }
 
     /// Applies a change, and replies when it is on disk and active.
-    pub(in crate::node) async fn change(&self, change: MemberChange) -> ControlReply {
+    pub(in crate::node) async fn change(&self, change: MemberChange) -> Result<Changed, CallError> {
         let setup = self.setup.lock().await;
         info!(change = describe(&change).as_str(), "member list change requested");
 
         // The vault stores the list and notifies the signing engine.
-        let next = match self.shares.vault().change_members(change).await {
-            Ok(next) => next,
-            Err(reason) => return ControlReply::Failed { why: reason },
-        };
+        let next = self.shares.vault().change_members(change).await?;
 
         let changed = setup.cluster.borrow().members() != next.members();
         if changed {
@@ -50,13 +48,13 @@ impl MemberListUpdater {
                     "the member list was updated, but the change is not applied until this \
                      cosigner restarts: {error}"
                 );
-                return ControlReply::Failed { why: error };
+                return Err(CallError::Failed(error));
             }
 
             setup.cluster.send_replace(Arc::new(next));
         }
 
-        ControlReply::Changed { changed }
+        Ok(Changed { changed })
     }
 }
 

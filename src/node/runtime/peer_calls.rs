@@ -5,29 +5,54 @@
 //! lower ones. The receiver refuses the call if either knows that the other has been superseded
 //! (I8). This cannot detect a newer process that neither of them has heard of.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use futures_util::StreamExt as _;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use prost::bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-use crate::custody::{Call, CallReply, Peers};
+use crate::call::{self, Call, CallError};
+use crate::custody::{self, CallReply, Peers};
 use crate::node::runtime::event::{EngineStatus, Event};
 use crate::peer::{RaftCallError, RaftChannels};
-use crate::signing::Snapshot;
-use crate::types::{Incarnation, MemberId};
+use crate::signing::{ChainSnapshot, Snapshot};
+use crate::types::{ChainId, Incarnation, MemberId};
 
-/// How long a peer may take for one step, in which it writes to its disk and calls all other
-/// cosigners.
+/// How long a peer may take for one step of creating shares, in which it writes to its disk and
+/// calls all other cosigners.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(in crate::node) const STOPPING: &str = "this cosigner is stopping";
+/// A call that one cosigner makes to another.
+pub(in crate::node) trait PeerCall: Call {
+    const TIMEOUT: Duration;
+}
+
+/// Declares a [`PeerCall`]: the arguments of `call!`, then the timeout.
+macro_rules! peer_call {
+    ($call:ty: $tag:literal => $reply:ty $(: $reply_tag:literal)?, $timeout:expr) => {
+        $crate::call::call!($call: $tag => $reply $(: $reply_tag)?);
+        impl $crate::node::runtime::peer_calls::PeerCall for $call {
+            const TIMEOUT: std::time::Duration = $timeout;
+        }
+    };
+}
+pub(in crate::node) use peer_call;
+
+/// The peers' replies to one call, in the order in which they arrive.
+pub(in crate::node) type Replies<'c, C> =
+    FuturesUnordered<BoxFuture<'c, (MemberId, Result<<C as Call>::Reply, CallError>)>>;
 
 /// Makes calls to the peers.
 #[derive(Clone)]
 pub(in crate::node) struct PeerCaller {
-    pub(in crate::node) channels: RaftChannels,
+    pub(in crate::node) me: MemberId,
+    /// `None` for a standalone signer, which has no peers.
+    pub(in crate::node) channels: Option<RaftChannels>,
     pub(in crate::node) events: UnboundedSender<Event>,
 }
 
@@ -56,87 +81,133 @@ impl<C> Envelope<C> {
         Self { call, by: to_wire(caller.incarnation), to: known.map(to_wire) }
     }
 
-    pub(in crate::node) fn map<D>(self, convert: impl FnOnce(C) -> D) -> Envelope<D> {
-        Envelope { call: convert(self.call), by: self.by, to: self.to }
-    }
-
     /// Returns the call, unless either process knows that the other is superseded.
-    pub(in crate::node) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, String> {
+    pub(in crate::node) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, CallError> {
         let latest = own.incarnations.get(&from).copied().map(to_wire);
         if latest > Some(self.by) {
-            return Err("the calling cosigner has been superseded by a newer process".to_owned());
+            return Err(CallError::rejected(
+                "the calling cosigner has been superseded by a newer process",
+            ));
         }
         if self.to > Some(to_wire(own.incarnation)) {
-            return Err("the called cosigner has been superseded by a newer process".to_owned());
+            return Err(CallError::rejected(
+                "the called cosigner has been superseded by a newer process",
+            ));
         }
         Ok(self.call)
     }
 }
 
+/// `custody` has its own messages, and must distinguish a refusal from a peer that is offline.
 impl Peers for PeerCaller {
-    async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
-        self.ask(to, call, STEP_TIMEOUT).await
+    async fn call(&self, to: MemberId, call: &custody::Call) -> Result<CallReply, CallError> {
+        let reply = self.send(to, call, STEP_TIMEOUT).await?;
+        serde_json::from_slice(&reply).map_err(|_| CallError::no_answer("sent a malformed answer"))
     }
-}
-
-/// Why a call has no answer. The text completes a sentence that starts with the cosigner that was
-/// called.
-#[derive(Debug, thiserror::Error)]
-pub(in crate::node) enum CallError {
-    #[error("is running a release that does not support this request")]
-    UnknownCall,
-    #[error("{0}")]
-    NoAnswer(String),
 }
 
 impl PeerCaller {
-    /// Like [`Self::try_ask`], for callers that only display the error.
-    pub(in crate::node) async fn ask<R: DeserializeOwned>(
-        &self,
-        to: MemberId,
-        call: &(impl Serialize + Sync),
-        limit: Duration,
-    ) -> Result<R, String> {
-        self.try_ask(to, call, limit).await.map_err(|error| error.to_string())
+    /// The other members of the cluster.
+    pub(in crate::node) fn others(&self) -> Vec<MemberId> {
+        self.channels.iter().flat_map(RaftChannels::others).collect()
     }
 
-    /// Calls another cosigner, and waits at most `limit` for its answer.
-    pub(in crate::node) async fn try_ask<R: DeserializeOwned>(
+    pub(in crate::node) async fn ask<C: PeerCall>(
+        &self,
+        to: MemberId,
+        call: &C,
+    ) -> Result<C::Reply, CallError> {
+        call::decode_reply::<C>(&self.send(to, &call::encode(call), C::TIMEOUT).await?)
+    }
+
+    /// Calls these members concurrently, except this cosigner.
+    pub(in crate::node) fn ask_each<'c, C: PeerCall>(
+        &'c self,
+        members: impl IntoIterator<Item = MemberId>,
+        call: &'c C,
+    ) -> Replies<'c, C> {
+        let ask = |member| -> BoxFuture<'c, _> {
+            Box::pin(async move { (member, self.ask(member, call).await) })
+        };
+        members.into_iter().filter(|member| *member != self.me).map(ask).collect()
+    }
+
+    /// Like [`Self::ask_each`], but waits for all, and keeps only the members that reply.
+    pub(in crate::node) async fn ask_all<C: PeerCall>(
+        &self,
+        members: impl IntoIterator<Item = MemberId>,
+        call: &C,
+    ) -> BTreeMap<MemberId, C::Reply> {
+        let results: Vec<_> = self.ask_each(members, call).collect().await;
+        results.into_iter().filter_map(|(member, reply)| Some((member, reply.ok()?))).collect()
+    }
+
+    async fn send(
         &self,
         to: MemberId,
         call: &(impl Serialize + Sync),
         limit: Duration,
-    ) -> Result<R, CallError> {
+    ) -> Result<Bytes, CallError> {
+        let channels = self.channels.as_ref().ok_or_else(|| CallError::no_answer("is unknown"))?;
         let own = status(&self.events)
             .await
-            .map_err(|reason| CallError::NoAnswer(format!("was not asked, because {reason}")))?
+            .map_err(|error| CallError::no_answer(format!("was not asked, because {error}")))?
             .snapshot;
-        let call = serde_json::to_vec(&Envelope::new(call, to, &own))
-            .map_err(|error| CallError::NoAnswer(error.to_string()))?;
+        let call = serde_json::to_vec(&Envelope::new(call, to, &own)).map_err(CallError::failed)?;
 
-        let reply = self.channels.make_shares(to, call, limit).await.map_err(|error| {
-            CallError::NoAnswer(match error {
-                RaftCallError::UnknownCall { .. } => return CallError::UnknownCall,
+        let reply = channels.call_peer(to, call, limit).await.map_err(|error| {
+            CallError::no_answer(match error {
+                RaftCallError::UnknownCall { .. } => return CallError::Unsupported,
                 RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
                 RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
                 RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),
                 other => other.to_string(),
             })
         })?;
-
-        let problem =
-            if reply.is_empty() { "is starting or stopping" } else { "sent a malformed answer" };
-        serde_json::from_slice(&reply).map_err(|_| CallError::NoAnswer(problem.to_owned()))
+        if reply.is_empty() {
+            return Err(CallError::no_answer("is starting or stopping"));
+        }
+        Ok(reply)
     }
+}
+
+pub(in crate::node) fn stopping() -> CallError {
+    CallError::failed("this cosigner is stopping")
 }
 
 /// Queries the signing engine. Fails if it has stopped.
 pub(in crate::node) async fn status(
     events: &UnboundedSender<Event>,
-) -> Result<EngineStatus, String> {
+) -> Result<EngineStatus, CallError> {
     let (reply, status) = oneshot::channel();
     let sent = events.send(Event::EngineStatus(reply)).is_ok();
-    status.await.ok().filter(|_| sent).ok_or_else(|| STOPPING.to_owned())
+    status.await.ok().filter(|_| sent).ok_or_else(stopping)
+}
+
+/// Returns the served chains. Fails unless the disk is proven to be current (I8).
+pub(in crate::node) async fn proven_chains(
+    events: &UnboundedSender<Event>,
+) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
+    let snapshot = status(events).await?.snapshot;
+    if snapshot.recovery.is_some() {
+        return Err(CallError::rejected(
+            "this cosigner is still in state recovery. Run `cosigner status` to see which \
+             cosigners it is waiting for",
+        ));
+    }
+    Ok(snapshot.chains)
+}
+
+/// Like [`proven_chains`], for one chain.
+pub(in crate::node) async fn proven_chain(
+    events: &UnboundedSender<Event>,
+    chain: &ChainId,
+) -> Result<ChainSnapshot, CallError> {
+    proven_chains(events).await?.remove(chain).ok_or_else(|| not_served(chain))
+}
+
+pub(in crate::node) fn not_served(chain: &ChainId) -> CallError {
+    CallError::Rejected(format!("this cosigner does not serve chain {chain}"))
 }
 
 #[cfg(test)]
@@ -177,9 +248,11 @@ mod tests {
             "unknown incarnations must be accepted"
         );
 
-        let reason = opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 4))).unwrap_err();
+        let reason =
+            opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 4))).unwrap_err().to_string();
         assert!(reason.contains("the calling cosigner"), "{reason}");
-        let reason = opened(snapshot_with(2, (2, 4)), snapshot_with(3, (1, 2))).unwrap_err();
+        let reason =
+            opened(snapshot_with(2, (2, 4)), snapshot_with(3, (1, 2))).unwrap_err().to_string();
         assert!(reason.contains("the called cosigner"), "{reason}");
     }
 }

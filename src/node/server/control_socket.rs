@@ -5,10 +5,13 @@
 mod tests;
 
 use std::fs::{self, Permissions};
+use std::future::ready;
 use std::io::{self, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -19,21 +22,26 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-use crate::home::Home;
+use crate::call::{Call, CallError, Channel, Incoming};
+use crate::custody::{SecretJson, Shard};
+use crate::home::{Home, MemberChange};
 use crate::node::control::{
-    Caller, ControlReply, ControlRequest, LeaderAddress, MAX_REQUEST_BYTES, REQUEST_TIMEOUT,
-    ShortSocketPath, to_line,
+    AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, Caller, CertificateChange,
+    Drain, DrainProgress, GenerateKey, LeaderAddress, Leadership, MAX_REQUEST_BYTES,
+    REQUEST_TIMEOUT, Reload, RemoveChain, ReportChain, Reshare, Resume, ShareProgress,
+    ShortSocketPath, ShowActions, ShowActivation, ShowActivationOf, ShowChange, ShowReload,
+    TAG_GROUPS, TransferLeadership, WatchCutover, WithdrawActions, WithdrawActivations,
+    WithdrawChange,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
 use crate::node::runtime::event::Event;
-use crate::node::shares::maker::run_share_request;
+use crate::node::shares::requests::ShareRequest;
 use crate::node::status::source::StatusSource;
 use crate::raft::RaftError;
 use crate::signing::Input;
-use crate::types::{Algorithm, MemberId, name_members};
+use crate::types::MemberId;
 use crate::validator::{Connection, ConnectionState};
-use crate::wire_text;
 
 /// Further connections wait until one of these ends.
 const MAX_CONNECTIONS: usize = 4;
@@ -86,7 +94,7 @@ impl DrainCalls {
         self.accepted.extend(std::iter::from_fn(|| self.queue.try_recv().ok()));
         for call in &mut self.accepted {
             // The client may have disconnected.
-            let _ = call.write_all(to_line(&ControlReply::Drained).as_ref());
+            let _ = call.write_all(to_line::<Drain>(&Ok(DrainProgress::Drained)).as_ref());
         }
     }
 }
@@ -157,20 +165,39 @@ async fn serve(listener: UnixListener, handler: ControlHandler) {
 async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler) {
     let reply = match timeout(CLIENT_IO_TIMEOUT, read_line(&mut stream)).await {
         Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,
-        Ok(Err(error)) => ControlReply::Rejected { why: error.to_string() },
-        Err(_) => ControlReply::Rejected {
-            why: format!("no request received within {CLIENT_IO_TIMEOUT:?}"),
-        },
+        Ok(Err(error)) => Err(CallError::rejected(error)),
+        Err(_) => {
+            Err(CallError::Rejected(format!("no request received within {CLIENT_IO_TIMEOUT:?}")))
+        }
     };
 
+    let reply = reply.unwrap_or_else(|error| {
+        SecretJson::encode(&Channel::ControlSocket.encode_error(error), b"\n")
+    });
+    send(&mut stream, &reply).await;
+}
+
+fn to_line<C: Call>(reply: &Result<C::Reply, CallError>) -> SecretJson {
+    SecretJson::encode(&Channel::ControlSocket.encode::<C>(reply), b"\n")
+}
+
+async fn send(stream: &mut UnixStream, line: &SecretJson) {
     // The client may have disconnected.
-    let _ = timeout(CLIENT_IO_TIMEOUT, stream.write_all(to_line(&reply).as_ref())).await;
-    if matches!(reply, ControlReply::Draining { .. })
-        && let Ok(stream) = stream.into_std()
-    {
-        // If the cosigner is already stopping, the client sees only the end of the connection.
-        let _ = handler.drain.send(stream);
-    }
+    let _ = timeout(CLIENT_IO_TIMEOUT, stream.write_all(line.as_ref())).await;
+}
+
+async fn reply<C: Call, F: Future<Output = Result<C::Reply, CallError>>>(
+    request: Incoming<'_>,
+    answer: impl FnOnce(C) -> F,
+) -> Result<SecretJson, CallError> {
+    Ok(to_line::<C>(&answer(request.parse()?).await))
+}
+
+/// A component that only the members of a cluster have.
+fn in_cluster<K>(keeper: Option<&K>) -> Result<&K, CallError> {
+    keeper.ok_or_else(|| {
+        CallError::rejected("this is a standalone signer, not a member of a cluster")
+    })
 }
 
 /// Reads one request. It may contain a key shard, so the buffer is wiped, and is preallocated
@@ -190,81 +217,108 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Zeroizing<Vec<u8>>> {
 }
 
 impl ControlHandler {
-    /// Handles a request and returns its final reply. Progress replies are written directly to
-    /// `stream`.
-    async fn answer(&self, line: &[u8], stream: &mut UnixStream, number: u64) -> ControlReply {
-        match serde_json::from_slice(line) {
-            Ok(
-                request @ (ControlRequest::NewKey { .. }
-                | ControlRequest::AdoptShard(_)
-                | ControlRequest::RenewShares { .. }),
-            ) => self.make_shares(request, stream).await,
-            Ok(ControlRequest::LeaderTransfer { to }) => self.transfer_leadership(to).await,
-            Ok(ControlRequest::Drain { force }) => self.drain(force).await,
-            Ok(ControlRequest::Reload(reload)) => self.keepers.reloader.request(reload).await,
-            Ok(ControlRequest::Begin(request)) => {
-                self.keepers.begins.request(request, &Caller { number, stream }).await
-            }
-            Ok(ControlRequest::Resume(request)) => self.keepers.checker.request(request).await,
-            Ok(ControlRequest::Chain(request)) => {
-                self.keepers.actions.request(request, &self.node.raft, &self.node.chains).await
-            }
-            Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
-            Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
-                Some(keeper) => keeper.change(&change).await,
-                None => {
-                    let reason = "this is a standalone signer, so it has no cluster certificate";
-                    ControlReply::Rejected { why: reason.to_owned() }
+    /// Handles a request. Returns its final reply, unless that has been sent already.
+    async fn answer(
+        &self,
+        line: &[u8],
+        stream: &mut UnixStream,
+        number: u64,
+    ) -> Result<SecretJson, CallError> {
+        let call = Incoming(serde_json::from_slice(line).map_err(|_| CallError::Unsupported)?);
+        let Keepers { begins, actions, checker, reloader, .. } = &self.keepers;
+        let StatusSource { raft, chains, .. } = &self.node;
+        let changes = || in_cluster(self.keepers.changes.as_ref());
+        let caller = &Caller { number, stream };
+
+        match call.tag(&TAG_GROUPS).as_str() {
+            GenerateKey::TAG => self.make_shares::<GenerateKey>(call.parse()?, stream).await,
+            Reshare::TAG => self.make_shares::<Reshare>(call.parse()?, stream).await,
+            Shard::TAG => {
+                let shard: Shard = call.parse()?;
+                if let Some(service) = &self.node.service {
+                    service.check_not_service_key(shard.public_key())?;
                 }
-            },
-            Ok(ControlRequest::Members(change)) => match &self.keepers.members {
-                Some(keeper) => keeper.change(change).await,
-                None => ControlReply::Rejected {
-                    why: "this is a standalone signer, not a member of a cluster".to_owned(),
-                },
-            },
-            Ok(ControlRequest::Change(request)) => match &self.keepers.changes {
-                Some(keeper) => keeper.request(request).await,
-                None => ControlReply::Rejected {
-                    why: "this is a standalone signer, not a member of a cluster".to_owned(),
-                },
-            },
-            Err(error) => {
-                ControlReply::Rejected { why: wire_text::unknown_control_request(&error) }
+                self.make_shares(shard, stream).await
             }
+
+            TransferLeadership::TAG => reply(call, |call| self.transfer_leadership(call)).await,
+            Drain::TAG => {
+                let draining = self.drain(call.parse()?).await?;
+                let waiting = stream.as_fd().try_clone_to_owned()?;
+                send(stream, &to_line::<Drain>(&Ok(draining))).await;
+                // If the cosigner is already stopping, the client sees only the end of the
+                // connection.
+                let _ = self.drain.send(waiting.into());
+                Ok(SecretJson::default())
+            }
+            Reload::TAG => reply(call, |call: Reload| reloader.request(call)).await,
+            ShowReload::TAG => reply(call, |ShowReload| ready(reloader.outcome())).await,
+
+            ShowActivation::TAG => reply(call, |ShowActivation| begins.show(None)).await,
+            ShowActivationOf::TAG => {
+                reply(call, |ShowActivationOf(chain)| begins.show(Some(chain))).await
+            }
+            WatchCutover::TAG => reply(call, |call: WatchCutover| begins.watch(call)).await,
+            ApproveActivation::TAG => reply(call, |call| begins.approve(call, caller)).await,
+            WithdrawActivations::TAG => {
+                reply(call, |WithdrawActivations| begins.withdraw(caller)).await
+            }
+            Resume::TAG => reply(call, |call| checker.resume_on_all(call)).await,
+
+            ReportChain::TAG => {
+                reply(call, |ReportChain(chain)| actions.full_reports(chain, raft, chains)).await
+            }
+            ShowActions::TAG => reply(call, |ShowActions| actions.proposals()).await,
+            ApproveAction::TAG => {
+                let ApproveAction(proposal) = call.parse()?;
+                actions.approve(&proposal).await?;
+                Ok(to_line::<ApproveAction>(
+                    &actions.full_reports(proposal.chain, raft, chains).await,
+                ))
+            }
+            WithdrawActions::TAG => {
+                reply(call, |WithdrawActions| ready(Ok(actions.withdraw()))).await
+            }
+            RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
+
+            CertificateChange::TAG => {
+                let keeper = in_cluster(self.keepers.certificates.as_ref())?;
+                reply(call, |call: CertificateChange| keeper.change(call)).await
+            }
+            MemberChange::TAG => {
+                let keeper = in_cluster(self.keepers.members.as_ref())?;
+                reply(call, |call| keeper.change(call)).await
+            }
+            ShowChange::TAG => Ok(to_line::<ShowChange>(&changes()?.show().await)),
+            WithdrawChange::TAG => Ok(to_line::<WithdrawChange>(&changes()?.withdraw().await)),
+            ApproveChange::TAG => {
+                let keeper = changes()?;
+                reply(call, |call| keeper.approve(call)).await
+            }
+            AnnounceAddress::TAG => {
+                let keeper = changes()?;
+                reply(call, |call| keeper.announce_address(call)).await
+            }
+            _ => Err(CallError::Unsupported),
         }
     }
 
-    async fn make_shares(&self, request: ControlRequest, stream: &mut UnixStream) -> ControlReply {
-        let Some(maker) = self.keepers.shares.clone() else {
-            return ControlReply::Rejected {
-                why: "this is a standalone signer, so it has no shares".to_owned(),
-            };
-        };
-
-        match &request {
-            ControlRequest::AdoptShard(shard) => {
-                if let Some(Err(reason)) = self
-                    .node
-                    .service
-                    .as_ref()
-                    .map(|service| service.check_not_service_key(shard.public_key()))
-                {
-                    return ControlReply::Rejected { why: reason };
-                }
-                info!(order = "import a shard", chain = %shard.chain(), "new shares requested")
-            }
-            _ => info!(order = describe_share_request(&request).as_str(), "new shares requested"),
-        }
-
-        let (replies, mut queue) = unbounded_channel();
-        // Spawn a task, so that the work continues if the client disconnects.
+    /// Runs a request that creates shares, and writes its progress to `stream`.
+    async fn make_shares<R: ShareRequest>(
+        &self,
+        request: R,
+        stream: &mut UnixStream,
+    ) -> Result<SecretJson, CallError> {
+        let maker = Arc::clone(in_cluster(self.keepers.shares.as_ref())?);
         let reloader = self.keepers.reloader.clone();
+        let (replies, mut queue) = unbounded_channel();
+
+        // Spawn a task, so that the work continues if the client disconnects.
         let mut task = tokio::spawn(async move {
-            let result = run_share_request(request, &maker, &replies).await;
+            let result = request.run(&maker, &replies).await;
             // Do this after a failure too, because the next attempt may need these peers.
             for what in reloader.wait_until_peers_serve().await {
-                let _ = replies.send(ControlReply::Step { what });
+                let _ = replies.send(ShareProgress::Step { what });
             }
             result
         });
@@ -272,21 +326,17 @@ impl ControlHandler {
         loop {
             tokio::select! {
                 biased;
-                Some(reply) = queue.recv() => {
-                    let _ = timeout(CLIENT_IO_TIMEOUT, stream.write_all(to_line(&reply).as_ref())).await;
+                Some(progress) = queue.recv() => send(stream, &to_line::<R>(&Ok(progress))).await,
+                ended = &mut task => {
+                    return Ok(to_line::<R>(&ended?.map(|()| ShareProgress::Finished)));
                 }
-                ended = &mut task => return match ended {
-                    Ok(Ok(())) => ControlReply::Finished,
-                    Ok(Err(reason)) => ControlReply::Failed { why: reason },
-                    Err(error) => ControlReply::Failed { why: error.to_string() },
-                },
             }
         }
     }
 
     /// Prepares this cosigner to stop. Without `force`, it refuses if the peers cannot sign without
     /// it, and otherwise transfers leadership.
-    async fn drain(&self, force: bool) -> ControlReply {
+    async fn drain(&self, Drain { force }: Drain) -> Result<DrainProgress, CallError> {
         info!(force, "drain requested");
         let node = &self.node;
 
@@ -301,12 +351,9 @@ impl ControlHandler {
                     .and_then(|snapshot| drain_obstacle(&node.chains, &snapshot)),
             };
             if let Some(reason) = reason {
-                return ControlReply::Failed { why: reason };
+                return Err(CallError::Failed(reason));
             }
-            match give_up_leadership(&node.raft).await {
-                Ok(leader) => leader,
-                Err(error) => return ControlReply::Failed { why: error.to_string() },
-            }
+            give_up_leadership(&node.raft).await.map_err(CallError::failed)?
         };
 
         let leader = leader.filter(|leader| *leader != node.me);
@@ -314,78 +361,43 @@ impl ControlHandler {
         let is_connected =
             |connection: &&Connection| connection.state == ConnectionState::Connected;
         let validators = connections.iter().filter(is_connected).count();
-        ControlReply::Draining { leader: leader.map(MemberId::get), validators }
+        Ok(DrainProgress::Draining { leader: leader.map(MemberId::get), validators })
     }
 
-    async fn transfer_leadership(&self, to: Option<u16>) -> ControlReply {
-        let to = match to.map(|to| MemberId::new(to.into())).transpose() {
-            Ok(to) => to,
-            Err(error) => return ControlReply::Rejected { why: error.to_string() },
-        };
+    async fn transfer_leadership(
+        &self,
+        TransferLeadership { to }: TransferLeadership,
+    ) -> Result<Leadership, CallError> {
+        let to = to.map(|to| MemberId::new(to.into())).transpose().map_err(CallError::rejected)?;
 
         info!(to = to.map(MemberId::get), "leadership transfer requested");
-        let raft = self.node.raft.borrow().clone();
-        let Some(raft) = raft else {
-            let reason = "this cosigner does not take part in elections until its state recovery is \
-                 complete. See /readyz";
-            return ControlReply::Failed { why: reason.to_owned() };
-        };
+        let raft = self.node.raft.borrow().clone().ok_or_else(|| {
+            CallError::failed(
+                "this cosigner does not take part in elections until its state recovery is \
+                 complete. See /readyz",
+            )
+        })?;
 
         match timeout(REQUEST_TIMEOUT, raft.transfer_leadership(to)).await {
             Ok(Ok(leader)) => {
                 // The receiver is gone if this cosigner is stopping.
                 let _ = self.node.events.send(Event::Input(Input::HoldLeader(leader)));
                 let term = raft.leadership().borrow().term;
-                ControlReply::Leads { member: leader.get(), term }
+                Ok(Leadership::Leads { member: leader.get(), term })
             }
-            Ok(Err(error)) => self.refusal(&error),
-            Err(_) => ControlReply::Failed {
-                why: format!("the leadership transfer did not finish within {REQUEST_TIMEOUT:?}"),
-            },
-        }
-    }
-
-    fn refusal(&self, error: &RaftError) -> ControlReply {
-        match error {
-            RaftError::NotLeader { leader } => {
-                let at = |member: MemberId| {
-                    Some(LeaderAddress {
-                        member: member.get(),
-                        address: self.node.address_of(member)?,
-                    })
+            Ok(Err(RaftError::NotLeader { leader })) => {
+                let with_address = |member: MemberId| {
+                    let address = self.node.address_of(member)?;
+                    Some(LeaderAddress { member: member.get(), address })
                 };
-                let leader = leader.and_then(at);
-                ControlReply::NotLeader { me: self.node.me.get(), leader }
+                let leader = leader.and_then(with_address);
+                Ok(Leadership::NotLeader { me: self.node.me.get(), leader })
             }
-            RaftError::NotAVoter { .. } => ControlReply::Rejected { why: error.to_string() },
-            _ => ControlReply::Failed { why: error.to_string() },
+            Ok(Err(error @ RaftError::NotAVoter { .. })) => Err(CallError::rejected(error)),
+            Ok(Err(error)) => Err(CallError::failed(error)),
+            Err(_) => Err(CallError::Failed(format!(
+                "the leadership transfer did not finish within {REQUEST_TIMEOUT:?}"
+            ))),
         }
-    }
-}
-
-/// Describes a DKG or a reshare for the log. It omits RPC URLs, which can contain passwords.
-fn describe_share_request(request: &ControlRequest) -> String {
-    match request {
-        ControlRequest::NewKey { chain, threshold, is_bls, .. } => {
-            let algorithm = if *is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
-            format!("generate a new {algorithm} key for chain {chain}; threshold {threshold}")
-        }
-        ControlRequest::RenewShares { chain, threshold, with, without } => {
-            let mut parts = vec![match chain {
-                Some(chain) => format!("reshare chain {chain}"),
-                None => "reshare all split keys".to_owned(),
-            }];
-            if let Some(threshold) = threshold {
-                parts.push(format!("threshold {threshold}"));
-            }
-            if !with.is_empty() {
-                parts.push(format!("add {}", name_members(with)));
-            }
-            if !without.is_empty() {
-                parts.push(format!("remove {}", name_members(without)));
-            }
-            parts.join("; ")
-        }
-        _ => "other".to_owned(),
     }
 }

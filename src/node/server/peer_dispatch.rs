@@ -1,30 +1,33 @@
-//! Dispatches the peers' calls: steps of creating shares, membership changes, key activation, chain
-//! checks, chain actions and reloads.
+//! Passes each call from a peer to the component that answers it.
 
 use std::sync::{Arc, OnceLock};
 
-use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::custody::{Call, CallReply, SecretJson};
-use crate::node::chain_check::{ChainChecker, CheckCall};
-use crate::node::key_state::activation::{BeginCall, BeginKeeper};
-use crate::node::key_state::chain_actions::{ActionCall, ChainActions};
-use crate::node::lifecycle::reload::{ReloadCall, Reloader};
-use crate::node::membership::changes::{ChangeCall, ChangeKeeper, WELCOME};
+use crate::call::{Call, CallError, Channel, Incoming};
+use crate::custody::SecretJson;
+use crate::node::chain_check::ChainChecker;
+use crate::node::chain_check::calls::{
+    Examine, ResumeKey, ShowSightings, Testify, TestifyStep, Vouch,
+};
+use crate::node::key_state::activation::{BeginKeeper, HasBegun};
+use crate::node::key_state::chain_actions::{
+    ApplyProposal, ChainActions, OpenProposals, RemoveHere, ReportKey,
+};
+use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
+use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
 use crate::node::runtime::peer_calls::Envelope;
 use crate::node::shares::maker::ShareMaker;
 use crate::types::MemberId;
-use crate::wire_text;
 
 /// Admits the peers' calls, and limits how many run at once.
-pub(in crate::node) struct ShareCalls {
-    /// Set as soon as this cosigner can create shares.
+pub(in crate::node) struct PeerCalls {
+    /// Set as soon as this cosigner can answer.
     dispatcher: OnceLock<CallDispatcher>,
     permits: Arc<Semaphore>,
 }
 
-/// Passes each call to the component that answers it.
 #[derive(Clone)]
 pub(in crate::node) struct CallDispatcher {
     pub(in crate::node) maker: Arc<ShareMaker>,
@@ -39,7 +42,7 @@ pub(in crate::node) struct CallDispatcher {
 /// all other cosigners.
 const MAX_CONCURRENT_CALLS: usize = 64;
 
-impl Default for ShareCalls {
+impl Default for PeerCalls {
     fn default() -> Self {
         Self {
             dispatcher: OnceLock::new(),
@@ -48,7 +51,7 @@ impl Default for ShareCalls {
     }
 }
 
-impl ShareCalls {
+impl PeerCalls {
     pub(in crate::node) fn set_dispatcher(&self, dispatcher: CallDispatcher) {
         // This is called only once in a process.
         let _ = self.dispatcher.set(dispatcher);
@@ -62,88 +65,57 @@ impl ShareCalls {
     }
 }
 
-/// Any call that a peer can make. On the wire, only the names of the inner variants distinguish
-/// them.
-enum PeerCall {
-    Change(ChangeCall),
-    Begin(BeginCall),
-    Check(CheckCall),
-    Action(ActionCall),
-    Reload(ReloadCall),
-    Shares(Call),
-}
-
-impl PeerCall {
-    /// `#[serde(untagged)]` would buffer the call, and leave unwiped copies of its secrets.
-    fn parse(bytes: &[u8]) -> serde_json::Result<Envelope<Self>> {
-        fn parse_as<C: DeserializeOwned>(
-            bytes: &[u8],
-            variant: fn(C) -> PeerCall,
-        ) -> serde_json::Result<Envelope<PeerCall>> {
-            serde_json::from_slice::<Envelope<C>>(bytes).map(|envelope| envelope.map(variant))
-        }
-
-        parse_as(bytes, Self::Change)
-            .or_else(|_| parse_as(bytes, Self::Begin))
-            .or_else(|_| parse_as(bytes, Self::Check))
-            .or_else(|_| parse_as(bytes, Self::Action))
-            .or_else(|_| parse_as(bytes, Self::Reload))
-            .or_else(|_| parse_as(bytes, Self::Shares))
-    }
-}
-
 impl CallDispatcher {
     pub(in crate::node) async fn answer(&self, from: MemberId, call: &[u8]) -> SecretJson {
         if call == WELCOME {
             return SecretJson::encode(&self.changes.welcome(from).await, b"");
         }
 
-        match self.open(from, call).await {
-            Ok(PeerCall::Change(call)) => {
-                SecretJson::encode(&self.changes.answer(from, call).await, b"")
-            }
-            Ok(PeerCall::Begin(call)) => SecretJson::encode(&self.begins.answer(call).await, b""),
-            Ok(PeerCall::Check(call)) => SecretJson::encode(&self.checker.answer(call).await, b""),
-            Ok(PeerCall::Action(call)) => self.actions.answer(call).await,
-            Ok(PeerCall::Reload(call)) => {
-                SecretJson::encode(&self.reloader.answer(call).await, b"")
-            }
-            Ok(PeerCall::Shares(call)) => {
-                SecretJson::encode(&self.maker.answer(from, call).await, b"")
-            }
-            Err(refusal) => SecretJson::encode(&CallReply::Refused(refusal), b""),
-        }
+        let reply = self.dispatch(from, call).await;
+        reply.unwrap_or_else(|error| SecretJson::encode(&Channel::Peer.encode_error(error), b""))
     }
 
-    /// Parses a call. Refuses it if either process is known to be superseded by a newer copy of the
-    /// same cosigner (a later *incarnation*).
-    async fn open(&self, from: MemberId, call: &[u8]) -> Result<PeerCall, String> {
-        let envelope = PeerCall::parse(call).map_err(|error| wire_text::unknown_call(&error))?;
-        envelope.open(from, &self.maker.vault().status().await?.snapshot)
+    async fn dispatch(&self, from: MemberId, call: &[u8]) -> Result<SecretJson, CallError> {
+        let Self { maker, reloader, changes, begins, checker, actions } = self;
+        let envelope: Envelope<&RawValue> =
+            serde_json::from_slice(call).map_err(|_| CallError::Unsupported)?;
+        let call = Incoming(envelope.open(from, &maker.vault().status().await?.snapshot)?);
+
+        match call.tag(&[]).as_str() {
+            HasBegun::TAG => reply(call, |call| begins.has_begun(call)).await,
+
+            ReportKey::TAG => reply(call, |call| actions.report_key(call)).await,
+            OpenProposals::TAG => reply(call, |call| actions.open_proposals(call)).await,
+            ApplyProposal::TAG => reply(call, |call| actions.apply_proposal(call)).await,
+            RemoveHere::TAG => reply(call, |call| actions.remove_here(call)).await,
+
+            Testify::TAG => reply(call, |call| checker.testify_to_vote(call)).await,
+            TestifyStep::TAG => reply(call, |call| checker.testify_to_step(call)).await,
+            Examine::TAG => reply(call, |call| checker.examine_for_peer(call)).await,
+            ShowSightings::TAG => reply(call, |call| checker.show_sightings(call)).await,
+            Vouch::TAG => reply(call, |call| checker.vouch(call)).await,
+            ResumeKey::TAG => reply(call, |call| checker.resume_key(call)).await,
+
+            ShowProgress::TAG => reply(call, |call| changes.show_progress(call)).await,
+            Moved::TAG => reply(call, |call| changes.store_address(from, call)).await,
+            Leave::TAG => reply(call, |call| changes.leave(call)).await,
+
+            WantsTurn::TAG => reply(call, |call| reloader.wants_turn(call)).await,
+            Serve::TAG => reply(call, |call| reloader.serve(call)).await,
+
+            _ => {
+                let step =
+                    serde_json::from_str(call.0.get()).map_err(|_| CallError::Unsupported)?;
+                Ok(SecretJson::encode(&maker.answer(from, step).await, b""))
+            }
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    fn parse(call: &Value) -> serde_json::Result<Envelope<PeerCall>> {
-        let incarnation = json!([1, vec![0; 16]]);
-        PeerCall::parse(json!({ "call": call, "by": incarnation }).to_string().as_bytes())
-    }
-
-    /// Otherwise, a superseded caller would be informed that this cosigner runs an older release.
-    #[test]
-    fn parsing_a_call_does_not_check_the_callers_incarnation() {
-        let envelope = parse(&json!({ "address": "10.0.0.1:2222" })).unwrap();
-
-        envelope.map(|call| assert!(matches!(call, PeerCall::Change(ChangeCall::Address(_)))));
-    }
-
-    #[test]
-    fn unknown_call_from_a_later_release_fails_to_parse() {
-        assert!(parse(&json!({ "not_invented_yet": 1 })).is_err());
-    }
+async fn reply<C: Call, F: Future<Output = Result<C::Reply, CallError>>>(
+    call: Incoming<'_>,
+    answer: impl FnOnce(C) -> F,
+) -> Result<SecretJson, CallError> {
+    let reply = answer(call.parse()?).await;
+    Ok(SecretJson::encode(&Channel::Peer.encode::<C>(&reply), b""))
 }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::history::HistoryQuery;
-use crate::node::server::peer_dispatch::ShareCalls;
+use crate::node::server::peer_dispatch::PeerCalls;
 use crate::node::status::explainer::HistoryResponder;
 use crate::peer::{RaftCallError, RaftChannels, RaftHandler};
 use crate::raft::{Raft, Transport, TransportError};
@@ -27,7 +27,7 @@ pub(in crate::node) struct IncomingCalls {
     pub(in crate::node) background: Handle,
     pub(in crate::node) memory: HistoryResponder,
     /// Answers calls as soon as this cosigner can create shares.
-    pub(in crate::node) shares: Arc<ShareCalls>,
+    pub(in crate::node) shares: Arc<PeerCalls>,
 }
 
 impl Transport for RaftChannels {
@@ -68,7 +68,7 @@ impl RaftHandler for IncomingCalls {
 
     /// Answers with no bytes, which is not a valid reply, while this cosigner is starting or
     /// stopping. A step that has begun continues even if the caller disconnects.
-    async fn make_shares(&self, from: MemberId, call: Vec<u8>) -> Bytes {
+    async fn call_peer(&self, from: MemberId, call: Vec<u8>) -> Bytes {
         let Some((dispatcher, permit)) = self.shares.acquire().await else { return Bytes::new() };
         let task = self.background.spawn(async move {
             let reply = dispatcher.answer(from, &call).await;

@@ -1,17 +1,19 @@
 //! Pins the JSON of the calls and replies that released binaries exchange. Do not update the
 //! fixtures to match a change: a cosigner must run in one cluster with the previous release.
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::to_raw_value;
 
-use crate::custody::{BeginReply, Call, CallReply, ChainProposal, HolderReport};
-use crate::node::chain_check::{CheckCall, CheckReply};
-use crate::node::key_state::activation::BeginCall;
-use crate::node::key_state::chain_actions::ActionCall;
-use crate::node::lifecycle::reload::{ReloadCall, ReloadReply};
-use crate::node::membership::changes::{ChangeCall, ChangeReply};
-use crate::node::{ControlReply, ControlRequest};
+use crate::call::{self, Call, CallError, Channel, Incoming};
+use crate::custody::{self, CallReply, Shard};
+use crate::home::MemberChange;
+use crate::node::chain_check::calls::*;
+use crate::node::control::*;
+use crate::node::key_state::activation::HasBegun;
+use crate::node::key_state::chain_actions::{ApplyProposal, OpenProposals, RemoveHere, ReportKey};
+use crate::node::lifecycle::reload::{Serve, WantsTurn};
+use crate::node::membership::changes::{Leave, Moved, ShowProgress};
 
 #[derive(Debug, Deserialize)]
 struct Exchange {
@@ -23,39 +25,110 @@ fn exchanges(lines: &str) -> impl Iterator<Item = Exchange> {
     lines.lines().map(|line| serde_json::from_str(line).unwrap())
 }
 
-fn round_trips<T: Serialize + DeserializeOwned>(json: &Value) -> bool {
-    serde_json::from_str::<T>(&json.to_string())
-        .is_ok_and(|parsed| serde_json::to_value(parsed).unwrap() == *json)
+fn to_json(message: impl Serialize) -> Value {
+    serde_json::to_value(message).unwrap()
 }
 
 impl Exchange {
-    fn is<C: Serialize + DeserializeOwned, R: Serialize + DeserializeOwned>(&self) -> bool {
-        round_trips::<C>(&self.call) && self.replies.iter().all(round_trips::<R>)
+    /// Whether the call is a `C`, and it and its replies are written again as they were read.
+    fn is<C: Call>(&self, channel: Channel, groups: &[&str]) -> bool {
+        let raw = to_raw_value(&self.call).unwrap();
+        let round_trips = |json: &Value| {
+            let reply = call::decode_reply::<C>(json.to_string().as_bytes());
+            to_json(channel.encode::<C>(&reply)) == *json
+        };
+        Incoming(&raw).tag(groups) == C::TAG
+            && to_json(call::encode(&Incoming(&raw).parse::<C>().unwrap())) == self.call
+            && self.replies.iter().all(round_trips)
     }
+}
+
+macro_rules! is_one_of {
+    ($exchange:expr, $channel:expr, $groups:expr, [$($call:ty),* $(,)?]) => {
+        $($exchange.is::<$call>($channel, $groups))||*
+    };
 }
 
 #[test]
 fn released_peer_calls_are_read_and_written_unchanged() {
-    let is_known = |exchange: &Exchange| {
-        exchange.is::<BeginCall, Option<BeginReply>>()
-            || exchange.is::<ActionCall, Option<HolderReport>>()
-            || exchange.is::<ActionCall, Vec<ChainProposal>>()
-            || exchange.is::<ActionCall, bool>()
-            || exchange.is::<ActionCall, Result<(), String>>()
-            || exchange.is::<CheckCall, Option<CheckReply>>()
-            || exchange.is::<ChangeCall, ChangeReply>()
-            || exchange.is::<ReloadCall, ReloadReply>()
-            || exchange.is::<Call, CallReply>()
-    };
-    let all = exchanges(include_str!("released_calls/peer.jsonl"));
-    let changed: Vec<_> = all.filter(|exchange| !is_known(exchange)).collect();
-    assert!(changed.is_empty(), "{changed:?}");
+    for exchange in exchanges(include_str!("released_calls/peer.jsonl")) {
+        if let Ok(step) = custody::Call::deserialize(&exchange.call) {
+            assert_eq!(to_json(step), exchange.call);
+            for reply in &exchange.replies {
+                assert_eq!(to_json(CallReply::deserialize(reply).unwrap()), *reply);
+            }
+            continue;
+        }
+
+        let is_known = is_one_of!(
+            exchange,
+            Channel::Peer,
+            &[],
+            [
+                HasBegun,
+                ReportKey,
+                OpenProposals,
+                ApplyProposal,
+                RemoveHere,
+                Testify,
+                TestifyStep,
+                Examine,
+                ShowSightings,
+                Vouch,
+                ResumeKey,
+                ShowProgress,
+                Moved,
+                Leave,
+                WantsTurn,
+                Serve,
+            ]
+        );
+        assert!(is_known, "{exchange:?}");
+    }
 }
 
 #[test]
 fn released_control_requests_are_read_and_written_unchanged() {
-    let all = exchanges(include_str!("released_calls/control.jsonl"));
-    let changed: Vec<_> =
-        all.filter(|exchange| !exchange.is::<ControlRequest, ControlReply>()).collect();
-    assert!(changed.is_empty(), "{changed:?}");
+    for exchange in exchanges(include_str!("released_calls/control.jsonl")) {
+        let is_known = is_one_of!(
+            exchange,
+            Channel::ControlSocket,
+            &TAG_GROUPS,
+            [
+                TransferLeadership,
+                Drain,
+                Reload,
+                ShowReload,
+                MemberChange,
+                CertificateChange,
+                AnnounceAddress,
+                ApproveChange,
+                WatchCutover,
+                ApproveActivation,
+                Resume,
+                ReportChain,
+                ApproveAction,
+                RemoveChain,
+                GenerateKey,
+                Shard,
+                Reshare,
+                ShowChange,
+                WithdrawChange,
+                ShowActivation,
+                ShowActivationOf,
+                WithdrawActivations,
+                ShowActions,
+                WithdrawActions,
+            ]
+        );
+        assert!(is_known, "{exchange:?}");
+    }
+}
+
+#[test]
+fn a_release_that_lacks_a_call_is_recognised_on_both_channels() {
+    for channel in [Channel::Peer, Channel::ControlSocket] {
+        let json = to_json(channel.encode_error(CallError::Unsupported)).to_string();
+        assert_eq!(call::decode_reply::<Leave>(json.as_bytes()), Err(CallError::Unsupported));
+    }
 }

@@ -11,7 +11,6 @@
 //! *served* if this process loaded it at startup. A *whole* key is not split.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -21,29 +20,22 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::config::rpc_line;
+use crate::call::CallError;
 use crate::custody::{
-    Adoption, Bytes, CustodyError, Generation, ImportExtras, LocalKeyState, Member, ReshareRequest,
-    SigningHistory, Vault,
+    Bytes, Generation, ImportExtras, LocalKeyState, Member, SigningHistory, Vault,
 };
 use crate::home::{HeldGeneration, KnownShares, MemberChange, generation_of};
 use crate::key_share::KeyShare;
 use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
-use crate::node::control::{ControlReply, ControlRequest, CreatedShares};
 use crate::node::runtime::event::{EngineStatus, Event};
-use crate::node::runtime::peer_calls::{self, PeerCaller, STOPPING};
+use crate::node::runtime::peer_calls::{self, PeerCaller, stopping};
 use crate::node::shares::storage::{ChainShares, KeyShares, RunningHome};
 use crate::node::shares::unserved_key::unserved_key;
 use crate::protocol::KnownSigners;
 use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
-use crate::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
-
-/// A plain reshare needs no operator's approval, unless a cosigner knows different share holders
-/// than the rest. This is the remedy for that case.
-const STALE_HOLDERS_REMEDY: &str = "If a cosigner's keys/ directory is from before a membership change, replace that cosigner \
-     with `cosigner propose --replace`, using an empty home directory (see docs/membership.md)";
 
 const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
      from that state. Finish the import with the earlier state. Then pass the later state to \
@@ -76,127 +68,14 @@ pub(in crate::node) struct HomeVault {
 /// Caches which generations of shares are on disk, by chain.
 type SharesCache = BTreeMap<ChainId, KnownShares>;
 
-/// Leads all cosigners through an operator's request to create, import or reshare a key, and
-/// reports each step on `replies`.
-pub(in crate::node) async fn run_share_request(
-    request: ControlRequest,
-    maker: &ShareMaker,
-    replies: &UnboundedSender<ControlReply>,
-) -> Result<(), String> {
-    // The client may have disconnected.
-    let report_step = |what| drop(replies.send(ControlReply::Step { what }));
-    let report_key = |key: &ClusterKey| {
-        let (threshold, members) = key.threshold.map_or((1, 1), |split| (split.t(), split.n()));
-        let chain = key.chain.to_string();
-        let public_key = key.public_key.base64();
-        let shares =
-            CreatedShares { chain, public_key, threshold, members, generation: key.generation };
-        drop(replies.send(ControlReply::Shares(shares)));
-    };
-
-    match request {
-        ControlRequest::NewKey { chain, threshold, is_bls, rpc } => {
-            let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
-            let key =
-                maker.new_key(&chain, (threshold, algorithm), &report_step).await.map_err(text)?;
-            if let Some(urls) = &rpc {
-                maker
-                    .offer_settings(
-                        &chain,
-                        key.verifying_shares.keys(),
-                        &rpc_line(urls),
-                        &report_step,
-                    )
-                    .await;
-            }
-            report_key(&key)
-        }
-        ControlRequest::AdoptShard(shard) => {
-            match maker.adopt(shard, &report_step).await.map_err(text)? {
-                Adoption::Done(key) => report_key(&key),
-                Adoption::Waiting(missing) => missing.iter().for_each(|(member, reason)| {
-                    report_step(format!("cosigner {member} {reason}"))
-                }),
-            }
-        }
-        ControlRequest::RenewShares { chain, threshold, with, without } => {
-            reshare(
-                maker,
-                chain,
-                &ReshareRequest { threshold, add: with, remove: without },
-                &report_step,
-                report_key,
-            )
-            .await?
-        }
-        _ => return Err("this request does not create shares".to_owned()),
-    }
-
-    Ok(())
-}
-
-/// Reshares one chain's key, or all split keys.
-async fn reshare(
-    maker: &ShareMaker,
-    chain: Option<ChainId>,
-    request: &ReshareRequest,
-    report_step: &(impl Fn(String) + Send + Sync),
-    report_key: impl Fn(&ClusterKey),
-) -> Result<(), String> {
-    let is_single_chain = chain.is_some();
-    if is_single_chain && request.changes_holders() {
-        return Err("a membership change applies to all keys. Run the command without \
-             --chain-id"
-            .to_owned());
-    }
-
-    let chains = match chain {
-        Some(chain) => vec![chain],
-        None => maker.vault().split_chains().await?,
-    };
-
-    // Approve all chains first, because the loop below returns at the first chain that has to wait
-    // for other operators.
-    for chain in &chains {
-        maker.approve_reshare(chain, request).await.map_err(text)?;
-    }
-
-    for chain in chains {
-        match maker.reshare(&chain, request, report_step).await {
-            Ok(key) => report_key(&key),
-            // Such a key no longer signs, and must not block the other keys.
-            Err(error @ CustodyError::TooFewHolders { .. })
-                if !is_single_chain && !maker.vault().serves(&chain) =>
-            {
-                report_step(format!(
-                    "skipped chain {chain}: {error}. If the chain has ended, run `cosigner member \
-                     drop-key {chain}` on each cosigner"
-                ))
-            }
-            Err(error) => {
-                return match error.waits_for_others() {
-                    Some(message) if *request != ReshareRequest::default() => {
-                        report_step(message);
-                        Ok(())
-                    }
-                    Some(_) => Err(format!("chain {chain}: {error}. {STALE_HOLDERS_REMEDY}")),
-                    None => Err(format!("chain {chain}: {error}")),
-                };
-            }
-        }
-    }
-
-    Ok(())
-}
-
 impl Vault for HomeVault {
-    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CallError> {
         let chain = chain.clone();
         let is_proven = self.status().await?.snapshot.recovery.is_none();
         let serves = self.serves(&chain);
 
         self.blocking(move |home, known| {
-            let cluster = home.home.cluster().map_err(text)?;
+            let cluster = home.home.cluster()?;
             let active = generation_of(&cluster, &chain);
             let min_generation =
                 home.watermark(&chain)?.map_or(0, |stored| stored.record.min_generation());
@@ -227,10 +106,10 @@ impl Vault for HomeVault {
         .await
     }
 
-    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, String> {
+    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
         let chain = chain.clone();
         self.blocking(move |home, _| {
-            home.open()?.share(&chain, &public.0)?.ok_or_else(|| NO_SHARE.to_owned())
+            home.open()?.share(&chain, &public.0)?.ok_or_else(|| CallError::failed(NO_SHARE))
         })
         .await
     }
@@ -240,7 +119,7 @@ impl Vault for HomeVault {
         key: ClusterKey,
         share: KeyShare,
         history: SigningHistory,
-    ) -> Result<Generation, String> {
+    ) -> Result<Generation, CallError> {
         let chain = key.chain.clone();
         let initial_record = self.first_record(&key, history);
         let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &initial_record, wall());
@@ -252,7 +131,7 @@ impl Vault for HomeVault {
         key: ClusterKey,
         generation: Generation,
         serial: u64,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, CallError> {
         let chain = &key.chain.clone();
         let tables = self.imported(&key).map(|imported| imported.tables);
         let activate = move |shares: &KeyShares<'_>| {
@@ -269,14 +148,14 @@ impl Vault for HomeVault {
         &self,
         chain: &ChainId,
         generation: Generation,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, CallError> {
         let changed_chain = chain.clone();
         self.change(chain, move |shares| shares.forget_previous(&changed_chain, generation))
             .await?;
 
         let purged = self.blocking(|home, _| home.open()?.purge()).await;
         Ok(purged.err().map(|reason| {
-            warn!(%chain, why = reason,
+            warn!(%chain, why = %reason,
                 "the previous share was deleted but may still be recoverable from this disk");
             format!(
                 "the previous share was deleted but may still be recoverable from its disk: {reason}"
@@ -284,7 +163,7 @@ impl Vault for HomeVault {
         }))
     }
 
-    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, String> {
+    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CallError> {
         // For a served chain, include what the engine has agreed to but not yet written.
         let stored = if self.serves(chain) {
             Some(self.wait_until_written(chain, 0).await?)
@@ -292,10 +171,12 @@ impl Vault for HomeVault {
             let chain = chain.clone();
             self.blocking(move |home, _| home.watermark(&chain)).await?
         };
-        stored.map(|watermark| watermark.to_bytes().map(Bytes).map_err(text)).transpose()
+        stored
+            .map(|watermark| watermark.to_bytes().map(Bytes).map_err(CallError::failed))
+            .transpose()
     }
 
-    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, String> {
+    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, CallError> {
         let key = key.clone();
         Ok(self.blocking(move |home, _| home.watermark_of(&key)).await?.map(|stored| stored.record))
     }
@@ -305,8 +186,8 @@ impl Vault for HomeVault {
         chain: &ChainId,
         records: Vec<Bytes>,
         min_generation: u32,
-    ) -> Result<(), String> {
-        let malformed = || "it received a malformed watermark".to_owned();
+    ) -> Result<(), CallError> {
+        let malformed = || CallError::failed("it received a malformed watermark");
         let reported =
             records.iter().map(|bytes| Stored::from_bytes(&bytes.0).ok_or_else(malformed));
         let reported: Vec<Stored> = reported.collect::<Result<_, _>>()?;
@@ -328,10 +209,9 @@ impl Vault for HomeVault {
             })
         };
         if reported.iter().any(|stored| stored.chain != *chain || is_too_far(stored)) {
-            return Err(
-                "it received a watermark that is too far above its own or belongs to another chain"
-                    .to_owned(),
-            );
+            return Err(CallError::failed(
+                "it received a watermark that is too far above its own or belongs to another chain",
+            ));
         }
 
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
@@ -359,7 +239,7 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         history: SigningHistory,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, CallError> {
         let chain = &key.chain.clone();
         let initial_record = self.first_record(&key, history);
 
@@ -368,7 +248,7 @@ impl Vault for HomeVault {
         let name = chain.clone();
         let existing = self.blocking(move |home, _| home.watermark(&name)).await?;
         if existing.is_some_and(|stored| !history.is_covered_by(&stored.record)) {
-            return Err(LISTED_WITH_EARLIER_STATE.to_owned());
+            return Err(CallError::failed(LISTED_WITH_EARLIER_STATE));
         }
         if self.serves(chain) {
             return Ok(None);
@@ -384,12 +264,12 @@ impl Vault for HomeVault {
         Ok(warning)
     }
 
-    async fn settings(&self, chain: &ChainId) -> Result<String, String> {
+    async fn settings(&self, chain: &ChainId) -> Result<String, CallError> {
         let chain = chain.clone();
         self.blocking(move |home, _| home.settings_of(&chain)).await
     }
 
-    async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), String> {
+    async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), CallError> {
         // If this process serves the chain, the operator already knows its settings, so keep them.
         if self.serves(chain) {
             return Ok(());
@@ -398,7 +278,7 @@ impl Vault for HomeVault {
         self.blocking(move |home, _| home.adopt_settings_of(&chain, &lines)).await
     }
 
-    async fn settle(&self, chain: &ChainId) -> Result<(), String> {
+    async fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
         let settled_chain = chain.clone();
         self.change(chain, move |shares| shares.settle(&settled_chain)).await
     }
@@ -414,7 +294,7 @@ impl HomeVault {
         Self { home, me, chains, events, known: Arc::default(), imported: Arc::default() }
     }
 
-    fn serves(&self, chain: &ChainId) -> bool {
+    pub(super) fn serves(&self, chain: &ChainId) -> bool {
         self.chains.contains_key(chain)
     }
 
@@ -437,23 +317,22 @@ impl HomeVault {
     pub(in crate::node) async fn change_members(
         &self,
         change: MemberChange,
-    ) -> Result<Cluster, String> {
+    ) -> Result<Cluster, CallError> {
         // Refuse a change during state recovery, because the peers' answers may name previous
         // members. An address change is the exception: a cosigner that has moved gets no answers
         // until it has announced its new address.
         let is_move = matches!(change, MemberChange::Move(..));
         if !is_move && self.status().await?.snapshot.recovery.is_some() {
-            return Err(
+            return Err(CallError::failed(
                 "this cosigner is still in state recovery. Wait until `cosigner status` shows it \
-                 as ready, or stop it and run the command again"
-                    .to_owned(),
-            );
+                 as ready, or stop it and run the command again",
+            ));
         }
 
         self.count_change().await?;
         let next = self.blocking(move |home, known| {
             known.clear();
-            Ok((home.home.cluster().map_err(text)?, home.open()?.change_members(&change)?))
+            Ok((home.home.cluster()?, home.open()?.change_members(&change)?))
         });
         let (before, next) = next.await?;
 
@@ -475,21 +354,21 @@ impl HomeVault {
         Ok(next)
     }
 
-    pub(in crate::node) async fn status(&self) -> Result<EngineStatus, String> {
+    pub(in crate::node) async fn status(&self) -> Result<EngineStatus, CallError> {
         peer_calls::status(&self.events).await
     }
 
     /// Counts a change on disk and in the boot record, so that a copy of the home directory from
     /// before the change has to run state recovery (I8).
-    pub(in crate::node) async fn count_change(&self) -> Result<(), String> {
+    pub(in crate::node) async fn count_change(&self) -> Result<(), CallError> {
         let (counted, done) = oneshot::channel();
         let sent = self.events.send(Event::CountHomeChange(counted)).is_ok();
         let reason = "the cosigner could not record the change on its disk. Check its log";
-        done.await.map_err(|_| if sent { reason } else { STOPPING }.to_owned())
+        done.await.map_err(|_| if sent { CallError::failed(reason) } else { stopping() })
     }
 
-    fn send_to_engine(&self, input: Input) -> Result<(), String> {
-        self.events.send(Event::Input(input)).map_err(|_| STOPPING.to_owned())
+    fn send_to_engine(&self, input: Input) -> Result<(), CallError> {
+        self.events.send(Event::Input(input)).map_err(|_| stopping())
     }
 
     /// Waits until a chain's watermark file durably covers everything that the engine has agreed
@@ -498,7 +377,7 @@ impl HomeVault {
         &self,
         chain: &ChainId,
         min_generation: u32,
-    ) -> Result<Stored, String> {
+    ) -> Result<Stored, CallError> {
         let engine_state = self.status().await?.snapshot.chains.remove(chain);
         let (highest, ceiling) =
             engine_state.map_or((None, None), |state| (state.watermark, state.ceiling));
@@ -522,25 +401,29 @@ impl HomeVault {
             }
         });
 
-        written.await.map_err(|_| "it did not write its watermark in time".to_owned())?
+        written.await.map_err(|_| CallError::failed("it did not write its watermark in time"))?
     }
 
-    async fn split_chains(&self) -> Result<Vec<ChainId>, String> {
+    pub(super) async fn split_chains(&self) -> Result<Vec<ChainId>, CallError> {
         let chains = |home: &RunningHome, _: &mut SharesCache| {
-            let cluster = home.home.cluster().map_err(text)?;
+            let cluster = home.home.cluster()?;
             let split = cluster.keys().values().filter(|key| key.threshold.is_some());
-            Ok::<Vec<ChainId>, String>(split.map(|key| key.chain.clone()).collect())
+            Ok::<Vec<ChainId>, CallError>(split.map(|key| key.chain.clone()).collect())
         };
         let chains = self.blocking(chains).await?;
-        if chains.is_empty() { Err("this cluster has no split key".to_owned()) } else { Ok(chains) }
+        if chains.is_empty() {
+            Err(CallError::failed("this cluster has no split key"))
+        } else {
+            Ok(chains)
+        }
     }
 
     /// Changes the home directory, and then informs the engine which shares to sign with.
     async fn change<T: Send + 'static>(
         &self,
         chain: &ChainId,
-        change: impl FnOnce(&KeyShares<'_>) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        change: impl FnOnce(&KeyShares<'_>) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
         self.count_change().await?;
 
         let changed_chain = chain.clone();
@@ -575,19 +458,19 @@ impl HomeVault {
     /// Runs a blocking action on the home directory, one action at a time.
     async fn blocking<T: Send + 'static>(
         &self,
-        action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
         let home = self.home.clone();
         let known = Arc::clone(&self.known);
         let task = spawn_blocking(move || {
             action(&home, &mut known.lock().unwrap_or_else(PoisonError::into_inner))
         });
-        task.await.map_err(text)?
+        task.await?
     }
 }
 
-fn not_in_settings(chain: &ChainId, reason: &str) -> String {
-    warn!(%chain, why = reason,
+fn not_in_settings(chain: &ChainId, reason: &CallError) -> String {
+    warn!(%chain, why = %reason,
         "could not add the new chain to cosigner.toml. Add its [[chain]] table manually");
     format!(
         "could not add the chain to its cosigner.toml ({reason}). Add the [[chain]] table manually"
@@ -601,8 +484,8 @@ fn unserved_input(
     shares: &KeyShares<'_>,
     me: MemberId,
     chain: &ChainId,
-) -> Result<Option<Input>, String> {
-    let cluster = home.home.cluster().map_err(text)?;
+) -> Result<Option<Input>, CallError> {
+    let cluster = home.home.cluster()?;
     let Some(key) = unserved_key(me, &cluster, chain, &shares.known(&cluster, chain)?) else {
         return Ok(None);
     };
@@ -619,7 +502,7 @@ fn generations_input(
     me: MemberId,
     facts: &KeyFacts,
     chain: &ChainId,
-) -> Option<Result<Input, String>> {
+) -> Option<Result<Input, CallError>> {
     let ChainShares { listed, held, generations, unsettled } = match shares.chain_shares(chain) {
         Ok(chain_shares) => chain_shares?,
         Err(reason) => return Some(Err(reason)),
@@ -631,7 +514,7 @@ fn generations_input(
         let others = other_generations(me, &key, generations)?;
         Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
     };
-    Some(input().map_err(text))
+    Some(input().map_err(CallError::failed))
 }
 
 /// Builds the keys of all held generations except the active one, which is `key`.
@@ -646,8 +529,4 @@ pub(in crate::node) fn other_generations(
         Ok(Arc::new(other.with_dialect(key.dialect).with_vote_encoding(key.vote_encoding)))
     };
     others.map(chain_key).collect()
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
 }

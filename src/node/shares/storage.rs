@@ -12,8 +12,8 @@
 //! key is not split, and a *staged* key is waiting for `cosigner begin`.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
+use crate::call::CallError;
 use crate::config::{
     NewChain, Overrides, Settings, render_cluster, shared_settings, with_shared_settings,
     with_tables,
@@ -65,29 +65,32 @@ pub(in crate::node) struct KeyShares<'h> {
 impl RunningHome {
     /// Opens the shares. Fails if another process or thread has them open, or if they cannot be
     /// read.
-    pub(in crate::node) fn open(&self) -> Result<KeyShares<'_>, String> {
-        let stored = StoredKeys::open(&self.home.keys()).map_err(text)?;
-        let keystore = stored.read_again(&self.cipher).map_err(text)?;
+    pub(in crate::node) fn open(&self) -> Result<KeyShares<'_>, CallError> {
+        let stored = StoredKeys::open(&self.home.keys())?;
+        let keystore = stored.read_again(&self.cipher)?;
         Ok(KeyShares { home: &self.home, watermarks: &self.watermarks, keystore })
     }
 
     /// Reads the watermark file of a chain's key. Returns `None` if the chain is not in the member
     /// list or has no file.
-    pub(in crate::node) fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    pub(in crate::node) fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, CallError> {
+        let cluster = self.home.cluster()?;
         cluster.keys().get(chain).map_or(Ok(None), |key| self.watermark_of(key))
     }
 
     /// Reads the watermark file of a key that need not be in the member list.
-    pub(in crate::node) fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, String> {
+    pub(in crate::node) fn watermark_of(
+        &self,
+        key: &ClusterKey,
+    ) -> Result<Option<Stored>, CallError> {
         read_watermark(&self.home, &key.chain, &key.public_key.id())
     }
 
     /// This cosigner's settings for a chain, as far as a peer that is new to the chain may copy
     /// them.
-    pub(in crate::node) fn settings_of(&self, chain: &ChainId) -> Result<String, String> {
+    pub(in crate::node) fn settings_of(&self, chain: &ChainId) -> Result<String, CallError> {
         let path = self.home.cosigner_toml();
-        shared_settings(&read_text(&path).map_err(text)?, &path, chain).map_err(text)
+        shared_settings(&read_text(&path)?, &path, chain).map_err(CallError::failed)
     }
 
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
@@ -95,11 +98,11 @@ impl RunningHome {
         &self,
         chain: &ChainId,
         lines: &str,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let path = self.home.cosigner_toml();
-        let current = read_text(&path).map_err(text)?;
-        match with_shared_settings(&current, &path, chain, lines).map_err(text)? {
-            Some(updated) => replace(&path, updated.as_bytes()).map_err(text),
+        let current = read_text(&path)?;
+        match with_shared_settings(&current, &path, chain, lines)? {
+            Some(updated) => replace(&path, updated.as_bytes()).map_err(CallError::failed),
             None => Ok(()),
         }
     }
@@ -109,42 +112,42 @@ impl RunningHome {
         &self,
         chain: &ChainId,
         key: &KeyId,
-    ) -> Result<(), String> {
-        sync(&self.home.watermarks().join(file_name(chain, key))).map_err(text)
+    ) -> Result<(), CallError> {
+        sync(&self.home.watermarks().join(file_name(chain, key))).map_err(CallError::failed)
     }
 }
 
 impl KeyShares<'_> {
     /// Overwrites deleted shares, which could otherwise still be read from the disk. On a disk
     /// error, the remaining shares stay intact.
-    pub(in crate::node) fn purge(self) -> Result<(), String> {
-        self.keystore.purge().map_err(text)
+    pub(in crate::node) fn purge(self) -> Result<(), CallError> {
+        self.keystore.purge().map_err(CallError::failed)
     }
 
     pub(in crate::node) fn known(
         &self,
         cluster: &Cluster,
         chain: &ChainId,
-    ) -> Result<KnownShares, String> {
-        known_shares(&self.keystore, cluster, chain).map_err(text)
+    ) -> Result<KnownShares, CallError> {
+        known_shares(&self.keystore, cluster, chain).map_err(CallError::failed)
     }
 
     /// The shares of a chain's key. Returns `None` if only other cosigners hold shares of it.
     pub(in crate::node) fn chain_shares(
         &self,
         chain: &ChainId,
-    ) -> Result<Option<ChainShares>, String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<Option<ChainShares>, CallError> {
+        let cluster = self.home.cluster()?;
         let listed = cluster.keys().get(chain);
         if listed.is_some_and(|key| !self.is_holder(key)) {
             return Ok(None);
         }
 
-        let held = self.keystore.keys(&cluster, [chain]).map_err(text)?.remove(chain);
+        let held = self.keystore.keys(&cluster, [chain])?.remove(chain);
         let (listed, held) =
             cluster.keys().get(chain).cloned().zip(held).ok_or_else(|| no_share_error(chain))?;
-        let generations = self.keystore.generations(&cluster, chain).map_err(text)?;
-        let unsettled = self.keystore.unsettled(chain).map_err(text)?;
+        let generations = self.keystore.generations(&cluster, chain)?;
+        let unsettled = self.keystore.unsettled(chain)?;
 
         Ok(Some(ChainShares { listed, held, generations, unsettled }))
     }
@@ -154,7 +157,7 @@ impl KeyShares<'_> {
         &self,
         chain: &ChainId,
         public: &[u8],
-    ) -> Result<Option<KeyShare>, String> {
+    ) -> Result<Option<KeyShare>, CallError> {
         let Some(ChainShares { held, generations, .. }) = self.chain_shares(chain)? else {
             return Ok(None);
         };
@@ -171,8 +174,8 @@ impl KeyShares<'_> {
         share: &KeyShare,
         first: &Record,
         now: UnixMillis,
-    ) -> Result<Generation, String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<Generation, CallError> {
+        let cluster = self.home.cluster()?;
         let chain = key.chain.clone();
         if !cluster.keys().contains_key(&chain) {
             self.init_watermark(&cluster, &key, first, now)?;
@@ -196,11 +199,11 @@ impl KeyShares<'_> {
             let reason = "it still has shares from an unfinished change, which could sign alongside the new \
                  ones. First run `cosigner reshare` without flags, or with --remove if a cosigner \
                  that was to get a share is gone";
-            return Err(reason.to_owned());
+            return Err(CallError::failed(reason));
         }
 
-        let next = cluster.with_key(key).map_err(text)?;
-        self.keystore.hold(&cluster, &next, &chain, share).map_err(text)?;
+        let next = cluster.with_key(key)?;
+        self.keystore.hold(&cluster, &next, &chain, share)?;
         generation_of(&next, &chain).ok_or_else(|| no_share_error(&chain))
     }
 
@@ -212,42 +215,46 @@ impl KeyShares<'_> {
         first: &Record,
         tables: Option<&str>,
         now: UnixMillis,
-    ) -> Result<Option<String>, String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<Option<CallError>, CallError> {
+        let cluster = self.home.cluster()?;
         let chain = key.chain.clone();
 
         match cluster.keys().get(&chain) {
             Some(listed) if *listed == key => {}
-            Some(_) => return Err(format!("it already has a different key for chain {chain}")),
+            Some(_) => {
+                return Err(CallError::Failed(format!(
+                    "it already has a different key for chain {chain}"
+                )));
+            }
             None => {
                 self.check_whole(&cluster, &key)?;
                 self.init_watermark(&cluster, &key, first, now)?;
-                let list = render_cluster(&cluster.with_key(key).map_err(text)?);
-                replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
+                let list = render_cluster(&cluster.with_key(key)?);
+                replace(&self.home.cluster_toml(), list.as_bytes())?;
             }
         }
 
-        let tables = tables.ok_or_else(|| "the location of the key was not given".to_owned());
+        let tables =
+            tables.ok_or_else(|| CallError::failed("the location of the key was not given"));
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
     /// I6: a split key must not become a whole key, which needs fewer approvals. I7: every member
     /// takes part in approving a whole key's use.
-    fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
-        if self.keystore.has_ever_held(&key.chain, &key.public_key).map_err(text)? {
-            return Err(format!(
+    fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), CallError> {
+        if self.keystore.has_ever_held(&key.chain, &key.public_key)? {
+            return Err(CallError::Failed(format!(
                 "this key of chain {} has been split in this cluster. To use it as a whole key, \
                  create a new cluster",
                 key.chain
-            ));
+            )));
         }
 
         if !cluster.signers().iter().eq(cluster.members().keys()) {
-            return Err(
+            return Err(CallError::failed(
                 "a cosigner in the member list has no share of the other keys. Finish that \
-                 membership change first"
-                    .to_owned(),
-            );
+                 membership change first",
+            ));
         }
 
         Ok(())
@@ -256,9 +263,8 @@ impl KeyShares<'_> {
     /// I1: a key that was dropped from the member list may return only for the same members, and
     /// never with an earlier generation. Otherwise, backups of its old shares would not count as
     /// retired, and could sign alongside the new ones.
-    fn check_readded_key(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
-        let last_generation =
-            self.keystore.last_active_generation(&key.chain, &key.public_key).map_err(text)?;
+    fn check_readded_key(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), CallError> {
+        let last_generation = self.keystore.last_active_generation(&key.chain, &key.public_key)?;
         // A whole key leaves no share behind, only its watermark. A staged watermark counts too,
         // because `begin` would also activate it for older member lists.
         let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
@@ -272,12 +278,12 @@ impl KeyShares<'_> {
             return Ok(());
         }
 
-        Err(format!(
+        Err(CallError::Failed(format!(
             "this key of chain {} was dropped from the member list. It cannot be added again after \
              a membership change or a reshare, so create a new cluster for it. If the other \
              cosigners still have the key, copy their cluster.toml to the cosigner that dropped it",
             key.chain
-        ))
+        )))
     }
 
     /// Activates a generation by writing the member list with this `serial`. If the chain is new to
@@ -291,37 +297,37 @@ impl KeyShares<'_> {
         generation: Generation,
         serial: u64,
         tables: Option<&str>,
-    ) -> Result<Option<String>, String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<Option<CallError>, CallError> {
+        let cluster = self.home.cluster()?;
         let chain = &key.chain.clone();
         if generation_of(&cluster, chain) > Some(generation) {
-            return Err(NEWER_SHARES_ACTIVE.to_owned());
+            return Err(CallError::failed(NEWER_SHARES_ACTIVE));
         }
 
         let holders = |key: &ClusterKey| key.verifying_shares.keys().copied().collect();
         let current: Option<BTreeSet<MemberId>> = cluster.keys().get(chain).map(holders);
         let previous_holders = current.filter(|current| *current != holders(&key));
         let key_id = key.public_key.id();
-        let next = cluster.with_key(key).map_err(text)?;
+        let next = cluster.with_key(key)?;
         if generation_of(&next, chain) != Some(generation) {
             return Err(no_share_error(chain));
         }
 
         let has_share = next.keys().get(chain).is_some_and(|key| self.is_holder(key));
         if has_share {
-            self.keystore.keys(&next, [chain]).map_err(text)?;
+            self.keystore.keys(&next, [chain])?;
         }
         if has_share && let Some(previous_holders) = previous_holders {
-            self.keystore.set_unsettled(chain, Some(&previous_holders)).map_err(text)?;
+            self.keystore.set_unsettled(chain, Some(&previous_holders))?;
         }
 
         let is_new = !cluster.keys().contains_key(chain);
         let list = render_cluster(&next.as_edition(serial));
-        replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
+        replace(&self.home.cluster_toml(), list.as_bytes())?;
 
         // A cosigner that is new to the chain has not stored a share of it permanently yet. This
         // also covers a retry after a crash that followed the write above.
-        let is_new = is_new || !self.keystore.has_share(chain).map_err(text)?;
+        let is_new = is_new || !self.keystore.has_share(chain)?;
         if !is_new || !has_share {
             return Ok(None);
         }
@@ -345,22 +351,25 @@ impl KeyShares<'_> {
         &self,
         chain: &ChainId,
         generation: Generation,
-    ) -> Result<(), String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<(), CallError> {
+        let cluster = self.home.cluster()?;
         if generation_of(&cluster, chain) != Some(generation) {
-            return Err(NEWER_SHARES_ACTIVE.to_owned());
+            return Err(CallError::failed(NEWER_SHARES_ACTIVE));
         }
 
         if cluster.keys().get(chain).is_some_and(|key| !self.is_holder(key)) {
-            return self.keystore.forget_all(chain).map_err(text);
+            return self.keystore.forget_all(chain).map_err(CallError::failed);
         }
-        self.keystore.forget_earlier(&cluster, chain).map_err(text)
+        self.keystore.forget_earlier(&cluster, chain).map_err(CallError::failed)
     }
 
     /// Applies a membership change: writes the next member list, and seals the shares to it.
     /// Returns the list with the addresses that this cosigner uses.
-    pub(in crate::node) fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
-        change.write(self.home, &self.keystore)
+    pub(in crate::node) fn change_members(
+        &self,
+        change: &MemberChange,
+    ) -> Result<Cluster, CallError> {
+        change.write(self.home, &self.keystore).map_err(CallError::Failed)
     }
 
     fn is_holder(&self, key: &ClusterKey) -> bool {
@@ -375,26 +384,26 @@ impl KeyShares<'_> {
         records: &[Record],
         min_generation: u32,
         now: UnixMillis,
-    ) -> Result<(), String> {
-        let cluster = self.home.cluster().map_err(text)?;
+    ) -> Result<(), CallError> {
+        let cluster = self.home.cluster()?;
         let listed = cluster.keys().get(chain).ok_or_else(|| no_share_error(chain))?;
         let threshold = listed.threshold.ok_or_else(|| no_share_error(chain))?;
         let key = listed.public_key.id();
 
         let own = read_watermark(self.home, chain, &key)?.map(|stored| stored.record);
-        let has_share = self.keystore.has_share(chain).map_err(text)?;
+        let has_share = self.keystore.has_share(chain)?;
         let event = Event::JoinHolders { records, threshold, min_generation, has_share };
-        let next = transition(own.as_ref(), event, now).map_err(text)?;
+        let next = transition(own.as_ref(), event, now)?;
 
         match own {
-            Some(_) => self.watermarks.commit(chain, &key, &next).map_err(text),
-            None => self.watermarks.create(chain, &key, next.record()).map_err(text),
+            Some(_) => self.watermarks.commit(chain, &key, &next).map_err(CallError::failed),
+            None => self.watermarks.create(chain, &key, next.record()).map_err(CallError::failed),
         }
     }
 
     /// Records that this cosigner knows everything that the previous holders have signed.
-    pub(in crate::node) fn settle(&self, chain: &ChainId) -> Result<(), String> {
-        self.keystore.set_unsettled(chain, None).map_err(text)
+    pub(in crate::node) fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
+        self.keystore.set_unsettled(chain, None).map_err(CallError::failed)
     }
 
     /// Creates the watermark of a key that is not in the member list yet. An existing watermark is
@@ -405,13 +414,13 @@ impl KeyShares<'_> {
         listed: &ClusterKey,
         first: &Record,
         now: UnixMillis,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         self.check_readded_key(cluster, listed)?;
 
         let chain = &listed.chain;
         let key = listed.public_key.id();
         let Some(Stored { record: own, .. }) = read_watermark(self.home, chain, &key)? else {
-            return self.watermarks.create(chain, &key, first).map_err(text);
+            return self.watermarks.create(chain, &key, first).map_err(CallError::failed);
         };
 
         let event = Event::AddKey {
@@ -419,43 +428,42 @@ impl KeyShares<'_> {
             is_first_generation: listed.generation == 1,
             min_generation: min_generation_for_first_share(cluster, listed),
         };
-        let next = transition(Some(&own), event, now).map_err(text)?;
+        let next = transition(Some(&own), event, now)?;
 
         if *next.record() == own {
             Ok(())
         } else {
-            self.watermarks.commit(chain, &key, &next).map_err(text)
+            self.watermarks.commit(chain, &key, &next).map_err(CallError::failed)
         }
     }
 
     /// Appends the chain to `cosigner.toml`, unless it is already there.
-    fn serve_from_next_start(&self, chain: &ChainId, tables: Option<&str>) -> Result<(), String> {
-        let settings = self.home.settings(&Overrides::default()).map_err(text)?;
+    fn serve_from_next_start(
+        &self,
+        chain: &ChainId,
+        tables: Option<&str>,
+    ) -> Result<(), CallError> {
+        let settings = self.home.settings(&Overrides::default())?;
         if settings.chains.iter().any(|known| known.id == *chain) {
             return Ok(());
         }
 
         let chain = NewChain::split(chain);
         let path = self.home.cosigner_toml();
-        let updated =
-            with_tables(&read_text(&path).map_err(text)?, tables.unwrap_or(&chain.render()));
-        Settings::parse(&updated, &path, self.home.root()).map_err(text)?;
-        replace(&path, updated.as_bytes()).map_err(text)
+        let updated = with_tables(&read_text(&path)?, tables.unwrap_or(&chain.render()));
+        Settings::parse(&updated, &path, self.home.root())?;
+        replace(&path, updated.as_bytes()).map_err(CallError::failed)
     }
 }
 
-fn read_watermark(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>, String> {
+fn read_watermark(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>, CallError> {
     match peek(&home.watermarks(), chain, key) {
         Ok(stored) => Ok(Some(stored)),
         Err(error) if matches!(error.fault, Fault::Missing) => Ok(None),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 
-fn no_share_error(chain: &ChainId) -> String {
-    format!("there is no key share for chain {chain}")
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
+fn no_share_error(chain: &ChainId) -> CallError {
+    CallError::Failed(format!("there is no key share for chain {chain}"))
 }

@@ -22,7 +22,7 @@ use crate::node::membership::members::MemberListUpdater;
 use crate::node::runtime::event::Event;
 use crate::node::runtime::incarnation_keeper::sign_incarnation;
 use crate::node::runtime::peer_calls::PeerCaller;
-use crate::node::server::peer_dispatch::{CallDispatcher, ShareCalls};
+use crate::node::server::peer_dispatch::{CallDispatcher, PeerCalls};
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::node::server::signing_thread::Network;
 use crate::node::shares::maker::{HomeVault, ShareMaker, other_generations};
@@ -74,7 +74,7 @@ pub(super) struct MemberState {
     state: Store,
     incarnation_store: IncarnationStore,
     shares: StoredShares,
-    share_calls: Arc<ShareCalls>,
+    peer_calls: Arc<PeerCalls>,
 }
 
 /// The member list, and the parts for the signing thread, Raft and the incarnation keeper. All are
@@ -114,12 +114,18 @@ impl StartupState {
         let chains = parts.starting.iter().map(|(chain, _)| chain);
         let watched = parts.facts.values().map(|facts| Arc::clone(&facts.watched));
 
+        let channels = self.member.as_ref().map(|member| member.channels.clone());
+        let peers = PeerCaller { me, channels, events: events.clone() };
+        let reload_peers = |member: &MemberState| ReloadPeers {
+            list: member.cluster.clone(),
+            peers: peers.clone(),
+        };
+        let reloader = Reloader::new(origin, self.member.as_ref().map(reload_peers));
+        let checker = ChainChecker::start(watched, &peers);
+        let begins = BeginKeeper::start(home, chains, &checker, &peers);
+        let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker));
+
         let Some(member) = &mut self.member else {
-            let checker = ChainChecker::start(me, watched, events, None);
-            let begins = BeginKeeper::start(me, home, chains, events, &checker, None);
-            let reloader = Reloader::new(origin, None);
-            let actions =
-                Arc::new(ChainActions::new(me, home, events, None, &reloader, &begins, &checker));
             return Ok(Keepers::standalone(begins, checker, actions, reloader));
         };
 
@@ -151,28 +157,12 @@ impl StartupState {
             watermarks: self.watermarks.clone(),
         };
         let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
-        let others = PeerCaller { channels: member.channels.clone(), events: events.clone() };
-
-        let checker = ChainChecker::start(me, watched, events, Some(others.clone()));
-        let begins = BeginKeeper::start(me, home, chains, events, &checker, Some(others.clone()));
-        let members = ReloadPeers { me, list: member.cluster.clone(), others: others.clone() };
-        let reloader = Reloader::new(origin, Some(members));
-        let actions = Arc::new(ChainActions::new(
-            me,
-            home,
-            events,
-            Some(others.clone()),
-            &reloader,
-            &begins,
-            &checker,
-        ));
-
-        let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
+        let maker = Arc::new(ShareMaker::new(me, peers.clone(), vault));
         let members = MemberListUpdater::new(Arc::clone(&maker), Arc::clone(setup));
         let context = ChangeContext {
             home: home.clone(),
             me,
-            others,
+            peers,
             certificates: certificates.clone(),
             members: members.clone(),
             shares: Arc::clone(&maker),
@@ -182,7 +172,7 @@ impl StartupState {
         let changes = ChangeKeeper::start(context, &self.options.start);
 
         let dispatcher = CallDispatcher { maker, reloader, changes, begins, checker, actions };
-        member.share_calls.set_dispatcher(dispatcher.clone());
+        member.peer_calls.set_dispatcher(dispatcher.clone());
         let CallDispatcher { maker, reloader, changes, begins, checker, actions } = dispatcher;
 
         let certificates = Some(certificates);
@@ -271,8 +261,8 @@ impl StartupState {
 
         let background = Handle::current();
         let memory = memory.clone();
-        let share_calls = Arc::<ShareCalls>::default();
-        let shares = Arc::clone(&share_calls);
+        let peer_calls = Arc::<PeerCalls>::default();
+        let shares = Arc::clone(&peer_calls);
         let incoming = IncomingCalls { raft: raft.clone(), background, memory, shares };
         let network = Network { setup, listener, incoming };
 
@@ -283,7 +273,7 @@ impl StartupState {
             state,
             incarnation_store,
             shares: stored_shares,
-            share_calls,
+            peer_calls,
         };
         Ok(Self {
             options,

@@ -21,7 +21,7 @@ impl RaftHandler for Echo {
         question
     }
 
-    async fn make_shares(&self, _: MemberId, call: Vec<u8>) -> prost::bytes::Bytes {
+    async fn call_peer(&self, _: MemberId, call: Vec<u8>) -> prost::bytes::Bytes {
         call.into()
     }
 }

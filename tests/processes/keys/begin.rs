@@ -14,9 +14,10 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cosigner::call::{Call, CallError};
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
-use cosigner::node::{BeginRequest, ControlCall, ControlReply, ControlRequest};
+use cosigner::node::control::{Activation, ApproveActivation, ControlCall, WithdrawActivations};
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
@@ -96,15 +97,15 @@ fn wait_active(cluster: &Cluster, id: usize) {
 }
 
 /// Sends a request as `begin` and `approve --withdraw` do, without waiting for the reply.
-fn send_request(cluster: &Cluster, id: usize, request: BeginRequest) -> ControlCall {
-    ControlCall::send(&Home::new(cluster.home(id)), &ControlRequest::Begin(request)).unwrap()
+fn send_request<C: Call>(cluster: &Cluster, id: usize, request: &C) -> ControlCall<C> {
+    ControlCall::send(&Home::new(cluster.home(id)), request).unwrap()
 }
 
-fn approval() -> BeginRequest {
+fn approval() -> ApproveActivation {
     let floor = Record::floor(Height::new(LAST_HEIGHT).unwrap(), UnixMillis(1));
     let chain = ChainId::new(CHAIN).unwrap();
     let last = LastSigned::from_mark(&chain, floor.mark().unwrap());
-    BeginRequest::Approve(chain, last)
+    ApproveActivation(chain, last)
 }
 
 /// An approval is discarded if its command has exited before the cosigner handles it.
@@ -112,7 +113,7 @@ fn approval() -> BeginRequest {
 fn begin_approval_is_discarded_if_its_command_has_exited() {
     let mut migration = Migration::new(ClusterSpec::file(1));
     migration.cluster.pause(1);
-    drop(send_request(&migration.cluster, 1, approval()));
+    drop(send_request(&migration.cluster, 1, &approval()));
     migration.cluster.resume(1);
     let log = || migration.cluster.log(1);
     wait::until(TIMEOUT, log, || log().contains("approved"));
@@ -144,19 +145,20 @@ fn withdrawal_cancels_an_in_flight_begin_approval() {
     // The approval waits for a reply from cosigner 3, so the withdrawal overtakes it.
     migration.cluster.pause(3);
     migration.cluster.pause(1);
-    let calls = [approval(), BeginRequest::Withdraw]
-        .map(|request| send_request(&migration.cluster, 1, request));
+    let mut approving = send_request(&migration.cluster, 1, &approval());
+    let mut withdrawing = send_request(&migration.cluster, 1, &WithdrawActivations);
     migration.cluster.resume(1);
 
-    let [approved, _] = calls.map(|mut call| call.next(TIMEOUT).unwrap().unwrap());
+    let approved = approving.next(TIMEOUT);
+    withdrawing.next(TIMEOUT).unwrap();
     assert!(
-        matches!(&approved, ControlReply::Rejected { why: reason } if reason.contains("withdrawn")),
+        matches!(&approved, Err(CallError::Rejected(reason)) if reason.contains("withdrawn")),
         "{approved:?}"
     );
 
     migration.cluster.resume(3);
-    let again = send_request(&migration.cluster, 1, approval()).next(TIMEOUT).unwrap();
-    assert!(matches!(again, Some(ControlReply::Beginning(_))), "{again:?}");
+    let again = send_request(&migration.cluster, 1, &approval()).next(TIMEOUT).unwrap();
+    assert!(matches!(again, Activation::InProgress(_)), "{again:?}");
 }
 
 /// A cosigner with a staged key completes a restart while a peer is offline.

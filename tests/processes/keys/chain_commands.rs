@@ -9,7 +9,7 @@ use std::fs;
 use std::thread;
 
 use cosigner::home::Home;
-use cosigner::node::{ChainRequest, ControlRequest, ask_cosigner};
+use cosigner::node::control::{RemoveChain, ask_cosigner};
 use cosigner::types::ChainId;
 use serde_json::Value;
 
@@ -327,7 +327,7 @@ fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
         assert!(output.contains("approved (1 of 2)"), "{output}");
 
         // The request with which a malicious cosigner would skip the approvals.
-        let request = ControlRequest::Chain(ChainRequest::Remove(ChainId::new(SECOND).unwrap()));
+        let request = RemoveChain(ChainId::new(SECOND).unwrap());
         let reply = format!("{:?}", ask_cosigner(&Home::new(cluster.home(3)), &request).unwrap());
         assert_eq!(reply.matches("the removal is not approved").count(), 3, "{reply}");
         signs(&mut second, 2);

@@ -9,7 +9,7 @@
 
 use crate::cli::common::rpc::{ChainRpc, check_near, check_unreached, run_requests, warn_if_stuck};
 use crate::cli::{Failure, note};
-use crate::node::CutoverRpc;
+use crate::node::control::CutoverRpc;
 use crate::rpc::{LaterVote, RpcError, Search};
 use crate::types::Hrs;
 use crate::watermark::is_floor;

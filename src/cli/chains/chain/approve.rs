@@ -1,13 +1,14 @@
 //! `approve` for a pause, resume, export or removal that another cosigner has proposed.
 
-use super::proposal::{conclude, confirm, proposals, reports, request_reports};
+use super::proposal::{conclude, confirm, reports};
 use super::{export, pause, remove, unpause};
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::rpc::ChainRpc;
+use crate::cli::common::running::ask;
 use crate::cli::{Failure, note, print};
 use crate::custody::ChainAction;
 use crate::home::Home;
-use crate::node::ChainRequest;
+use crate::node::control::{ApproveAction, ShowActions, ask_cosigner};
 use crate::types::{ChainId, members_and_verb};
 
 /// Approves another operator's proposal, for `cosigner approve`. Returns whether there was one.
@@ -16,7 +17,7 @@ pub(in crate::cli) fn approve_proposed(
     chain_filter: Option<&ChainId>,
     yes: bool,
 ) -> Result<bool, Failure> {
-    let mut open = proposals(home, ChainRequest::Proposals);
+    let mut open = ask_cosigner(home, &ShowActions).unwrap_or_default();
     open.retain(|proposal| chain_filter.is_none_or(|chain| *chain == proposal.chain));
     let Some(proposal) = open.first() else { return Ok(false) };
     if open.iter().any(|other| other.chain == proposal.chain && other.action != proposal.action) {
@@ -43,7 +44,7 @@ pub(in crate::cli) fn approve_proposed(
         )?;
     }
 
-    let (after, _) = request_reports(home, ChainRequest::Approve(proposal.clone()))?;
+    let after = ask(home, &ApproveAction(proposal.clone()))?.holders;
     let chain = &proposal.chain;
     conclude(proposal, &after, || match proposal.action {
         ChainAction::Pause(_) => pause::conclude(chain, &after),

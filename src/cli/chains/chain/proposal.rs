@@ -10,48 +10,18 @@ use crate::cli::common::running::ask;
 use crate::cli::{Failure, note, print};
 use crate::custody::{APPROVAL_TIMEOUT, Bytes, ChainAction, ChainProposal, HolderReports};
 use crate::home::Home;
-use crate::node::{ChainReply, ChainRequest, ControlReply, ControlRequest, ask_cosigner};
+use crate::node::control::{ApproveAction, ReportChain, WithdrawActions, ask_cosigner};
 use crate::types::{ChainId, members_and_verb};
 
 /// The sign bytes and the signature of a vote, not verified.
 pub(super) type LastSignature = Option<(Bytes, Bytes)>;
-
-pub(super) fn request(home: &Home, request: ChainRequest) -> Result<ChainReply, Failure> {
-    match ask(home, &ControlRequest::Chain(request))? {
-        ControlReply::Chain(reply) => Ok(reply),
-        other => Err(unexpected(&other)),
-    }
-}
-
-pub(super) fn unexpected(reply: &dyn std::fmt::Debug) -> Failure {
-    Failure::failed(format!("unexpected reply from the running cosigner: {reply:?}"))
-}
 
 /// Fetches the share holders' reports on a chain through the running cosigner.
 pub(super) fn reports(
     home: &Home,
     chain: &ChainId,
 ) -> Result<(HolderReports, LastSignature), Failure> {
-    request_reports(home, ChainRequest::Report(chain.clone()))
-}
-
-pub(super) fn request_reports(
-    home: &Home,
-    chain_request: ChainRequest,
-) -> Result<(HolderReports, LastSignature), Failure> {
-    match request(home, chain_request)? {
-        ChainReply::Reports { holders, last_signed } => Ok((holders, last_signed)),
-        other => Err(unexpected(&other)),
-    }
-}
-
-/// Sends a request that returns proposals. Any other reply counts as an empty list, because an
-/// older release does not support proposals.
-pub(super) fn proposals(home: &Home, chain_request: ChainRequest) -> Vec<ChainProposal> {
-    match ask_cosigner(home, &ControlRequest::Chain(chain_request)) {
-        Ok(ControlReply::Chain(ChainReply::Proposals(proposals))) => proposals,
-        _ => Vec::new(),
-    }
+    ask(home, &ReportChain(chain.clone())).map(|reports| (reports.holders, reports.last_signed))
 }
 
 /// The proposals that some share holder has approved but has not applied yet.
@@ -81,7 +51,7 @@ pub(super) fn propose(
         open.map(|open| open.id).min().map_or_else(getrandom::u64, Ok).map_err(Failure::failed)?;
 
     let proposal = ChainProposal { id, chain: chain.clone(), action };
-    let (after, _) = request_reports(home, ChainRequest::Approve(proposal.clone()))?;
+    let after = ask(home, &ApproveAction(proposal.clone()))?.holders;
     Ok((proposal, after))
 }
 
@@ -90,7 +60,8 @@ pub(in crate::cli) fn withdraw(home: &Home) -> String {
     let line = |proposal: &ChainProposal| {
         format!("withdrawn: {}\n", description(&proposal.chain, proposal.action).0)
     };
-    proposals(home, ChainRequest::Withdraw).iter().map(line).collect()
+    // An older release has no such approvals.
+    ask_cosigner(home, &WithdrawActions).unwrap_or_default().iter().map(line).collect()
 }
 
 pub(super) fn confirm(chain: &ChainId, action: ChainAction, yes: bool) -> Result<(), Failure> {

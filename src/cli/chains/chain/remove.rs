@@ -1,13 +1,14 @@
 //! `chain remove`: removes a chain from the settings of all running cosigners.
 
-use super::proposal::{conclude, confirm_own, propose, reports, request, unexpected};
+use super::proposal::{conclude, confirm_own, propose, reports};
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
+use crate::cli::common::running::ask;
 use crate::cli::run::reload::reload;
 use crate::cli::{Failure, print};
 use crate::custody::{ChainAction, HolderState};
 use crate::home::Home;
-use crate::node::{ChainReply, ChainRequest, Reload};
+use crate::node::control::{Reload, RemoveChain};
 use crate::types::{ChainId, members_and_verb};
 
 /// Remove a chain from all cosigners
@@ -57,11 +58,7 @@ const MANUAL_REMOVAL: &str =
 
 /// Has every cosigner remove the chain, and returns the success message.
 pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<String, Failure> {
-    let results = match request(home, ChainRequest::Remove(chain.clone()))? {
-        ChainReply::Removed(results) => results,
-        other => return Err(unexpected(&other)),
-    };
-
+    let results = ask(home, &RemoveChain(chain.clone()))?;
     let errors = results
         .iter()
         .filter_map(|(member, error)| Some(format!("\n  cosigner {member}: {}", error.as_ref()?)));

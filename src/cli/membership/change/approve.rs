@@ -10,14 +10,17 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use super::{ask, members};
+use super::members;
 use crate::cli::address::chain_id;
 use crate::cli::chains::chain::{self, proposal};
 use crate::cli::common::prompt::{is_confirmed, prompt};
+use crate::cli::common::running::ask;
 use crate::cli::{Failure, chains::begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
-use crate::node::{ChangeRequest, ControlReply, Withdrawal};
+use crate::node::control::{
+    ApproveChange, ProposedChange, ShowChange, WithdrawActivations, WithdrawChange, Withdrawal,
+};
 use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 
 /// Approve a pending membership change, key activation or `chain` command
@@ -91,16 +94,14 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         )));
     }
 
-    let pending = ask(home, ChangeRequest::Show);
+    let pending = ask(home, &ShowChange);
     // A script that expects a membership change must not stop or resume a chain by accident.
     let is_interactive = !args.answers.yes && args.answers.number.is_empty();
     if pending.is_err() && is_interactive && chain::approve::approve_proposed(home, None, false)? {
         return Ok(());
     }
 
-    let ControlReply::Proposed { change, by } = pending? else {
-        return Err(Failure::failed("the running cosigner did not report a pending change"));
-    };
+    let ProposedChange { change, by } = pending?;
     note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
     approve(home, &known, change, &args.answers)
 }
@@ -111,13 +112,12 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     // `cutover_chains` have an inactive key here, or had an approved activation. `abort_checks`
     // says for each configured chain whether its old signer may start again.
     let Withdrawal { changed: withdrew_activation, concerned: mut cutover_chains, abort_checks } =
-        begin::withdraw(home)?;
+        ask(home, &WithdrawActivations)?;
     let chain_command_report = proposal::withdraw(home);
 
     // A standalone signer has no membership change to withdraw.
-    let withdrew_membership_change = !withdrew_activation
-        && home.cluster_toml().exists()
-        && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
+    let withdrew_membership_change =
+        !withdrew_activation && home.cluster_toml().exists() && ask(home, &WithdrawChange)?.changed;
 
     // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
     // ignore the chains whose key is already active on some cosigner (`begun`).
@@ -183,13 +183,13 @@ pub(super) fn approve(
     let mut missing_approvers = change.approvers(&known.cluster, &BTreeSet::new());
     missing_approvers.retain(|member| *member != known.me && !change.is_new(*member));
     // Query the existing approvals first, because this approval may complete the change at once.
-    if let Ok(ControlReply::Proposed { change: proposed, by }) = ask(home, ChangeRequest::Show)
+    if let Ok(ProposedChange { change: proposed, by }) = ask(home, &ShowChange)
         && proposed == change
     {
         missing_approvers.retain(|member| !by.contains(member));
     }
 
-    ask(home, ChangeRequest::Approve(change))?;
+    ask(home, &ApproveChange(change))?;
     print(&approval_message(&missing_approvers))
 }
 

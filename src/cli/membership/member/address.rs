@@ -5,8 +5,7 @@ use crate::cli::common::running::ask;
 use crate::cli::{Failure, print};
 use crate::config::HostPort;
 use crate::home::Home;
-use crate::node::ChangeRequest;
-use crate::node::ControlRequest;
+use crate::node::control::AnnounceAddress;
 
 /// Announce this cosigner's new address to the other cosigners
 ///
@@ -29,7 +28,7 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, Args { address }: &Args) -> Result<(), Failure> {
-    ask(home, &ControlRequest::Change(ChangeRequest::Address(address.to_string())))?;
+    ask(home, &AnnounceAddress(address.to_string()))?;
     print(&format!(
         "All cosigners now use {address} for this cosigner. Run `cosigner backup` on each cosigner \
          again.\n"

@@ -13,7 +13,6 @@ use crate::home::{
     Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
     without_ended_whole_keys,
 };
-use crate::node::ControlRequest;
 use crate::types::MemberId;
 
 /// Add cosigners to this cosigner's member list
@@ -106,7 +105,7 @@ fn apply_change(home: &Home, change: &MemberChange) -> Result<String, Failure> {
     match home.lock() {
         Ok(lock) => change_member_list(home, &lock, change)?,
         Err(HomeError::InUse { .. }) => {
-            request_change(home, &ControlRequest::Members(change.clone()))?;
+            request_change(home, change)?;
         }
         Err(error) => return Err(Failure::refused(error)),
     }

@@ -8,6 +8,7 @@ use std::net::TcpListener;
 use super::keys::check_keys;
 use super::origin::{Origin, SettingsText, check_binary};
 use super::stamps::{FileStamps, stamps};
+use crate::call::CallError;
 use crate::config::{KeysSecret, Overrides, Settings, without_chain};
 use crate::home::{Home, check_without_lock, read_keys_secret};
 use crate::node::listen;
@@ -71,13 +72,13 @@ impl ActiveConfig {
         &self,
         list: Option<&Cluster>,
         failing_keys: &BTreeSet<String>,
-    ) -> Result<Option<Changes>, String> {
+    ) -> Result<Option<Changes>, CallError> {
         let home = &self.home;
-        let current = home.settings_in(&self.text, &self.overrides).map_err(text)?;
-        let next_text = home.settings_text().map_err(text)?;
-        let next = home.settings_in(&next_text, &self.overrides).map_err(text)?;
+        let current = home.settings_in(&self.text, &self.overrides)?;
+        let next_text = home.settings_text()?;
+        let next = home.settings_in(&next_text, &self.overrides)?;
         check_same_member(&current, &next)?;
-        let next_list = check_without_lock(home, &next).map_err(text)?;
+        let next_list = check_without_lock(home, &next).map_err(CallError::rejected)?;
 
         let mut names = changed_tables(&self.text, &next_text);
         let files = stamps(home, &current).into_iter();
@@ -90,10 +91,11 @@ impl ActiveConfig {
             return Ok(None);
         }
 
-        check_binary()?;
+        check_binary().map_err(CallError::Rejected)?;
         check_secrets(&next)?;
         check_ports(&current, &next)?;
-        check_keys(home, &current, (&next, &next_text), failing_keys)?;
+        check_keys(home, &current, (&next, &next_text), failing_keys)
+            .map_err(CallError::Rejected)?;
 
         let chains = next.chains.into_iter().map(|chain| chain.id).collect();
         Ok(Some(Changes { text: next_text, chains, names }))
@@ -112,37 +114,39 @@ fn changed_tables(one: &str, other: &str) -> Vec<String> {
     changed.map(heading).collect()
 }
 
-fn check_same_member(current: &Settings, next: &Settings) -> Result<(), String> {
+fn check_same_member(current: &Settings, next: &Settings) -> Result<(), CallError> {
     let id = |settings: &Settings| settings.node.as_ref().map(|node| node.id);
     if id(current) != id(next) {
-        return Err(
+        return Err(CallError::rejected(
             "[node] id cannot be changed: a home directory always keeps the member ID it was \
-             created with"
-                .to_owned(),
-        );
+             created with",
+        ));
     }
     Ok(())
 }
 
 /// Checks that the secrets can still be read. This process has them in memory, but the next one
 /// must read them again, and could not sign without them.
-fn check_secrets(next: &Settings) -> Result<(), String> {
+fn check_secrets(next: &Settings) -> Result<(), CallError> {
     match next.node.as_ref().and_then(|node| node.keys_secret.as_ref()) {
         Some(KeysSecret::Prompt) => {
-            return Err(
+            return Err(CallError::rejected(
                 "cannot reload with keys_secret = \"prompt\", because the passphrase must be typed \
-                 again. Stop the cosigner and start it again".to_owned());
+                 again. Stop the cosigner and start it again",
+            ));
         }
-        Some(secret) => drop(read_keys_secret(secret, "").map_err(text)?),
+        Some(secret) => drop(read_keys_secret(secret, "").map_err(CallError::rejected)?),
         None => {}
     }
 
     let tls = next.service.as_ref().and_then(|service| service.tls.as_ref());
-    tls.map_or(Ok(()), |tls| Identity::read(&tls.certificate, &tls.key).map(drop).map_err(text))
+    tls.map_or(Ok(()), |tls| {
+        Identity::read(&tls.certificate, &tls.key).map(drop).map_err(CallError::failed)
+    })
 }
 
 /// Checks that the new listen addresses can be bound. Ports that this process holds are not opened.
-fn check_ports(current: &Settings, next: &Settings) -> Result<(), String> {
+fn check_ports(current: &Settings, next: &Settings) -> Result<(), CallError> {
     let ports = |settings: &Settings| {
         let node = settings.node.as_ref();
         let service = settings.service.as_ref();
@@ -159,17 +163,18 @@ fn check_ports(current: &Settings, next: &Settings) -> Result<(), String> {
     for (what, address) in ports(next).filter(|port| ports(current).all(|own| own != *port)) {
         let bound = TcpListener::bind((address.ip(), 0));
         if bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
-            return Err(format!("{what}: {} is not an address of this machine", address.ip()));
+            return Err(CallError::Rejected(format!(
+                "{what}: {} is not an address of this machine",
+                address.ip()
+            )));
         }
     }
 
     let own: BTreeSet<u16> = ports(current).map(|(_, address)| address.port()).collect();
     let mut new = ports(next).filter(|(_, address)| !own.contains(&address.port()));
-    new.try_for_each(|(what, address)| listen::open(what, address).map(drop).map_err(text))
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
+    new.try_for_each(|(what, address)| {
+        listen::open(what, address).map(drop).map_err(CallError::failed)
+    })
 }
 
 #[cfg(test)]

@@ -15,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{POLL_INTERVAL, Reload, Reloader};
-use crate::node::control::ControlReply;
+use crate::call::CallError;
+use crate::node::control::ReloadProgress;
 use crate::node::lifecycle::drain::{ClusterHealth, restart_obstacle};
-use crate::node::runtime::peer_calls::PeerCaller;
+use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
 use crate::types::{ChainId, Cluster, MemberId};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,20 +26,19 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command waits for the peers to restart with their new shares.
 const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A peer's call about reloads. Releases up to 0.2.0 refuse these calls.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(in crate::node) enum ReloadCall {
-    /// Asks whether the receiver is about to restart.
-    WantsTurn,
-    /// Asks the receiver to restart if it has a share for a chain that it does not serve.
-    Serve,
-}
+/// Asks whether the receiver is about to restart.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct WantsTurn;
+peer_call!(WantsTurn: "wants_turn" => bool: "wants_turn", PEER_TIMEOUT);
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Asks the receiver to restart if it has a share for a chain that it does not serve.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Serve;
+peer_call!(Serve: "serve" => Serving, PEER_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::node) enum ReloadReply {
-    WantsTurn(bool),
+pub(in crate::node) enum Serving {
     Serves,
     /// The peer is about to restart, or is waiting for its turn.
     NotYet,
@@ -49,9 +49,8 @@ pub(in crate::node) enum ReloadReply {
 /// The peers with which a reload is coordinated.
 #[derive(Clone)]
 pub(in crate::node) struct ReloadPeers {
-    pub(in crate::node) me: MemberId,
     pub(in crate::node) list: watch::Receiver<Arc<Cluster>>,
-    pub(in crate::node) others: PeerCaller,
+    pub(in crate::node) peers: PeerCaller,
 }
 
 impl ReloadPeers {
@@ -59,21 +58,10 @@ impl ReloadPeers {
         Arc::clone(&self.list.borrow())
     }
 
-    fn ids(&self) -> Vec<MemberId> {
-        self.list().members().keys().copied().filter(|member| *member != self.me).collect()
-    }
-
-    async fn ask(&self, member: MemberId, call: ReloadCall) -> Option<ReloadReply> {
-        self.others.ask(member, &call, PEER_TIMEOUT).await.ok()
-    }
-
     /// The peer with the lowest ID among the peers that are about to restart.
     async fn first_in_turn(&self) -> Option<MemberId> {
-        let ask = async |member| (member, self.ask(member, ReloadCall::WantsTurn).await);
-        let replies = join_all(self.ids().into_iter().map(ask)).await;
-        let restarting_peers =
-            replies.into_iter().filter(|(_, reply)| *reply == Some(ReloadReply::WantsTurn(true)));
-        restarting_peers.map(|(member, _)| member).min()
+        let replies = self.peers.ask_all(self.peers.others(), &WantsTurn).await;
+        replies.into_iter().find_map(|(member, wants_turn)| wants_turn.then_some(member))
     }
 
     /// Waits until a peer serves every chain for which it has a share. Returns a message for the
@@ -83,11 +71,11 @@ impl ReloadPeers {
         let mut is_restarting = false;
 
         while started.elapsed() < PEER_RESTART_TIMEOUT {
-            match self.ask(member, ReloadCall::Serve).await {
-                Some(ReloadReply::NotYet) => is_restarting = true,
-                Some(ReloadReply::Refused) => break,
+            match self.peers.ask(member, &Serve).await {
+                Ok(Serving::NotYet) => is_restarting = true,
+                Ok(Serving::Refused) => break,
                 // The peer does not answer while it restarts.
-                None if is_restarting => {}
+                Err(_) if is_restarting => {}
                 _ => {
                     return is_restarting.then(|| {
                         format!("cosigner {member} has restarted and is using its share")
@@ -104,22 +92,24 @@ impl ReloadPeers {
 }
 
 impl Reloader {
-    pub(in crate::node) async fn answer(&self, call: ReloadCall) -> ReloadReply {
-        match call {
-            ReloadCall::WantsTurn => ReloadReply::WantsTurn(self.wants_turn.load(Ordering::SeqCst)),
-            ReloadCall::Serve => match self.request(Reload::ForShares).await {
-                ControlReply::Changed { .. } => ReloadReply::Serves,
-                ControlReply::Step { .. } => ReloadReply::NotYet,
-                _ => ReloadReply::Refused,
-            },
-        }
+    pub(in crate::node) async fn wants_turn(&self, _: WantsTurn) -> Result<bool, CallError> {
+        Ok(self.wants_turn.load(Ordering::SeqCst))
+    }
+
+    pub(in crate::node) async fn serve(&self, _: Serve) -> Result<Serving, CallError> {
+        Ok(match self.request(Reload::ForShares).await {
+            Ok(ReloadProgress::Applied(_)) => Serving::Serves,
+            Ok(ReloadProgress::Pending { .. }) => Serving::NotYet,
+            Err(_) => Serving::Refused,
+        })
     }
 
     /// Makes all peers use the shares that they have received. Returns a message for each peer that
     /// needed a restart.
     pub(in crate::node) async fn wait_until_peers_serve(&self) -> Vec<String> {
         let Some(members) = &self.members else { return Vec::new() };
-        let all = members.ids().into_iter().map(|member| members.wait_until_serving(member));
+        let all =
+            members.peers.others().into_iter().map(|member| members.wait_until_serving(member));
         join_all(all).await.into_iter().flatten().collect()
     }
 
@@ -137,7 +127,7 @@ impl Reloader {
 
         self.wants_turn.store(true, Ordering::SeqCst);
         if let Some(other) = members.first_in_turn().await {
-            if other < members.me {
+            if other < members.peers.me {
                 self.give_up_turn();
             }
             return Some(format!("cosigner {other} is restarting first"));

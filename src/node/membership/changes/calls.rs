@@ -5,41 +5,42 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
-use super::{ChangeKeeper, reply_to_result, roster_of};
+use super::{ChangeKeeper, roster_of};
+use crate::call::CallError;
 use crate::custody::{Change, Vault as _};
 use crate::home::MemberChange;
-use crate::node::control::ControlReply;
-use crate::node::runtime::peer_calls::CallError;
+use crate::node::control::{AnnounceAddress, Changed};
+use crate::node::runtime::peer_calls::peer_call;
 use crate::types::{HostPort, MemberId, name_members};
-use crate::wire_text::Refusal;
 
 /// How long a peer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(in crate::node) enum ChangeCall {
-    /// Asks what the receiver's operator has approved, and for its progress with this change.
-    Progress(Option<Change>),
-    /// Announces the caller's new address.
-    Address(String),
-    /// Asks the receiver to disconnect from its nodes, because it is about to be removed from the
-    /// member list.
-    Leave,
-}
+/// Asks what the receiver's operator has approved, and for its progress with this change.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct ShowProgress(Option<Change>);
+peer_call!(ShowProgress: "progress" => Progress: "progress", PEER_TIMEOUT);
 
-#[derive(Debug, Serialize, Deserialize)]
+/// Asks the receiver to disconnect from its nodes, because it is about to be removed from the member
+/// list.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Leave;
+peer_call!(Leave: "leave" => (): "done", PEER_TIMEOUT);
+
+/// Announces the caller's new address.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct Moved(String);
+peer_call!(Moved: "address" => AddressReply, PEER_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(in crate::node) enum ChangeReply {
-    Progress(Progress),
+pub(in crate::node) enum AddressReply {
     Done,
     NotStored(String),
-    /// The answer of releases up to 0.2.0, and of superseded processes.
-    Refused(String),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,20 +56,27 @@ pub(in crate::node) struct Progress {
 }
 
 impl ChangeKeeper {
-    pub(in crate::node) async fn answer(&self, from: MemberId, call: ChangeCall) -> ChangeReply {
-        match call {
-            ChangeCall::Progress(change) => {
-                ChangeReply::Progress(self.progress(change.as_ref()).await)
-            }
-            ChangeCall::Leave => {
-                self.disconnect_nodes_if_removed().await;
-                ChangeReply::Done
-            }
-            ChangeCall::Address(address) => match self.move_member(from, &address).await {
-                Ok(()) => ChangeReply::Done,
-                Err(reason) => ChangeReply::NotStored(reason),
-            },
-        }
+    pub(in crate::node) async fn show_progress(
+        &self,
+        ShowProgress(change): ShowProgress,
+    ) -> Result<Progress, CallError> {
+        Ok(self.progress(change.as_ref()).await)
+    }
+
+    pub(in crate::node) async fn leave(&self, _: Leave) -> Result<(), CallError> {
+        self.disconnect_nodes_if_removed().await;
+        Ok(())
+    }
+
+    pub(in crate::node) async fn store_address(
+        &self,
+        from: MemberId,
+        Moved(address): Moved,
+    ) -> Result<AddressReply, CallError> {
+        Ok(match self.move_member(from, &address).await {
+            Ok(_) => AddressReply::Done,
+            Err(error) => AddressReply::NotStored(error.to_string()),
+        })
     }
 
     pub(super) async fn progress(&self, change: Option<&Change>) -> Progress {
@@ -93,7 +101,7 @@ impl ChangeKeeper {
         progress
     }
 
-    async fn is_done(&self, change: &Change) -> Result<bool, String> {
+    async fn is_done(&self, change: &Change) -> Result<bool, CallError> {
         let list = self.list().await?;
         let has_machines = change.has_its_machines(&roster_of(&list, &self.certificates()));
         if !has_machines || change.is_rotation() {
@@ -122,10 +130,7 @@ impl ChangeKeeper {
     /// Asks the leaving members to disconnect from their nodes. They have forwarded their nodes'
     /// requests so far, but cannot once they are removed.
     pub(super) async fn notify_leaving_members(&self, change: &Change) {
-        let ask = async |member| {
-            self.context.others.ask::<ChangeReply>(member, &ChangeCall::Leave, PEER_TIMEOUT).await
-        };
-        join_all(change.leaving.iter().copied().map(ask)).await;
+        self.context.peers.ask_all(change.leaving.clone(), &Leave).await;
     }
 
     /// Disconnects from the nodes, but only if this cosigner's own member list shows that it no
@@ -148,99 +153,79 @@ impl ChangeKeeper {
         }
     }
 
-    /// Calls all peers concurrently.
-    async fn call_all(&self, call: &ChangeCall) -> Vec<(MemberId, Result<ChangeReply, CallError>)> {
-        let others = &self.context.others;
-        let ask = async |member| match others.try_ask(member, call, PEER_TIMEOUT).await {
-            Ok(ChangeReply::Refused(reason))
-                if Refusal::from_peer(&reason) == Refusal::UnknownRequest =>
-            {
-                (member, Err(CallError::UnknownCall))
-            }
-            reply => (member, reply),
-        };
-        join_all(others.channels.others().into_iter().map(ask)).await
-    }
-
     /// Collects the progress of all peers that answer.
     pub(super) async fn ask_all(&self, change: Option<&Change>) -> BTreeMap<MemberId, Progress> {
-        let replies = self.call_all(&ChangeCall::Progress(change.cloned())).await.into_iter();
-        let progress = |(member, reply)| match reply {
-            Ok(ChangeReply::Progress(progress)) => Some((member, progress)),
-            _ => None,
-        };
-        replies.filter_map(progress).collect()
+        let peers = &self.context.peers;
+        peers.ask_all(peers.others(), &ShowProgress(change.cloned())).await
     }
 
     /// Refuses a change before anything is stored, if a peer's release is too old to approve it.
-    pub(super) async fn check_releases(&self, change: &Change) -> Result<(), String> {
-        let if_outdated = |(member, reply): (MemberId, Result<ChangeReply, CallError>)| {
-            let is_unknown = matches!(reply, Err(CallError::UnknownCall));
-            (is_unknown && !change.is_new(member)).then_some(member)
+    pub(super) async fn check_releases(&self, change: &Change) -> Result<(), CallError> {
+        let peers = &self.context.peers;
+        let replies: BTreeMap<_, _> =
+            peers.ask_each(peers.others(), &ShowProgress(None)).collect().await;
+        let is_outdated = |member: &MemberId| {
+            matches!(replies.get(member), Some(Err(CallError::Unsupported)))
+                && !change.is_new(*member)
         };
-        let outdated: Vec<MemberId> = self
-            .call_all(&ChangeCall::Progress(None))
-            .await
-            .into_iter()
-            .filter_map(if_outdated)
-            .collect();
+        let outdated: Vec<MemberId> = replies.keys().copied().filter(is_outdated).collect();
 
         if outdated.is_empty() {
             Ok(())
         } else {
-            Err(format!(
+            Err(CallError::Rejected(format!(
                 "upgrade {} first: older releases do not support `cosigner approve`",
                 name_members(&outdated)
-            ))
+            )))
         }
     }
 
     /// Stores this cosigner's new address here and on all peers. That needs no approval, because
     /// the machine at the address must still present the member's certificate.
-    pub(super) async fn announce_address(&self, address: String) -> ControlReply {
-        if let Err(reason) = self.move_member(self.context.me, &address).await {
-            return ControlReply::Rejected { why: reason };
-        }
+    pub(in crate::node) async fn announce_address(
+        &self,
+        AnnounceAddress(address): AnnounceAddress,
+    ) -> Result<Changed, CallError> {
+        let changed = self.move_member(self.context.me, &address).await?;
 
         let not_stored = |(member, reply)| match reply {
-            Ok(ChangeReply::Done) => None,
-            Ok(ChangeReply::NotStored(reason)) => Some(format!("cosigner {member}: {reason}")),
-            Ok(ChangeReply::Refused(reason)) => {
+            Ok(AddressReply::Done) => None,
+            Ok(AddressReply::NotStored(reason)) => Some(format!("cosigner {member}: {reason}")),
+            Err(CallError::Rejected(reason)) => {
                 Some(format!("cosigner {member} refused: {reason}"))
             }
-            Ok(_) | Err(CallError::UnknownCall) => Some(format!(
+            Err(CallError::Unsupported) => Some(format!(
                 "cosigner {member} is running an older release, so set `addresses` under [node] in \
                  its cosigner.toml"
             )),
             Err(error) => Some(format!("cosigner {member} {error}")),
         };
-
-        let missing: Vec<String> = self
-            .call_all(&ChangeCall::Address(address))
-            .await
-            .into_iter()
-            .filter_map(not_stored)
-            .collect();
+        let peers = &self.context.peers;
+        let replies: BTreeMap<_, _> =
+            peers.ask_each(peers.others(), &Moved(address)).collect().await;
+        let missing: Vec<String> = replies.into_iter().filter_map(not_stored).collect();
 
         if missing.is_empty() {
-            ControlReply::Changed { changed: true }
-        } else {
-            ControlReply::Failed {
-                why: format!(
-                    "not all cosigners have stored the new address: {}. Fix that, then run the \
-                     same command again",
-                    missing.join("; ")
-                ),
-            }
+            return Ok(changed);
         }
+        Err(CallError::Failed(format!(
+            "not all cosigners have stored the new address: {}. Fix that, then run the same \
+             command again",
+            missing.join("; ")
+        )))
     }
 
-    pub(super) async fn move_member(&self, member: MemberId, address: &str) -> Result<(), String> {
-        let address = address.parse::<HostPort>().map_err(super::error_text)?.to_string();
+    pub(super) async fn move_member(
+        &self,
+        member: MemberId,
+        address: &str,
+    ) -> Result<Changed, CallError> {
+        let address = address.parse::<HostPort>().map_err(CallError::rejected)?.to_string();
         let list = self.context.certificates.cluster.borrow().clone();
         if list.members().get(&member).is_some_and(|entry| entry.address == address) {
-            return Ok(());
+            return Ok(Changed { changed: false });
         }
-        reply_to_result(self.context.members.change(MemberChange::Move(member, address)).await)
+        let change = MemberChange::Move(member, address);
+        self.context.members.change(change).await.map_err(CallError::rejected)
     }
 }

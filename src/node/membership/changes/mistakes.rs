@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use super::ChangeKeeper;
 use super::calls::Progress;
+use crate::call::CallError;
 use crate::custody::{Change, Role};
 use crate::types::{MemberId, members_and_verb};
 
 impl ChangeKeeper {
-    pub(super) async fn check_mistakes(&self, change: &Change) -> Result<(), String> {
+    pub(super) async fn check_mistakes(&self, change: &Change) -> Result<(), CallError> {
         let others = self.ask_all(None).await;
         self.check_replaced_members_are_offline(change, &others).await?;
         self.check_no_other_change(change, &others).await
@@ -19,7 +20,7 @@ impl ChangeKeeper {
         &self,
         change: &Change,
         others: &BTreeMap<MemberId, Progress>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let certificates = self.certificates();
         let replacements = change.machines.iter().filter(|machine| machine.role == Role::Replaces);
         let running: Vec<MemberId> = replacements
@@ -42,12 +43,12 @@ impl ChangeKeeper {
         if running.is_empty() || offline.is_empty() {
             return Ok(());
         }
-        Err(format!(
+        Err(CallError::Rejected(format!(
             "{} running, but {} offline. Check the member ID in --replace against `cosigner \
              status`",
             members_and_verb(&running, "is", "are"),
             members_and_verb(&offline, "is", "are"),
-        ))
+        )))
     }
 
     /// A second proposal would block `cosigner approve` for both.
@@ -55,7 +56,7 @@ impl ChangeKeeper {
         &self,
         change: &Change,
         others: &BTreeMap<MemberId, Progress>,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let approvals = others
             .iter()
             .filter_map(|(member, progress)| Some((*member, progress.approved.as_ref()?)));
@@ -71,11 +72,11 @@ impl ChangeKeeper {
                 && self.check(other).await.is_ok()
                 && !self.progress(Some(other)).await.is_done
             {
-                return Err(format!(
+                return Err(CallError::Rejected(format!(
                     "cosigner {member} has approved a different change, and only one can be \
                      pending at a time. Run `cosigner approve` to see it. To cancel it, run \
                      `cosigner approve --withdraw` on cosigner {member}"
-                ));
+                )));
             }
         }
         Ok(())

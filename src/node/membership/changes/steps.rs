@@ -13,7 +13,8 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 use super::calls::Progress;
-use super::{ChangeKeeper, error_text, joining, reply_to_result, roster_of};
+use super::{ChangeKeeper, joining, roster_of};
+use crate::call::CallError;
 use crate::config::{Overrides, validator_table, with_tables};
 use crate::custody::{Change, CustodyError, Role};
 use crate::fs::replace;
@@ -66,8 +67,8 @@ impl ChangeKeeper {
                     Ok(NextAction::Wait(status)) => Some(status),
                     Ok(NextAction::Lead) => Some(self.lead(&approval.change, &mut attempts).await),
                     Ok(NextAction::Done) => None,
-                    Err(reason) => Some(waiting_status(
-                        reason,
+                    Err(error) => Some(waiting_status(
+                        error.to_string(),
                         "fix the error, and the change will continue automatically",
                     )),
                 };
@@ -92,7 +93,7 @@ impl ChangeKeeper {
     }
 
     /// Polls all peers, and takes the steps that this cosigner can take on its own.
-    async fn advance(&self, approval: &Approval) -> Result<NextAction, String> {
+    async fn advance(&self, approval: &Approval) -> Result<NextAction, CallError> {
         let me = self.context.me;
         let change = &approval.change;
         let mut progress = self.ask_all(Some(change)).await;
@@ -142,11 +143,7 @@ impl ChangeKeeper {
         }
 
         for chain in change.thresholds.keys() {
-            self.context
-                .shares
-                .approve_reshare(chain, &change.reshare_request(chain))
-                .await
-                .map_err(error_text)?;
+            self.context.shares.approve_reshare(chain, &change.reshare_request(chain)).await?;
         }
 
         if let Some(status) = missing_approvals(change, &new, &progress) {
@@ -190,11 +187,11 @@ impl ChangeKeeper {
         }
     }
 
-    async fn accept_machines(&self, change: &Change) -> Result<(), String> {
+    async fn accept_machines(&self, change: &Change) -> Result<(), CallError> {
         let known = self.certificates();
         let is_new = change.machines.iter().any(|machine| known.get(machine.member).is_none());
         if is_new && let Some(joining) = joining(change) {
-            reply_to_result(self.context.members.change(joining).await)?;
+            self.context.members.change(joining).await?;
         }
 
         for machine in change
@@ -211,12 +208,10 @@ impl ChangeKeeper {
             if machine.role == Role::Replaces {
                 self.move_member(member, &machine.address).await?;
             }
-            reply_to_result(
-                self.context
-                    .certificates
-                    .change(&CertificateChange::Accept { member, certificate })
-                    .await,
-            )?;
+            self.context
+                .certificates
+                .change(CertificateChange::Accept { member, certificate })
+                .await?;
         }
         Ok(())
     }
@@ -227,7 +222,7 @@ impl ChangeKeeper {
         &self,
         change: &Change,
         progress: &BTreeMap<MemberId, Progress>,
-    ) -> Result<ChangeStatus, String> {
+    ) -> Result<ChangeStatus, CallError> {
         let me = self.context.me;
         let is_accepted = progress.iter().all(|(member, peer)| *member == me || peer.accepts);
         let own = change.machine(me).map(|machine| machine.certificate);
@@ -236,19 +231,19 @@ impl ChangeKeeper {
             own.filter(|own| is_accepted && self.certificates().current(me) != Some(*own))
         {
             let switch_certificate = self.in_home(move |home| {
-                let next =
-                    read_certificate_key(&home.next_certificate_key()).map_err(error_text)?;
+                let next = read_certificate_key(&home.next_certificate_key())
+                    .map_err(CallError::failed)?;
                 let is_next = next.is_some_and(|next| next.pin() == own);
                 if is_next {
-                    use_next_certificate(home).map(|()| true).map_err(error_text)
+                    use_next_certificate(home).map(|()| true).map_err(CallError::failed)
                 } else {
                     Ok(false)
                 }
             });
             if switch_certificate.await? {
-                self.context.reloader.request(Reload::Asked).await;
+                self.context.reloader.request(Reload::Asked).await?;
             }
-            reply_to_result(self.context.reloader.outcome())?;
+            self.context.reloader.outcome()?;
         }
 
         Ok(waiting_status(
@@ -330,13 +325,16 @@ impl ChangeKeeper {
         Ok(())
     }
 
-    async fn finish(&self, Approval { change, validators, .. }: &Approval) -> Result<(), String> {
+    async fn finish(
+        &self,
+        Approval { change, validators, .. }: &Approval,
+    ) -> Result<(), CallError> {
         if change.leaving.contains(&self.context.me) {
             self.disconnect_nodes_if_removed().await;
         } else if !change.leaving.is_empty() {
             self.notify_leaving_members(change).await;
             let leaving = change.leaving.iter().copied().collect();
-            reply_to_result(self.context.members.change(MemberChange::Remove(leaving)).await)?;
+            self.context.members.change(MemberChange::Remove(leaving)).await?;
         }
 
         let validators = validators.clone();
@@ -344,7 +342,8 @@ impl ChangeKeeper {
         self.store(None).await?;
         info!("the approved change is complete");
         if has_added_nodes {
-            self.context.reloader.request(Reload::Asked).await;
+            // The reloader logs a refusal.
+            let _ = self.context.reloader.request(Reload::Asked).await;
         }
         Ok(())
     }
@@ -383,13 +382,13 @@ fn missing_approvals(
 }
 
 /// Adds node addresses to the settings of the chains that have none. Returns whether it added any.
-fn add_validators(home: &Home, validators: &Validators) -> Result<bool, String> {
+fn add_validators(home: &Home, validators: &Validators) -> Result<bool, CallError> {
     if validators.is_empty() {
         return Ok(false);
     }
 
-    let current = home.settings_text().map_err(error_text)?;
-    let settings = home.settings_in(&current, &Overrides::default()).map_err(error_text)?;
+    let current = home.settings_text()?;
+    let settings = home.settings_in(&current, &Overrides::default())?;
     let has_no_node = |chain: &ChainId| {
         settings.chains.iter().any(|configured| configured.id == *chain)
             && settings.validators.iter().all(|node| node.chain != *chain)
@@ -401,6 +400,6 @@ fn add_validators(home: &Home, validators: &Validators) -> Result<bool, String> 
     }
 
     let next = with_tables(&current, tables.trim_start());
-    home.settings_in(&next, &Overrides::default()).map_err(error_text)?;
-    replace(&home.cosigner_toml(), next.as_bytes()).map(|()| true).map_err(error_text)
+    home.settings_in(&next, &Overrides::default())?;
+    replace(&home.cosigner_toml(), next.as_bytes()).map(|()| true).map_err(CallError::failed)
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
 use zeroize::ZeroizeOnDrop;
 
-use super::{ChangeKeeper, error_text};
+use super::ChangeKeeper;
 use crate::config::{Overrides, render_cluster};
 use crate::custody::Change;
 use crate::home::{Validators, read_noise_identity, render_certificates};
@@ -47,8 +47,8 @@ impl ChangeKeeper {
         let certificates = self.certificates();
 
         let welcome = self.in_home(move |home| {
-            let list = home.cluster().map_err(error_text)?;
-            let settings = home.settings(&Overrides::default()).map_err(error_text)?;
+            let list = home.cluster()?;
+            let settings = home.settings(&Overrides::default())?;
             let validators = settings
                 .validators
                 .iter()
@@ -77,8 +77,10 @@ pub fn ask_for_welcomes(
 ) -> Result<BTreeMap<MemberId, Result<Welcome, String>>, String> {
     let channels = command_channels(list, me, identity, Certificates::from_cluster(list))?;
     let ask = async |member| {
-        let reply =
-            channels.make_shares(member, WELCOME.to_vec(), PEER_TIMEOUT).await.map_err(error_text);
+        let reply = channels
+            .call_peer(member, WELCOME.to_vec(), PEER_TIMEOUT)
+            .await
+            .map_err(|error| error.to_string());
         let unknown = || format!("cosigner {member} has not approved this machine");
         (
             member,
@@ -88,7 +90,8 @@ pub fn ask_for_welcomes(
         )
     };
 
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(error_text)?;
+    let runtime =
+        Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
     let welcomes =
         runtime.block_on(async { join_all(channels.others().into_iter().map(ask)).await });
     Ok(welcomes.into_iter().collect())

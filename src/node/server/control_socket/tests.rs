@@ -1,19 +1,19 @@
 //! Tests of the control socket, on a cosigner that has not started Raft yet.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::*;
 use crate::history::History;
-use crate::node::ask_cosigner;
 use crate::node::chain_check::ChainChecker;
+use crate::node::control::ask_cosigner;
 use crate::node::key_state::activation::BeginKeeper;
 use crate::node::key_state::chain_actions::ChainActions;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
+use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::status::explainer::{Explainer, HistoryResponder};
 use crate::protocol::Certificates;
 use crate::rollback::membership;
@@ -42,10 +42,10 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     let reloader =
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
 
-    let checker = ChainChecker::start(me, std::iter::empty(), &events, None);
-    let begins = BeginKeeper::start(me, home, [].iter(), &events, &checker, None);
-    let actions =
-        Arc::new(ChainActions::new(me, home, &events, None, &reloader, &begins, &checker));
+    let peers = PeerCaller { me, channels: None, events: events.clone() };
+    let checker = ChainChecker::start(std::iter::empty(), &peers);
+    let begins = BeginKeeper::start(home, [].iter(), &checker, &peers);
+    let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker));
     let keepers = Keepers {
         certificates: Some(certificates),
         ..Keepers::standalone(begins, checker, actions, reloader)
@@ -73,9 +73,9 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
 }
 
 /// Sends a request in the way that a command does.
-async fn ask(home: &Home) -> io::Result<ControlReply> {
+async fn ask(home: &Home) -> Result<Leadership, CallError> {
     let home = home.clone();
-    let request = ControlRequest::LeaderTransfer { to: None };
+    let request = TransferLeadership { to: None };
     tokio::task::spawn_blocking(move || ask_cosigner(&home, &request)).await.unwrap()
 }
 
@@ -83,20 +83,23 @@ async fn connect(home: &Home) -> UnixStream {
     UnixStream::connect(ShortSocketPath::new(&home.control_socket()).unwrap().path()).await.unwrap()
 }
 
-fn is_expected_reply(reply: io::Result<ControlReply>) -> bool {
-    matches!(reply, Ok(ControlReply::Failed { why }) if why.contains("/readyz"))
+fn is_expected_reply(reply: Result<Leadership, CallError>) -> bool {
+    matches!(reply, Err(CallError::Failed(why)) if why.contains("/readyz"))
 }
 
 #[tokio::test]
 async fn control_socket_is_private_supports_long_paths_and_is_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let home = home(dir.path(), &"deep".repeat(40));
-    assert_eq!(ask(&home).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert!(matches!(ask(&home).await, Err(CallError::NoAnswer(io::ErrorKind::NotFound, _))));
 
     // Leave a stale socket behind, as a killed process does.
     let short_path = ShortSocketPath::new(&home.control_socket()).unwrap();
     drop(std::os::unix::net::UnixListener::bind(short_path.path()).unwrap());
-    assert_eq!(ask(&home).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    assert!(matches!(
+        ask(&home).await,
+        Err(CallError::NoAnswer(io::ErrorKind::ConnectionRefused, _))
+    ));
 
     let socket = open(dir.path(), &home);
     let mode = fs::metadata(home.control_socket()).unwrap().permissions().mode();
@@ -126,8 +129,11 @@ async fn control_socket_rejects_invalid_requests_and_tolerates_idle_clients() {
         let mut reply = String::new();
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.read_to_string(&mut reply).await.unwrap();
-        let reply: ControlReply = serde_json::from_str(&reply).unwrap();
-        assert!(matches!(reply, ControlReply::Rejected { .. }), "{request}: {reply:?}");
+        let reply = crate::call::decode_reply::<TransferLeadership>(reply.as_bytes());
+        assert!(
+            matches!(reply, Err(CallError::Rejected(_) | CallError::Unsupported)),
+            "{request}: {reply:?}"
+        );
     }
 
     let mut silent = Vec::new();

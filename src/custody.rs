@@ -29,6 +29,7 @@ mod error;
 mod holders;
 mod last_signed;
 mod member;
+mod proposal;
 mod secret;
 
 pub use adopt::{Adoption, ImportExtras, PublicShard, Shard, SigningHistory};
@@ -43,6 +44,7 @@ pub use error::CustodyError;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};
+pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 

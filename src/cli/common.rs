@@ -1,5 +1,6 @@
 //! What several commands share: errors, prompts, flags, and clients of the running cosigner.
 
+pub(super) mod approval;
 pub(super) mod chain_table;
 pub(super) mod failure;
 pub(super) mod network;

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Bytes, LastSigned};
+use super::{Action, Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use crate::watermark::{
     InactiveReason, Mark, PeerReport, Record, Stored, highest, is_floor, merge,
@@ -339,9 +339,18 @@ impl ApprovedStates {
         }
     }
 
-    /// Withdraws the approvals of chains that are not active here. Returns whether there were any.
-    pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> bool {
-        self.0.extract_if(.., |chain, _| !has_begun(chain)).count() > 0
+    /// The approvals that can still activate a key.
+    pub fn actions(&self) -> Vec<Action> {
+        let unused = self.0.iter().filter(|(_, approval)| !approval.is_used);
+        unused
+            .map(|(chain, approval)| Action::Activate(chain.clone(), approval.last.clone()))
+            .collect()
+    }
+
+    /// Withdraws the approvals of chains that are not active here, and returns them.
+    pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> Vec<Action> {
+        let withdrawn = self.0.extract_if(.., |chain, _| !has_begun(chain));
+        withdrawn.map(|(chain, approval)| Action::Activate(chain, approval.last)).collect()
     }
 
     /// Withdraws an unused approval if the old signer has voted after it. Returns whether it was

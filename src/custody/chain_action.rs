@@ -11,10 +11,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::types::{ChainId, Hrs, MemberId, name_members};
 use crate::watermark::KeyState;
@@ -40,10 +41,17 @@ pub enum ChainAction {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainProposal {
-    /// Random, so that an approval never counts for a later proposal of the same action.
+    /// Differs from those of executed proposals, so that an approval never counts twice. See
+    /// [`HolderReports::proposal`].
     pub id: u64,
     pub chain: ChainId,
     pub action: ChainAction,
+}
+
+impl ChainProposal {
+    pub fn is_same_action(&self, other: &Self) -> bool {
+        self.chain == other.chain && self.action == other.action
+    }
 }
 
 /// The proposals that the local operator has approved, and those that this process has executed.
@@ -58,7 +66,9 @@ pub struct ChainApprovals {
 
 impl ChainApprovals {
     pub fn approve(&mut self, proposal: ChainProposal, now: Instant) {
-        self.approved.insert(proposal.chain.clone(), (proposal, now + APPROVAL_TIMEOUT));
+        let is_applied = self.applied(&proposal.chain) == Some(&proposal);
+        let lifetime = if is_applied { GRACE_PERIOD } else { APPROVAL_TIMEOUT };
+        self.approved.insert(proposal.chain.clone(), (proposal, now + lifetime));
     }
 
     pub fn approved(&self, chain: &ChainId, now: Instant) -> Option<&ChainProposal> {
@@ -86,16 +96,29 @@ impl ChainApprovals {
         open
     }
 
+    /// Drops the open approval for a chain if its goal holds, so that it cannot count later.
+    pub fn drop_if_reached(&mut self, chain: &ChainId, holders: &HolderReports, now: Instant) {
+        let is_needless =
+            |open: &ChainProposal| open.chain == *chain && holders.has_reached(open.action);
+        if self.open(now).iter().any(is_needless) {
+            self.approved.remove(chain);
+        }
+    }
+
     /// Returns whether to execute a proposal now, given the holders' approvals, and records it as
-    /// executed. A repeated call returns `false`.
+    /// executed. A repeated call returns `false`, except for a pause: cosigners that complete it at
+    /// the same moment may choose different ceilings, and all holders must end with the lowest.
     pub fn take(
         &mut self,
         proposal: &ChainProposal,
         holders: &HolderReports,
         now: Instant,
     ) -> bool {
-        if !holders.is_agreed(proposal) || self.applied(&proposal.chain) == Some(proposal) {
+        if !holders.is_agreed(proposal) {
             return false;
+        }
+        if self.applied(&proposal.chain) == Some(proposal) {
+            return proposal.action == ChainAction::Pause(None);
         }
 
         self.applied.insert(proposal.chain.clone(), proposal.clone());
@@ -163,6 +186,12 @@ pub struct HolderReport {
     pub applied: Option<u64>,
 }
 
+impl HolderReport {
+    pub fn is_paused(&self) -> bool {
+        self.state == HolderState::Active && self.ceiling.is_some()
+    }
+}
+
 /// The state of a chain's key on all its holders.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderReports {
@@ -216,6 +245,47 @@ impl HolderReports {
             .filter(|(_, report)| report.is_none())
             .map(|(member, _)| *member)
             .collect()
+    }
+
+    /// The proposal for an action. Cosigners that propose it at the same moment get the same one,
+    /// because its ID follows from the action and from the proposals that were executed last.
+    pub fn proposal(&self, chain: &ChainId, action: ChainAction) -> ChainProposal {
+        let executed: BTreeSet<u64> = self.reports().filter_map(|report| report.applied).collect();
+        let hash =
+            Sha256::digest(serde_json::to_vec(&(chain, action, executed)).unwrap_or_default());
+        let id = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
+        let new = ChainProposal { id, chain: chain.clone(), action };
+
+        // An unfinished proposal may have another ID, for example from an earlier release.
+        let approved = self.reports().filter_map(|report| report.approved.as_ref());
+        let unfinished =
+            approved.filter(|known| known.is_same_action(&new) && !self.have_all_applied(known));
+        unfinished.min_by_key(|known| known.id).cloned().unwrap_or(new)
+    }
+
+    pub fn have_all_applied(&self, proposal: &ChainProposal) -> bool {
+        self.reports().all(|report| report.applied == Some(proposal.id))
+    }
+
+    /// The ceiling of a pause without a height. It allows one more height, which may begin before
+    /// all holders have the ceiling, but never exceeds an existing ceiling.
+    pub fn default_ceiling(&self) -> i64 {
+        let next = self.highest().map_or(0, |hrs| hrs.height.get()).saturating_add(1);
+        self.reports().filter_map(|report| report.ceiling).fold(next, i64::min)
+    }
+
+    /// Whether the action would change nothing on the holders that have answered.
+    pub fn has_reached(&self, action: ChainAction) -> bool {
+        match action {
+            ChainAction::Pause(height) => {
+                let ceiling = height.unwrap_or_else(|| self.default_ceiling());
+                self.reports().all(|report| report.ceiling == Some(ceiling))
+            }
+            ChainAction::Resume(_) => !self.reports().any(HolderReport::is_paused),
+            ChainAction::Export => self.final_state().is_ok(),
+            // The settings show this, not the key.
+            ChainAction::Remove => false,
+        }
     }
 
     pub fn approvers(&self, proposal: &ChainProposal) -> Vec<MemberId> {

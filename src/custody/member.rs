@@ -203,6 +203,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
         lock(&self.approvals).clear();
     }
 
+    /// The chains for which the local operator wants other holders or another threshold.
+    pub fn approved_reshares(&self) -> Vec<ChainId> {
+        let approvals = lock(&self.approvals);
+        let changing =
+            approvals.iter().filter(|(_, approval)| approval.request != ReshareRequest::default());
+        changing.map(|(chain, _)| chain.clone()).collect()
+    }
+
     pub const fn vault(&self) -> &V {
         &self.vault
     }

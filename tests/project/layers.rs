@@ -20,6 +20,7 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "key_state",
             "membership",
             "keepers",
+            "proposals",
             "status",
             "server",
             "signals",

@@ -20,17 +20,17 @@ use std::path::PathBuf;
 
 use crate::call::CallError;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
-use crate::cli::common::prompt::is_confirmed;
+use crate::cli::chains::chain::proposal::reports;
+use crate::cli::common::approval::confirm;
 use crate::cli::common::rpc::{ChainRpc, UrlParser, run_requests};
-use crate::cli::common::running::{ask, ask_with_hint, request_failure};
+use crate::cli::common::running::{ask_with_hint, request_failure};
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
 use crate::cli::{Failure, note, print};
-use crate::custody::{AbortCheck, LastSigned, StaleStateError};
+use crate::custody::{AbortCheck, Action, HolderState, LastSigned, StaleStateError};
 use crate::home::{Home, consensus_keys};
 use crate::node::control::{
-    Activation, ActivationProgress, ApproveActivation, CutoverRpc, ShowActivation,
-    ShowActivationOf, WatchCutover, ask_cosigner,
+    Activation, ActivationProgress, ApproveActivation, CutoverRpc, WatchCutover, ask_cosigner,
 };
 use crate::rpc::RpcUrl;
 use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb, name_members};
@@ -204,42 +204,25 @@ pub(in crate::cli) fn chosen_key(
     Ok((chain.clone(), key.clone()))
 }
 
-/// Approves the state that a peer has already approved. Returns whether there was such a state.
+/// Approves the state that a peer has already approved.
 pub(in crate::cli) fn approve_proposed(
     home: &Home,
-    only: Option<&ChainId>,
+    chain: &ChainId,
+    last: LastSigned,
     yes: bool,
-) -> Result<bool, Failure> {
-    let activation = match only {
-        Some(chain) => ask(home, &ShowActivationOf(chain.clone()))?,
-        None => ask(home, &ShowActivation)?,
-    };
-    let Activation::InProgress(ActivationProgress {
-        chain, last, by, has_begun, unresponsive, ..
-    }) = activation
-    else {
-        return Ok(false);
-    };
-
-    note(format_args!(
-        "{} approved activating the key of chain {chain}",
-        members_and_verb(&by, "has", "have")
-    ));
-    warn_of_unresponsive(&unresponsive);
-
-    let (chain, key) = chosen_key(home, Some(&chain))?;
+) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, Some(chain))?;
     // If peers are already signing, the later votes on the chain are the cluster's own.
-    let rpc_to_watch = if has_begun {
+    let (holders, _) = reports(home, &chain)?;
+    let active = holders.members(|report| report.state == HolderState::Active);
+    let rpc_to_watch = if active.len() >= holders.threshold.into() {
         None
     } else {
-        check_chain(
-            ChainRpc::find(home, &chain, &key, &[])?.as_ref(),
-            last.hrs,
-            Options::default(),
-        )?
+        let rpc = ChainRpc::find(home, &chain, &key, &[])?;
+        check_chain(rpc.as_ref(), last.hrs, Options::default())?
     };
 
-    approve(home, chain, &key, last, rpc_to_watch, yes).map(|_| true)
+    approve(home, chain, &key, last, rpc_to_watch, yes).map(drop)
 }
 
 /// Asks the operator to confirm `last` unless `yes` is set, and sends the approval to the running
@@ -252,28 +235,8 @@ fn approve(
     rpc_to_watch: Option<CutoverRpc>,
     yes: bool,
 ) -> Result<Vec<MemberId>, Failure> {
-    if is_floor(last.hrs) {
-        note(format_args!(
-            "  chain {chain}: signing will be allowed above height {}",
-            last.hrs.height
-        ))
-    } else {
-        note(format_args!(
-            "  chain {chain}: signing will be allowed after {} (height/round/step)",
-            last.hrs
-        ))
-    }
     warn_of_ceiling(home, &chain, key);
-
-    if !yes
-        && !is_confirmed(
-            "The validator can double-sign if the old signer has signed anything later, or ever \
-             starts again.\n\
-             Is the old signer stopped and disabled, with nothing signed after this point?",
-        )?
-    {
-        return Err(Failure::refused("nothing was approved"));
-    }
+    confirm(home, &Action::Activate(chain.clone(), last.clone()), yes)?;
 
     keep_watching(home, &chain, rpc_to_watch)?;
     let request = ApproveActivation(chain, last);
@@ -352,7 +315,7 @@ fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
     )))
 }
 
-fn warn_of_unresponsive(unresponsive: &[MemberId]) {
+pub(in crate::cli) fn warn_of_unresponsive(unresponsive: &[MemberId]) {
     if !unresponsive.is_empty() {
         note(format_args!(
             "WARNING: {} not responding. If a later state was submitted there, this state is \

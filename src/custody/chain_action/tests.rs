@@ -113,3 +113,34 @@ fn final_state_is_the_highest_and_requires_all_holders_handed_over() {
     let all_changing = two_of_three([None; 3].map(with_setup));
     assert_eq!(all_changing.final_state(), Err(ExportError::SharesChanging));
 }
+
+#[test]
+fn simultaneous_proposals_are_one_and_differ_from_executed_ones() {
+    let chain = ChainId::new("c").unwrap();
+    let pause = ChainAction::Pause(None);
+    let idle = report(HolderState::Active, 5);
+    let first = approving([None; 3]).proposal(&chain, pause);
+    let later_height = Some(report(HolderState::Active, 6));
+    assert_eq!(two_of_three([later_height, None, None]).proposal(&chain, pause), first);
+
+    let executed = HolderReport { applied: Some(first.id), approved: Some(first.clone()), ..idle };
+    let after = two_of_three([(); 3].map(|()| Some(executed.clone())));
+    assert_ne!(after.proposal(&chain, pause), first);
+
+    let random = proposal(u64::MAX, pause);
+    assert_eq!(approving([None, Some(&random), None]).proposal(&chain, pause), random);
+}
+
+#[test]
+fn approval_is_dropped_once_its_goal_holds() {
+    let resume = proposal(1, ChainAction::Resume(None));
+    let paused = HolderReport { ceiling: Some(6), ..report(HolderState::Active, 5) };
+    let mut approvals = ChainApprovals::default();
+    let now = Instant::now();
+    approvals.approve(resume.clone(), now);
+
+    approvals.drop_if_reached(&resume.chain, &two_of_three([Some(paused), None, None]), now);
+    assert_eq!(approvals.open(now).len(), 1);
+    approvals.drop_if_reached(&resume.chain, &approving([None; 3]), now);
+    assert_eq!(approvals.open(now), []);
+}

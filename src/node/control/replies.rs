@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::custody::{AbortCheck, Bytes, Change, HolderReports, LastSigned};
+use crate::custody::{AbortCheck, Action, Bytes, HolderReports, LastSigned};
 use crate::types::{ChainId, MemberId};
 
 /// The requested state is now in effect.
@@ -32,13 +32,6 @@ pub enum Leadership {
 pub struct LeaderAddress {
     pub member: u16,
     pub address: String,
-}
-
-/// The change that these members have approved.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProposedChange {
-    pub change: Change,
-    pub by: Vec<MemberId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,13 +77,11 @@ impl ActivationProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Withdrawal {
-    /// Whether an approval was withdrawn.
-    pub changed: bool,
+    pub withdrawn: Vec<Action>,
     /// The chains whose keys are inactive here, or for which the local operator had approved a
     /// state.
     pub concerned: BTreeSet<ChainId>,
     /// For each served chain, whether its old signer may resume.
-    #[serde(rename = "ways_back")]
     pub abort_checks: BTreeMap<ChainId, AbortCheck>,
 }
 

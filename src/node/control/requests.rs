@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::replies::{
-    Activation, ChainReports, Changed, DrainProgress, KeyReports, Leadership, ProposedChange,
-    ReloadProgress, ShareProgress, Withdrawal,
+    Activation, ChainReports, Changed, DrainProgress, KeyReports, Leadership, ReloadProgress,
+    ShareProgress, Withdrawal,
 };
 use crate::call::call;
-use crate::custody::{ChainProposal, Change, LastSigned, Shard};
+use crate::custody::{ChainProposal, Change, LastSigned, Pending, Shard};
 use crate::home::MemberChange;
 use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
@@ -87,27 +87,18 @@ impl CertificateChange {
 pub struct AnnounceAddress(pub String);
 call!(AnnounceAddress: "change.address" => Changed: "changed");
 
-/// Show the membership change that is waiting for approvals.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShowChange;
-call!(ShowChange: "change.show" => ProposedChange: "proposed");
+pub struct ListProposals;
+call!(ListProposals: "proposals" => Vec<Pending>: "proposals");
+
+/// Withdraw all approvals of this cosigner.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Withdraw;
+call!(Withdraw: "withdraw" => Withdrawal: "withdrawn");
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApproveChange(pub Change);
 call!(ApproveChange: "change.approve" => Changed: "changed");
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WithdrawChange;
-call!(WithdrawChange: "change.withdraw" => Changed: "changed");
-
-/// Show the state that peers have approved for a key that is inactive here.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShowActivation;
-call!(ShowActivation: "begin.show" => Activation);
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShowActivationOf(pub ChainId);
-call!(ShowActivationOf: "begin.show_chain" => Activation);
 
 /// Keep checking the approved state against this RPC until the key is activated. `None` ends the
 /// check.
@@ -132,10 +123,6 @@ pub struct CutoverRpc {
 pub struct ApproveActivation(pub ChainId, pub LastSigned);
 call!(ApproveActivation: "begin.approve" => Activation);
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WithdrawActivations;
-call!(WithdrawActivations: "begin.withdraw" => Withdrawal: "withdrawn");
-
 /// Resume a suspended key on all its holders.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -150,18 +137,9 @@ call!(Resume: "resume" => KeyReports: "keys");
 pub struct ReportChain(pub ChainId);
 call!(ReportChain: "chain.report" => ChainReports: "chain.reports");
 
-/// List the chain actions that are waiting for approvals on the peers.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ShowActions;
-call!(ShowActions: "chain.proposals" => Vec<ChainProposal>: "chain.proposals");
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApproveAction(pub ChainProposal);
 call!(ApproveAction: "chain.approve" => ChainReports: "chain.reports");
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WithdrawActions;
-call!(WithdrawActions: "chain.withdraw" => Vec<ChainProposal>: "chain.proposals");
 
 /// Remove the chain from the settings of each holder that permits it. The reply has each holder
 /// with the error that prevented this, if any.

@@ -27,7 +27,9 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
 use crate::call::CallError;
-use crate::custody::{AbortCheck, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState};
+use crate::custody::{
+    AbortCheck, Action, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, Pending,
+};
 use crate::fs::sync;
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
@@ -37,7 +39,6 @@ use crate::node::control::{
 use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
 use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains};
-use crate::ops::PendingAction;
 use crate::signing::{ChainSnapshot, InitialChainState, Input};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record, file_name, peek};
@@ -77,8 +78,8 @@ pub(in crate::node) struct BeginKeeper {
     /// The highest [`Caller::number`] of a withdrawal. Used only under the lock of `approved`.
     withdrawn_by: AtomicU64,
     approval_added: Notify,
-    /// The inactive chains for which the operator of this cosigner has approved a state.
-    approved_inactive: watch::Sender<Vec<ChainId>>,
+    /// A copy of the unused approvals, which the status reads without waiting for `approved`.
+    approved_inactive: watch::Sender<Vec<Action>>,
     /// The chains whose nodes are not dialled yet, because a node could accept this cosigner in
     /// place of the old signer.
     pub(in crate::node) not_dialled: watch::Sender<BTreeSet<ChainId>>,
@@ -164,10 +165,7 @@ impl BeginKeeper {
                 }
             }
 
-            let approved = self.approved.lock().await;
-            let approved_inactive = chains.keys().filter(|chain| approved.unused(chain).is_some());
-            self.approved_inactive.send_replace(approved_inactive.cloned().collect());
-            drop(approved);
+            self.approved_inactive.send_replace(self.approved.lock().await.actions());
 
             let needs_polling =
                 chains.values().any(is_inactive) || !self.not_dialled.borrow().is_empty();
@@ -184,18 +182,8 @@ impl BeginKeeper {
         self.approved.lock().await.unused(chain).is_some()
     }
 
-    pub(in crate::node) fn pending(&self) -> Vec<PendingAction> {
-        let action = |chain: &ChainId| PendingAction {
-            chain_id: Some(chain.to_string()),
-            text: format!(
-                "`cosigner begin` is approved for chain {chain}, and the key is not active yet"
-            ),
-            remedy:
-                "run `cosigner approve` on the other cosigners. If enough have already approved, \
-                 check the log"
-                    .to_owned(),
-        };
-        self.approved_inactive.borrow().iter().map(action).collect()
+    pub(in crate::node) fn approvals(&self) -> Vec<Action> {
+        self.approved_inactive.borrow().clone()
     }
 
     /// Asks the engine to activate an inactive key if enough holders have approved, and otherwise
@@ -304,24 +292,18 @@ impl BeginKeeper {
         Some(approved.reply(chain, *self.keys.get(chain)?, own.record?, own.unable.is_none()))
     }
 
-    /// Reports the highest state that a peer has approved, for the first chain that has one.
-    pub(in crate::node) async fn show(
-        &self,
-        only: Option<ChainId>,
-    ) -> Result<Activation, CallError> {
-        let only = only.as_ref();
-        let chains = proven_chains(&self.events).await.into_iter().flatten();
-        for (chain, own) in
-            chains.filter(|(chain, own)| is_inactive(own) && only.is_none_or(|only| only == chain))
-        {
+    /// The highest state that a peer has approved, for each key that is inactive here.
+    pub(in crate::node) async fn proposals(&self) -> Vec<Pending> {
+        let proposal = async |(chain, own): (ChainId, ChainSnapshot)| {
             let replies = self.ask_holders(&chain, &own).await;
-            if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
-                return Ok(Activation::InProgress(
-                    self.activation_progress(chain, last, &own, &replies),
-                ));
-            }
-        }
-        Ok(Activation::Unneeded(Changed { changed: false }))
+            let last = replies.highest_approved(own.record.as_ref())?.clone();
+            let ActivationProgress { chain, last, by, unresponsive, .. } =
+                self.activation_progress(chain, last, &own, &replies);
+            Some(Pending { action: Action::Activate(chain, last), by, unresponsive, problem: None })
+        };
+        let mut chains = proven_chains(&self.events).await.unwrap_or_default();
+        chains.retain(|_, own| is_inactive(own));
+        join_all(chains.into_iter().map(proposal)).await.into_iter().flatten().collect()
     }
 
     /// Records the local operator's approval of `last` as the old signer's final state.
@@ -490,10 +472,7 @@ impl BeginKeeper {
 
     /// Withdraws the approvals of keys that are still inactive here. Only then does it check
     /// whether each old signer may resume.
-    pub(in crate::node) async fn withdraw(
-        &self,
-        caller: &Caller<'_>,
-    ) -> Result<Withdrawal, CallError> {
+    pub(in crate::node) async fn withdraw(&self, caller: &Caller<'_>) -> Withdrawal {
         let mut approved = self.approved.lock().await;
         self.withdrawn_by.fetch_max(caller.number, Ordering::Relaxed);
 
@@ -501,14 +480,15 @@ impl BeginKeeper {
         let is_active = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
         let mut cutover_chains = approved.chains();
         cutover_chains.extend(self.keys.keys().filter(|chain| !is_active(chain)).cloned());
-        let changed = approved.withdraw(is_active);
+        let withdrawn = approved.withdraw(is_active);
+        self.approved_inactive.send_replace(approved.actions());
         drop(approved);
 
         let check_abort = async |chain: &ChainId| {
             (chain.clone(), self.check_abort(chain, chains.get(chain)).await)
         };
         let abort_checks = join_all(self.keys.keys().map(check_abort)).await.into_iter().collect();
-        Ok(Withdrawal { changed, concerned: cutover_chains, abort_checks })
+        Withdrawal { withdrawn, concerned: cutover_chains, abort_checks }
     }
 
     /// Asks the holders whether the chain's old signer may resume.

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use crate::call::CallError;
 use crate::custody::{
-    Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports,
+    Action, Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports, Pending,
 };
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
@@ -32,7 +32,6 @@ use crate::node::key_state::activation::BeginKeeper;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
-use crate::ops::PendingAction;
 use crate::raft::Raft;
 use crate::signing::{ChainSnapshot, Input};
 use crate::types::{ChainId, Height, MemberId};
@@ -106,7 +105,7 @@ impl ChainActions {
         &self,
         _: OpenProposals,
     ) -> Result<Vec<ChainProposal>, CallError> {
-        Ok(self.approvals().open(Instant::now()))
+        Ok(self.open())
     }
 
     pub(in crate::node) async fn apply_proposal(
@@ -116,30 +115,13 @@ impl ChainActions {
         Ok(self.apply(&proposal, ceiling).await.is_ok())
     }
 
-    pub(in crate::node) fn withdraw(&self) -> Vec<ChainProposal> {
-        self.approvals().withdraw(Instant::now())
+    pub(in crate::node) fn withdraw(&self) {
+        self.approvals().withdraw(Instant::now());
     }
 
-    pub(in crate::node) fn pending(&self) -> Vec<PendingAction> {
-        let pending = |ChainProposal { chain, action, .. }| {
-            let command = match action {
-                ChainAction::Pause(_) => "pause",
-                ChainAction::Resume(_) => "resume",
-                ChainAction::Export => "export",
-                ChainAction::Remove => "remove",
-            };
-            PendingAction {
-                chain_id: Some(chain.to_string()),
-                text: format!(
-                    "`cosigner chain {command}` of chain {chain} is waiting for approvals"
-                ),
-                remedy: "run `cosigner approve` on the other cosigners. To cancel, run `cosigner \
-                     approve --withdraw` on the cosigner that approved it"
-                    .to_owned(),
-            }
-        };
-
-        self.approvals().open(Instant::now()).into_iter().map(pending).collect()
+    /// This cosigner's approvals that are waiting for other operators.
+    pub(in crate::node) fn open(&self) -> Vec<ChainProposal> {
+        self.approvals().open(Instant::now())
     }
 
     /// Stores the approval. If it is the last one needed, all holders apply the proposal.
@@ -153,8 +135,7 @@ impl ChainActions {
             return Ok(());
         }
 
-        // Allow one more height, because it may begin before all holders have the ceiling.
-        let ceiling = holders.highest().map_or(0, |hrs| hrs.height.get()).saturating_add(1);
+        let ceiling = holders.default_ceiling();
         let call = ApplyProposal(proposal.clone(), ceiling);
         let members: Vec<_> = holders.holders.iter().map(|(member, _)| *member).collect();
 
@@ -194,9 +175,11 @@ impl ChainActions {
     }
 
     /// The proposals that are waiting for approvals on the peers.
-    pub(in crate::node) async fn proposals(&self) -> Result<Vec<ChainProposal>, CallError> {
+    pub(in crate::node) async fn proposals(&self) -> Vec<Pending> {
         let open = self.peers.ask_all(self.peers.others(), &OpenProposals).await;
-        Ok(open.into_values().flatten().collect())
+        Pending::from_approvals(open.into_iter().flat_map(|(member, proposals)| {
+            proposals.into_iter().map(move |proposal| (member, Action::Chain(proposal)))
+        }))
     }
 
     /// Collects the holders' reports, and adds the newest signature that Raft has replicated.
@@ -207,6 +190,7 @@ impl ChainActions {
         chains: &BTreeMap<ChainId, KeyFacts>,
     ) -> Result<ChainReports, CallError> {
         let holders = self.reports(&chain).await?;
+        self.approvals().drop_if_reached(&chain, &holders, Instant::now());
 
         let raft = raft.borrow().clone();
         let replicated = raft

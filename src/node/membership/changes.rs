@@ -19,7 +19,6 @@ mod mistakes;
 mod steps;
 mod welcome;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -28,12 +27,12 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::call::CallError;
-use crate::custody::{Change, Machine, Role, Roster};
+use crate::custody::{Action, Change, Machine, Pending, Role, Roster};
 use crate::home::{
     Approval, Home, MemberChange, NewMember, Validators, read_approval, without_ended_whole_keys,
     write_approval,
 };
-use crate::node::control::{ApproveChange, CertificateChange, Changed, ProposedChange};
+use crate::node::control::{ApproveChange, CertificateChange, Changed};
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::members::MemberListUpdater;
@@ -42,7 +41,7 @@ use crate::node::shares::maker::ShareMaker;
 use crate::ops::ChangeStatus;
 use crate::protocol::Certificates;
 use crate::signing::Start;
-use crate::types::{Cluster, ClusterKey, MemberId, name_members};
+use crate::types::{Cluster, ClusterKey, MemberId};
 use crate::validator::Control;
 use crate::watermark::{KeyState, peek};
 pub(in crate::node) use calls::{Leave, Moved, ShowProgress};
@@ -204,47 +203,22 @@ impl ChangeKeeper {
         self.is_removed.load(Ordering::SeqCst)
     }
 
-    /// Reports the change that this cosigner or its peers have approved. Fails unless there is
-    /// exactly one valid change.
-    pub(in crate::node) async fn show(&self) -> Result<ProposedChange, CallError> {
+    /// The changes that this cosigner or its peers have approved.
+    pub(in crate::node) async fn proposals(&self) -> Vec<Pending> {
         let own = self.change().map(|change| (self.context.me, change));
-        let others = self
-            .ask_all(None)
-            .await
-            .into_iter()
-            .filter_map(|(member, progress)| Some((member, progress.approved?)));
+        let others = self.ask_all(None).await.into_iter();
+        let others = others.filter_map(|(member, progress)| Some((member, progress.approved?)));
+        let approvals = own.into_iter().chain(others);
 
-        let mut valid: Vec<(Change, Vec<MemberId>)> = Vec::new();
-        let mut invalid = BTreeMap::new();
-        for (member, change) in own.into_iter().chain(others) {
-            match (valid.iter_mut().find(|(known, _)| *known == change), self.check(&change).await)
-            {
-                (Some((_, by)), _) => by.push(member),
-                (None, Ok(())) => valid.push((change, vec![member])),
-                (None, Err(reason)) => drop(invalid.insert(member, reason)),
+        let mut all = Pending::from_approvals(
+            approvals.map(|(member, change)| (member, Action::Membership(change))),
+        );
+        for pending in &mut all {
+            if let Action::Membership(change) = &pending.action {
+                pending.problem = self.check(change).await.err().map(|error| error.to_string());
             }
         }
-
-        match (valid.as_slice(), invalid.first_key_value()) {
-            ([(change, by)], _) => Ok(ProposedChange { change: change.clone(), by: by.clone() }),
-            ([], Some((member, reason))) => Err(CallError::Rejected(format!(
-                "the change approved by cosigner {member} is not valid on this cosigner: {reason}"
-            ))),
-            ([], None) => Err(CallError::rejected(
-                "nothing to approve: no reachable cosigner has a pending proposal. Start one \
-                     with `cosigner propose` or `cosigner begin`",
-            )),
-            (several, _) => {
-                let by: Vec<String> =
-                    several.iter().map(|(_, by)| format!("one by {}", name_members(by))).collect();
-                Err(CallError::Rejected(format!(
-                    "different changes are approved: {}. Run `cosigner approve --withdraw` on the \
-                     cosigners that approved the wrong one, or repeat the correct `cosigner \
-                     propose` command on this cosigner",
-                    by.join(", ")
-                )))
-            }
-        }
+        all
     }
 
     pub(in crate::node) async fn approve(
@@ -276,10 +250,10 @@ impl ChangeKeeper {
         Ok(Changed { changed })
     }
 
-    pub(in crate::node) async fn withdraw(&self) -> Result<Changed, CallError> {
+    pub(in crate::node) async fn withdraw(&self) -> Result<(), CallError> {
         let _acting = self.acting.lock().await;
         let Some(change) = self.change() else {
-            return Ok(Changed { changed: false });
+            return Ok(());
         };
 
         // Cancel the change's unused certificates. A replacement machine that stayed accepted would
@@ -292,7 +266,7 @@ impl ChangeKeeper {
             self.context.certificates.change(CertificateChange::Cancel { member }).await?;
         }
 
-        self.store(None).await.map(|()| Changed { changed: true })
+        self.store(None).await
     }
 
     /// Stores or clears the approval. The caller must hold `acting`.
@@ -312,7 +286,7 @@ impl ChangeKeeper {
         Ok(())
     }
 
-    fn change(&self) -> Option<Change> {
+    pub(in crate::node) fn change(&self) -> Option<Change> {
         self.approval.borrow().as_ref().map(|approval| approval.change.clone())
     }
 

@@ -27,11 +27,9 @@ use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::node::control::{
     AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, Caller, CertificateChange,
-    Drain, DrainProgress, GenerateKey, LeaderAddress, Leadership, MAX_REQUEST_BYTES,
+    Drain, DrainProgress, GenerateKey, LeaderAddress, Leadership, ListProposals, MAX_REQUEST_BYTES,
     REQUEST_TIMEOUT, Reload, RemoveChain, ReportChain, Reshare, Resume, ShareProgress,
-    ShortSocketPath, ShowActions, ShowActivation, ShowActivationOf, ShowChange, ShowReload,
-    TAG_GROUPS, TransferLeadership, WatchCutover, WithdrawActions, WithdrawActivations,
-    WithdrawChange,
+    ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, WatchCutover, Withdraw,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
@@ -254,30 +252,22 @@ impl ControlHandler {
             Reload::TAG => reply(call, |call: Reload| reloader.request(call)).await,
             ShowReload::TAG => reply(call, |ShowReload| ready(reloader.outcome())).await,
 
-            ShowActivation::TAG => reply(call, |ShowActivation| begins.show(None)).await,
-            ShowActivationOf::TAG => {
-                reply(call, |ShowActivationOf(chain)| begins.show(Some(chain))).await
-            }
+            ListProposals::TAG => reply(call, |ListProposals| self.keepers.proposals()).await,
+            Withdraw::TAG => reply(call, |Withdraw| self.keepers.withdraw(caller)).await,
+
             WatchCutover::TAG => reply(call, |call: WatchCutover| begins.watch(call)).await,
             ApproveActivation::TAG => reply(call, |call| begins.approve(call, caller)).await,
-            WithdrawActivations::TAG => {
-                reply(call, |WithdrawActivations| begins.withdraw(caller)).await
-            }
             Resume::TAG => reply(call, |call| checker.resume_on_all(call)).await,
 
             ReportChain::TAG => {
                 reply(call, |ReportChain(chain)| actions.full_reports(chain, raft, chains)).await
             }
-            ShowActions::TAG => reply(call, |ShowActions| actions.proposals()).await,
             ApproveAction::TAG => {
                 let ApproveAction(proposal) = call.parse()?;
                 actions.approve(&proposal).await?;
                 Ok(to_line::<ApproveAction>(
                     &actions.full_reports(proposal.chain, raft, chains).await,
                 ))
-            }
-            WithdrawActions::TAG => {
-                reply(call, |WithdrawActions| ready(Ok(actions.withdraw()))).await
             }
             RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
 
@@ -289,8 +279,6 @@ impl ControlHandler {
                 let keeper = in_cluster(self.keepers.members.as_ref())?;
                 reply(call, |call| keeper.change(call)).await
             }
-            ShowChange::TAG => Ok(to_line::<ShowChange>(&changes()?.show().await)),
-            WithdrawChange::TAG => Ok(to_line::<WithdrawChange>(&changes()?.withdraw().await)),
             ApproveChange::TAG => {
                 let keeper = changes()?;
                 reply(call, |call| keeper.approve(call)).await

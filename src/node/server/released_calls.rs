@@ -112,13 +112,6 @@ fn released_control_requests_are_read_and_written_unchanged() {
                 GenerateKey,
                 Shard,
                 Reshare,
-                ShowChange,
-                WithdrawChange,
-                ShowActivation,
-                ShowActivationOf,
-                WithdrawActivations,
-                ShowActions,
-                WithdrawActions,
             ]
         );
         assert!(is_known, "{exchange:?}");

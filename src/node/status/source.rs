@@ -198,7 +198,7 @@ impl StatusSource {
 
     /// The unfinished actions that an operator has started on this cosigner.
     fn pending(&self) -> Vec<PendingAction> {
-        let Keepers { actions, begins, shares, reloader, .. } = &self.keepers;
+        let Keepers { shares, reloader, .. } = &self.keepers;
         let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
         let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| {
             PendingAction {
@@ -210,7 +210,7 @@ impl StatusSource {
         }
         });
 
-        imports.chain(begins.pending()).chain(actions.pending()).chain(reloader.pending()).collect()
+        imports.chain(self.keepers.pending_approvals()).chain(reloader.pending()).collect()
     }
 
     fn is_removed(&self) -> bool {

@@ -17,7 +17,7 @@ use std::time::Duration;
 use cosigner::call::{Call, CallError};
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
-use cosigner::node::control::{Activation, ApproveActivation, ControlCall, WithdrawActivations};
+use cosigner::node::control::{Activation, ApproveActivation, ControlCall, Withdraw};
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
@@ -146,7 +146,7 @@ fn withdrawal_cancels_an_in_flight_begin_approval() {
     migration.cluster.pause(3);
     migration.cluster.pause(1);
     let mut approving = send_request(&migration.cluster, 1, &approval());
-    let mut withdrawing = send_request(&migration.cluster, 1, &WithdrawActivations);
+    let mut withdrawing = send_request(&migration.cluster, 1, &Withdraw);
     migration.cluster.resume(1);
 
     let approved = approving.next(TIMEOUT);

@@ -138,14 +138,11 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
         let export_thread = scope.spawn(|| run(&home, &["chain", "export"], ""));
         wait_finding(&cluster, 2, "action_pending");
         // A script that approves membership changes does not approve an export.
-        assert_exit(
-            &cluster,
-            2,
-            &["approve", "--yes"],
-            2,
-            "no reachable cosigner has a pending proposal",
+        assert_exit(&cluster, 2, &["approve", "--yes"], 2, "only with --chain-id");
+        assert!(
+            run_ok(&home, &["approve", "--withdraw"], "")
+                .contains("withdrawn: `cosigner chain export`")
         );
-        assert!(run_ok(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
 
         let (code, output) = export_thread.join().unwrap();
         assert!(

@@ -75,7 +75,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     // No new approval is needed if an earlier run has completed the handover.
     if initial_reports.final_state().is_err() {
-        confirm_own(&chain, ChainAction::Export)?;
+        confirm_own(home, &chain, ChainAction::Export)?;
         let (proposal, updated_reports) = propose(home, &chain, ChainAction::Export)?;
         wait_for_handover(home, &proposal, updated_reports)?;
     }

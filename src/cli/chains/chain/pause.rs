@@ -44,7 +44,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if let Some(height) = height {
         check_height(&chain, height, &before)?;
     }
-    confirm_own(&chain, ChainAction::Pause(height))?;
+    confirm_own(home, &chain, ChainAction::Pause(height))?;
     let (proposal, after) = propose(home, &chain, ChainAction::Pause(height))?;
     proposal::conclude(&proposal, &after, || conclude(&chain, &after))
 }

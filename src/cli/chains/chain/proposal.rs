@@ -1,23 +1,23 @@
-//! Proposes, approves and withdraws actions on a chain: pause, resume, export and remove.
+//! Proposes and approves actions on a chain: pause, resume, export and remove.
 //!
 //! This module prompts the operator and passes the approval to the running cosigner, which applies
 //! the action once the approvals reach the threshold.
 
 use std::io::{self, IsTerminal as _};
 
-use crate::cli::common::prompt::is_confirmed;
+use crate::cli::common::approval::confirm;
 use crate::cli::common::running::ask;
-use crate::cli::{Failure, note, print};
-use crate::custody::{APPROVAL_TIMEOUT, Bytes, ChainAction, ChainProposal, HolderReports};
+use crate::cli::{Failure, print};
+use crate::custody::{APPROVAL_TIMEOUT, Action, Bytes, ChainAction, ChainProposal, HolderReports};
 use crate::home::Home;
-use crate::node::control::{ApproveAction, ReportChain, WithdrawActions, ask_cosigner};
+use crate::node::control::{ApproveAction, ReportChain};
 use crate::types::{ChainId, members_and_verb};
 
 /// The sign bytes and the signature of a vote, not verified.
-pub(super) type LastSignature = Option<(Bytes, Bytes)>;
+pub(in crate::cli) type LastSignature = Option<(Bytes, Bytes)>;
 
 /// Fetches the share holders' reports on a chain through the running cosigner.
-pub(super) fn reports(
+pub(in crate::cli) fn reports(
     home: &Home,
     chain: &ChainId,
 ) -> Result<(HolderReports, LastSignature), Failure> {
@@ -33,8 +33,13 @@ pub(super) fn open_proposals(holders: &HolderReports) -> impl Iterator<Item = &C
 
 /// Asks the operator to confirm their own proposal. A script is not prompted: running the command
 /// counts as the confirmation.
-pub(super) fn confirm_own(chain: &ChainId, action: ChainAction) -> Result<(), Failure> {
-    confirm(chain, action, !io::stdin().is_terminal())
+pub(super) fn confirm_own(
+    home: &Home,
+    chain: &ChainId,
+    action: ChainAction,
+) -> Result<(), Failure> {
+    let proposal = ChainProposal { id: 0, chain: chain.clone(), action };
+    confirm(home, &Action::Chain(proposal), !io::stdin().is_terminal())
 }
 
 /// Approves an action that the operator has confirmed. If another operator has already proposed the
@@ -44,74 +49,9 @@ pub(super) fn propose(
     chain: &ChainId,
     action: ChainAction,
 ) -> Result<(ChainProposal, HolderReports), Failure> {
-    let (before, _) = reports(home, chain)?;
-    // Take the lowest ID, so that simultaneous proposals converge at the next attempt.
-    let open = open_proposals(&before).filter(|open| open.action == action && open.chain == *chain);
-    let id =
-        open.map(|open| open.id).min().map_or_else(getrandom::u64, Ok).map_err(Failure::failed)?;
-
-    let proposal = ChainProposal { id, chain: chain.clone(), action };
+    let proposal = reports(home, chain)?.0.proposal(chain, action);
     let after = ask(home, &ApproveAction(proposal.clone()))?.holders;
     Ok((proposal, after))
-}
-
-/// Withdraws this cosigner's pending approvals. Returns one output line for each.
-pub(in crate::cli) fn withdraw(home: &Home) -> String {
-    let line = |proposal: &ChainProposal| {
-        format!("withdrawn: {}\n", description(&proposal.chain, proposal.action).0)
-    };
-    // An older release has no such approvals.
-    ask_cosigner(home, &WithdrawActions).unwrap_or_default().iter().map(line).collect()
-}
-
-pub(super) fn confirm(chain: &ChainId, action: ChainAction, yes: bool) -> Result<(), Failure> {
-    let (effect, question) = description(chain, action);
-    note(format_args!("  {effect}"));
-    ask_operator(question, yes)
-}
-
-pub(super) fn ask_operator(question: &str, yes: bool) -> Result<(), Failure> {
-    if yes || is_confirmed(question)? {
-        Ok(())
-    } else {
-        Err(Failure::refused("nothing was approved"))
-    }
-}
-
-pub(super) const OTHER_SIGNERS_STOPPED: &str = "\
-    The validator can double-sign if another signer uses this key.\n\
-    Is every other signer stopped and disabled, including any that has not signed yet?";
-
-/// Returns the effect of an action, and the confirmation question for the operator.
-fn description(chain: &ChainId, action: ChainAction) -> (String, &'static str) {
-    const MISSES_BLOCKS: &str = "The validator will miss blocks. Approve?";
-    match action {
-        ChainAction::Pause(Some(height)) => {
-            (format!("pause chain {chain} after height {height}"), MISSES_BLOCKS)
-        }
-        ChainAction::Pause(None) => (format!("pause chain {chain} now"), MISSES_BLOCKS),
-        ChainAction::Resume(Some(height)) => (
-            format!("resume chain {chain} above height {height}"),
-            "The validator can double-sign if another signer uses this key.\n\
-             Is every other signer stopped and disabled, with nothing signed above that height?",
-        ),
-        ChainAction::Resume(None) => (
-            format!("resume chain {chain} from its watermark"),
-            "The validator can double-sign if another signer has used this key since the pause, \
-             or starts later.\n\
-             Are you sure that no other signer has signed or will start?",
-        ),
-        ChainAction::Export => (
-            format!(
-                "stop signing for chain {chain} on all cosigners, and export its state for another signer"
-            ),
-            "The validator will miss blocks until that signer starts. Approve?",
-        ),
-        ChainAction::Remove => (
-            format!("stop signing for chain {chain}, and remove it from all cosigners"),
-            MISSES_BLOCKS,
-        ),
-    }
 }
 
 pub(super) fn is_applied(proposal: &ChainProposal, holders: &HolderReports) -> bool {

@@ -48,7 +48,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         )));
     }
 
-    confirm_own(&chain, ChainAction::Remove)?;
+    confirm_own(home, &chain, ChainAction::Remove)?;
     let (proposal, after) = propose(home, &chain, ChainAction::Remove)?;
     conclude(&proposal, &after, || print(&remove_on_all(home, &chain)?))
 }

@@ -7,11 +7,9 @@
 
 use std::io::{self, IsTerminal as _};
 
-use super::proposal::{
-    self, OTHER_SIGNERS_STOPPED, ask_operator, check_quorum, confirm_own, open_proposals, propose,
-    reports,
-};
+use super::proposal::{self, check_quorum, confirm_own, open_proposals, propose, reports};
 use super::search::vote_after;
+use crate::cli::common::approval::{OTHER_SIGNERS_STOPPED, ask_operator};
 use crate::cli::common::rpc::{ChainRpc, run_requests};
 use crate::cli::common::values::now;
 use crate::cli::{Failure, note, print};
@@ -30,12 +28,8 @@ pub(in crate::cli) enum SignedSince {
     Unknown,
 }
 
-fn is_paused(report: &HolderReport) -> bool {
-    report.state == HolderState::Active && report.ceiling.is_some()
-}
-
 fn lowest_ceiling(holders: &HolderReports) -> Option<i64> {
-    holders.reports().filter(|report| is_paused(report)).filter_map(|report| report.ceiling).min()
+    holders.reports().filter(|report| report.is_paused()).filter_map(|report| report.ceiling).min()
 }
 
 /// Whether the cosigners without a ceiling reach the threshold, so that the chain is still signing.
@@ -62,7 +56,8 @@ pub(in crate::cli) fn run(
         ChainAction::Resume(above) => above,
         _ => None,
     });
-    let confirm_resume = |above| confirm_own(chain, ChainAction::Resume(above)).map(|()| above);
+    let confirm_resume =
+        |above| confirm_own(home, chain, ChainAction::Resume(above)).map(|()| above);
     let above = match (since, proposed_height, rpc) {
         (SignedSince::Nothing, ..) => confirm_resume(None)?,
         (SignedSince::UpTo(height), ..) | (SignedSince::Unknown, Some(height), _) => {
@@ -143,7 +138,7 @@ pub(super) fn conclude(
     above: Option<i64>,
     holders: &HolderReports,
 ) -> Result<(), Failure> {
-    let paused = holders.members(is_paused);
+    let paused = holders.members(HolderReport::is_paused);
     if !paused.is_empty() {
         return Err(Failure::failed(format!(
             "chain {chain} still has a ceiling on {}. Run this command again. If the height is \

@@ -8,20 +8,18 @@
 //! *activates* the key, after which the old signer must not start again.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
 use super::members;
 use crate::cli::address::chain_id;
-use crate::cli::chains::chain::{self, proposal};
-use crate::cli::common::prompt::{is_confirmed, prompt};
+use crate::cli::chains::chain;
+use crate::cli::common::approval::confirm;
+use crate::cli::common::prompt::prompt;
 use crate::cli::common::running::ask;
 use crate::cli::{Failure, chains::begin, note, print};
-use crate::custody::{Change, Machine, Role};
+use crate::custody::{Action, Change, Machine, Pending, Selection, choose};
 use crate::home::{Home, KnownMembers};
-use crate::node::control::{
-    ApproveChange, ProposedChange, ShowChange, WithdrawActivations, WithdrawChange, Withdrawal,
-};
-use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
+use crate::node::control::{ApproveChange, ListProposals, Withdraw, Withdrawal};
+use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
 /// Approve a pending membership change, key activation or `chain` command
 ///
@@ -54,7 +52,7 @@ pub(in crate::cli) struct Args {
     /// Approve only what was proposed for this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id, conflicts_with_all = ["number", "withdraw"])]
     chain_id: Option<ChainId>,
-    /// Withdraw this cosigner's approval, and report for each chain whether its old signer may be
+    /// Withdraw all of this cosigner's approvals, and report for each chain whether its old signer may be
     /// started again
     #[arg(long, conflicts_with_all = ["number", "yes"])]
     withdraw: bool,
@@ -65,8 +63,8 @@ pub(super) struct Answers {
     /// Pass a new machine's verification code instead of typing it; may be repeated
     #[arg(long, value_name = "DIGITS")]
     number: Vec<String>,
-    /// Do not ask for confirmation. Verification codes are still required, and approving a `chain`
-    /// command requires --chain-id
+    /// Do not ask for confirmation. Verification codes are still required. Approving a `chain`
+    /// command, or one of several kinds of proposals, requires --chain-id
     #[arg(long)]
     yes: bool,
 }
@@ -76,87 +74,60 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return withdraw(home);
     }
 
+    let Answers { number, yes } = &args.answers;
+    let selection = match &args.chain_id {
+        Some(chain) => Selection::Chain(chain),
+        None if !number.is_empty() => Selection::Membership,
+        None if *yes => Selection::Unseen,
+        None => Selection::Reviewed,
+    };
     let known = members(home)?;
-    // Verification codes (`--number`) apply only to membership changes. Without them, a pending
-    // activation comes first.
-    if args.answers.number.is_empty()
-        && begin::approve_proposed(home, args.chain_id.as_ref(), args.answers.yes)?
-    {
-        return Ok(());
-    }
+    let pending = ask(home, &ListProposals)?;
+    let Pending { action, by, unresponsive, .. } =
+        choose(&pending, selection).map_err(Failure::usage)?;
 
-    if let Some(chain) = &args.chain_id {
-        if chain::approve::approve_proposed(home, Some(chain), args.answers.yes)? {
-            return Ok(());
-        }
-        return Err(Failure::usage(format!(
-            "nothing to approve for chain {chain}: no reachable cosigner has a pending proposal"
-        )));
+    note(format_args!("{} approved {action}:", members_and_verb(by, "has", "have")));
+    begin::warn_of_unresponsive(unresponsive);
+    match action {
+        Action::Activate(chain, last) => begin::approve_proposed(home, chain, last.clone(), *yes),
+        Action::Chain(proposal) => chain::approve::approve_proposed(home, proposal, *yes),
+        Action::Membership(change) => approve(home, &known, change.clone(), &args.answers),
+        Action::Reshare(_) => Err(Failure::usage("run the same `cosigner reshare` command here")),
     }
-
-    let pending = ask(home, &ShowChange);
-    // A script that expects a membership change must not stop or resume a chain by accident.
-    let is_interactive = !args.answers.yes && args.answers.number.is_empty();
-    if pending.is_err() && is_interactive && chain::approve::approve_proposed(home, None, false)? {
-        return Ok(());
-    }
-
-    let ProposedChange { change, by } = pending?;
-    note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
-    approve(home, &known, change, &args.answers)
 }
 
-/// Withdraws this cosigner's approvals of key activations and `chain` commands. If no activation
-/// was approved, it also withdraws a membership change. Fails if a cutover cannot be aborted.
+/// Withdraws all approvals of this cosigner. Fails if a cutover cannot be aborted.
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    // `cutover_chains` have an inactive key here, or had an approved activation. `abort_checks`
-    // says for each configured chain whether its old signer may start again.
-    let Withdrawal { changed: withdrew_activation, concerned: mut cutover_chains, abort_checks } =
-        ask(home, &WithdrawActivations)?;
-    let chain_command_report = proposal::withdraw(home);
-
-    // A standalone signer has no membership change to withdraw.
-    let withdrew_membership_change =
-        !withdrew_activation && home.cluster_toml().exists() && ask(home, &WithdrawChange)?.changed;
+    let Withdrawal { withdrawn, concerned: mut cutover_chains, abort_checks } =
+        ask(home, &Withdraw)?;
 
     // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
     // ignore the chains whose key is already active on some cosigner (`begun`).
-    if !withdrew_activation && (withdrew_membership_change || !chain_command_report.is_empty()) {
+    let is_activation = |action: &Action| matches!(action, Action::Activate(..));
+    if !withdrawn.is_empty() && !withdrawn.iter().any(is_activation) {
         cutover_chains
             .retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
     }
 
-    let summary = match (withdrew_activation, withdrew_membership_change) {
-        (true, _) => "approval withdrawn on this cosigner",
-        (_, true) => {
-            "approval withdrawn. Steps that were already applied are not undone. Check them with \
-             `cosigner member list` and `cosigner certificate show`"
-        }
-        _ if !chain_command_report.is_empty() => {
-            "approval withdrawn on this cosigner. Run `cosigner chain list` to see whether the \
-             action was already applied"
-        }
-        _ => "this cosigner has no pending approval",
-    };
-
-    let line = |(chain, check)| {
+    let mut text: String =
+        withdrawn.iter().map(|action| format!("approval withdrawn: {action}\n")).collect();
+    text.push_str(if withdrawn.is_empty() {
+        "this cosigner has no pending approval\n"
+    } else {
+        "Steps that were already applied are not undone. Check them with `cosigner status`\n"
+    });
+    text.extend(abort_checks.iter().map(|(chain, check)| {
         if cutover_chains.contains(chain) {
             begin::describe_abort(chain, check)
         } else {
             format!("chain {chain} is active: no other signer may use its key\n")
         }
-    };
-    let lines: String =
-        [chain_command_report].into_iter().chain(abort_checks.iter().map(line)).collect();
+    }));
 
     let cannot_abort = abort_checks
         .iter()
         .any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
-    if cannot_abort {
-        Err(Failure::refused(format!("{summary}\n{}", lines.trim_end())))
-    } else {
-        print(&format!("{summary}\n{lines}"))
-    }
+    if cannot_abort { Err(Failure::refused(text.trim_end())) } else { print(&text) }
 }
 
 /// Shows a change, asks the operator to confirm it, and sends the approval to the running cosigner.
@@ -166,26 +137,23 @@ pub(super) fn approve(
     change: Change,
     answers: &Answers,
 ) -> Result<(), Failure> {
-    note(format_args!("{}", describe_change(&change, &known.cluster).trim_end()));
-
     let is_unknown = |machine: &&Machine| {
         machine.member != known.me
             && !known.certificates.accepts(machine.member, machine.certificate)
     };
     let unverified_machines: Vec<&Machine> = change.machines.iter().filter(is_unknown).collect();
+    // Entering a verification code is the confirmation.
+    let action = Action::Membership(change.clone());
+    confirm(home, &action, answers.yes || !unverified_machines.is_empty())?;
     unverified_machines
         .iter()
         .try_for_each(|machine| check_verification_code(&change, machine, &answers.number))?;
-    if unverified_machines.is_empty() && !answers.yes && !is_confirmed("Approve this change?")? {
-        return Err(Failure::refused("nothing was approved"));
-    }
 
     let mut missing_approvers = change.approvers(&known.cluster, &BTreeSet::new());
     missing_approvers.retain(|member| *member != known.me && !change.is_new(*member));
     // Query the existing approvals first, because this approval may complete the change at once.
-    if let Ok(ProposedChange { change: proposed, by }) = ask(home, &ShowChange)
-        && proposed == change
-    {
+    let pending = ask(home, &ListProposals).unwrap_or_default();
+    for Pending { by, .. } in pending.iter().filter(|pending| pending.action == action) {
         missing_approvers.retain(|member| !by.contains(member));
     }
 
@@ -240,69 +208,4 @@ fn check_verification_code(
          approved. If you typed the code correctly, either the join request or the invitation was \
          altered in transit, or the invitation predates a membership change"
     )))
-}
-
-/// Describes every effect of a change for the operator.
-fn describe_change(change: &Change, list: &Cluster) -> String {
-    let mut text = String::new();
-    // Writing to a String does not fail.
-    for Machine { member, role, address, .. } in &change.machines {
-        let old_address = list.members().get(member).map_or("", |listed| &listed.address);
-        let _ = match role {
-            Role::Joins => {
-                writeln!(text, "  add {address} as cosigner {member}, with a share of each key")
-            }
-            Role::Replaces => writeln!(
-                text,
-                "  replace cosigner {member} ({old_address}) with {address}, which receives its \
-                 shares. The old machine must never run again"
-            ),
-            Role::Renews => writeln!(
-                text,
-                "  rotate the certificate of cosigner {member}. Its current certificate will be \
-                 rejected"
-            ),
-        };
-    }
-
-    for member in &change.leaving {
-        let address = list.members().get(member).map_or("", |listed| &listed.address);
-        let _ = writeln!(
-            text,
-            "  remove cosigner {member} ({address}) and revoke its shares. Stop and disable it \
-             afterwards"
-        );
-    }
-
-    if change.is_rotation() {
-        return text;
-    }
-
-    for (chain, t) in &change.thresholds {
-        let Some(key) = list.keys().get(chain) else { continue };
-        let Some(current) = key.threshold else { continue };
-
-        let reshare = change.reshare_request(chain);
-        let holders = key
-            .verifying_shares
-            .keys()
-            .filter(|holder| !reshare.add.contains(holder) && !reshare.remove.contains(holder));
-        let n = holders.count().saturating_add(reshare.add.len());
-
-        let before = format!("{}-of-{}", current.t(), current.n());
-        let after = format!("{t}-of-{n}");
-        let _ = if before == after {
-            writeln!(text, "  chain {chain}: threshold stays {after}")
-        } else {
-            writeln!(text, "  chain {chain}: threshold {before} → {after}")
-        };
-        if usize::from(*t) == n {
-            let _ = writeln!(
-                text,
-                "  WARNING: signing for chain {chain} will stop whenever any cosigner is offline"
-            );
-        }
-    }
-
-    text
 }

@@ -1,6 +1,7 @@
 //! The home directory: its paths, permissions and lock, and the loading and validation of its
 //! contents.
 
+mod addition;
 mod approval;
 mod certificates;
 mod directory;
@@ -14,6 +15,9 @@ mod seen_votes;
 mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
+pub use addition::{
+    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
+};
 pub use approval::{Approval, Validators, read_approval, write_approval};
 pub use certificates::{
     CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
@@ -37,6 +41,4 @@ pub use member_list::{
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
-pub use stored_shares::{
-    KnownShares, StoredShares, generation_of, known_shares, min_generation_for_first_share,
-};
+pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};

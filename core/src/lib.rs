@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod access;
+pub mod added_key;
 pub mod approvals;
 pub mod bls;
 mod deprecated;

@@ -33,14 +33,6 @@ pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
 }
 
-/// The minimum generation to record with a cosigner's first share of a key (I1).
-///
-/// If the members have changed, a split key may previously have been a whole key here. A whole key
-/// has generation 0, so a minimum of 1 rules it out even if older settings are restored.
-pub fn min_generation_for_first_share(list: &Cluster, key: &ClusterKey) -> u32 {
-    u32::from(list.name().is_some() && key.threshold.is_some())
-}
-
 pub fn known_shares(
     keystore: &Keystore,
     cluster: &Cluster,

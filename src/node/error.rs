@@ -8,6 +8,7 @@ use tokio::task::JoinError;
 use crate::call::CallError;
 use crate::config::ConfigError;
 use crate::frost::FrostError;
+use crate::home::AdditionError;
 use crate::keystore::KeystoreError;
 use crate::peer::SetupError;
 use crate::raft::RaftError;
@@ -84,6 +85,7 @@ macro_rules! fail_calls_with {
     )*};
 }
 fail_calls_with!(
+    AdditionError,
     io::Error,
     JoinError,
     ConfigError,

@@ -23,7 +23,7 @@ struct Module {
 }
 
 /// The modules of `core/src/`.
-const CORE: [Module; 17] = [
+const CORE: [Module; 18] = [
     Module {
         name: "types",
         holds: "chain ID, height, round, step, member, threshold and incarnation",
@@ -56,6 +56,7 @@ const CORE: [Module; 17] = [
         holds: "the double-sign rule, the watermark file and the boot record",
         uses: &["access", "fs", "types", "privval"],
     },
+    Module { name: "added_key", holds: "the rule for adding a key", uses: &["types", "watermark"] },
     Module {
         name: "protocol",
         holds: "signing requests and responses between cosigners",

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::backend::{FileKeyError, KeyFault, OpenError, SecretFileError};
 use crate::config::ConfigError;
-use crate::home::{LoadError, NoiseIdentityError};
+use crate::home::{AdditionError, LoadError, NoiseIdentityError};
 use crate::keystore::KeystoreError;
 use crate::node::NodeError;
 use crate::rollback::RollbackError;
@@ -98,6 +98,17 @@ impl From<LoadError> for Failure {
             _ => return Self::refused_unless_full(&error),
         };
         Self::new(exit, error)
+    }
+}
+
+impl From<AdditionError> for Failure {
+    fn from(error: AdditionError) -> Self {
+        match error {
+            AdditionError::Home(error) => error.into(),
+            AdditionError::Keystore(error) => error.into(),
+            AdditionError::NoWatermark(_) | AdditionError::Settings(..) => Self::usage(error),
+            AdditionError::Dropped(_) | AdditionError::Transition(_) => Self::refused(error),
+        }
     }
 }
 

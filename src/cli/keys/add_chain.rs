@@ -1,14 +1,12 @@
 //! Adds a chain to the home directories of stopped cosigners, for `split-key --join`, `init --join`
 //! and `share import`.
 //!
-//! All checks run before the first write. The writes then follow in this order: watermark, share,
-//! `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before. If
-//! the command is interrupted, running it again continues where it stopped.
+//! All home directories are checked before the first write.
 
 mod home;
 mod lists;
 
-pub(in crate::cli) use home::{Addition, Change, InitialWatermark, LockedHome};
+pub(in crate::cli) use home::{Addition, Change, LockedHome};
 pub(in crate::cli) use lists::{check_unused, extended};
 
 use std::collections::BTreeMap;
@@ -16,7 +14,8 @@ use std::path::Path;
 
 use crate::cli::Failure;
 use crate::cli::provision::NewKey;
-use crate::config::{ConfigError, render_cluster};
+use crate::config::render_cluster;
+use crate::home::InitialWatermark;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 use lists::{AdditionProgress, addition_progress};
@@ -81,13 +80,6 @@ pub(in crate::cli) fn already_added(place: &Path, chain: &ChainId) -> Failure {
          import` with the other signer's state file, or `cosigner state raise` with a height that \
          the chain has not reached. Finally, start the cosigners",
         place.display()
-    ))
-}
-
-pub(in crate::cli) fn would_be_invalid(chain: &ChainId, error: &ConfigError) -> Failure {
-    Failure::usage(format!(
-        "adding chain {chain} would make cosigner.toml invalid: {error}. Nothing was changed. Fix \
-         the file and try again. If it has the line `validator = []`, remove that line"
     ))
 }
 

@@ -8,13 +8,13 @@
 //! A key that is imported with `--state-later` is *staged*: it signs nothing until `cosigner begin`
 //! supplies the old signer's final state.
 
-use crate::cli::keys::add_chain::{check_unused, would_be_invalid};
+use crate::cli::keys::add_chain::check_unused;
 use crate::cli::membership::reshare::run_share_request;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, note};
-use crate::config::{Overrides, with_tables};
+use crate::config::Overrides;
 use crate::custody::{ImportExtras, LastSigned, SigningHistory};
-use crate::home::{Home, HomeError, KnownMembers, known_members};
+use crate::home::{Home, HomeError, KnownMembers, known_members, settings_with_chain};
 use crate::node::Shard;
 use crate::node::control::CreatedShares;
 use crate::types::{ChainId, PublicKey};
@@ -96,18 +96,12 @@ impl<'h> RunningMember<'h> {
     /// Checks that the cosigner will still be able to start once the chain is added.
     fn check_settings(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
         let chain = key.chain;
-        let text = self.home.settings_text()?;
-        let settings = self.home.settings_in(&text, &Overrides::default())?;
+        let settings = self.home.settings(&Overrides::default())?;
         let serves = |id: &ChainId| settings.chains.iter().any(|served| served.id == *id);
         check_unused(self.home.root(), &self.known.cluster, serves, chain, key.public_key)?;
 
-        let Some(tables) = key.tables else { return Ok(()) };
-        if serves(chain) {
-            return Ok(());
-        }
-
-        let next = self.home.settings_in(&with_tables(&text, tables), &Overrides::default());
-        next.map(drop).map_err(|error| would_be_invalid(chain, &error))
+        settings_with_chain(self.home, chain, key.tables.unwrap_or_default(), None)?;
+        Ok(())
     }
 
     /// Refuses a state that the existing watermark does not cover. Importing a key that is already

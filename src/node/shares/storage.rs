@@ -3,8 +3,8 @@
 //! `keys/` holds every generation of shares, and `cluster.toml` names the active one. A single file
 //! thus decides, and it is always written after the watermark and the shares that it relies on.
 //!
-//! The checks here keep the signing sets of all held generations overlapping (I1), and keep a key
-//! from returning with other members or fewer approvals (I6). They use only this cosigner's disk.
+//! The checks here keep the signing sets of all held generations overlapping (I1).
+//! [`KeyAddition`] checks a new key. Both use only this cosigner's disk.
 //! `custody` asks the peers, and decides when each step may run.
 //!
 //! Each reshare creates a *generation*. A key's *holders* are the members with a share, and a
@@ -14,14 +14,12 @@
 use std::collections::BTreeSet;
 
 use crate::call::CallError;
-use crate::config::{
-    NewChain, Overrides, Settings, render_cluster, shared_settings, with_shared_settings,
-    with_tables,
-};
+use crate::config::{NewChain, render_cluster, shared_settings, with_shared_settings};
 use crate::custody::Generation;
 use crate::fs::{read_text, replace, sync};
 use crate::home::{
-    Home, KnownShares, MemberChange, generation_of, known_shares, min_generation_for_first_share,
+    Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, WatermarkWrite, generation_of,
+    known_shares, settings_with_chain,
 };
 use crate::key_share::KeyShare;
 use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
@@ -227,7 +225,7 @@ impl KeyShares<'_> {
                 )));
             }
             None => {
-                self.check_whole(&cluster, &key)?;
+                Self::check_all_sign(&cluster)?;
                 self.init_watermark(&cluster, &key, first, now)?;
                 let list = render_cluster(&cluster.with_key(key)?);
                 replace(&self.home.cluster_toml(), list.as_bytes())?;
@@ -239,51 +237,15 @@ impl KeyShares<'_> {
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
-    /// I6: a split key must not become a whole key, which needs fewer approvals. I7: every member
-    /// takes part in approving a whole key's use.
-    fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), CallError> {
-        if self.keystore.has_ever_held(&key.chain, &key.public_key)? {
-            return Err(CallError::Failed(format!(
-                "this key of chain {} has been split in this cluster. To use it as a whole key, \
-                 create a new cluster",
-                key.chain
-            )));
-        }
-
-        if !cluster.signers().iter().eq(cluster.members().keys()) {
-            return Err(CallError::failed(
-                "a cosigner in the member list has no share of the other keys. Finish that \
-                 membership change first",
-            ));
-        }
-
-        Ok(())
-    }
-
-    /// I1: a key that was dropped from the member list may return only for the same members, and
-    /// never with an earlier generation. Otherwise, backups of its old shares would not count as
-    /// retired, and could sign alongside the new ones.
-    fn check_readded_key(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), CallError> {
-        let last_generation = self.keystore.last_active_generation(&key.chain, &key.public_key)?;
-        // A whole key leaves no share behind, only its watermark. A staged watermark counts too,
-        // because `begin` would also activate it for older member lists.
-        let stored = read_watermark(self.home, &key.chain, &key.public_key.id())?;
-        let is_inactive = |Stored { record, .. }| !record.state().is_active();
-        let was_dropped = last_generation.is_some()
-            || (key.threshold.is_none() && stored.is_some_and(is_inactive));
-
-        // A cluster gets a name only when its members or its share holders first change.
-        let has_original_members = cluster.name().is_none();
-        if !was_dropped || (has_original_members && last_generation <= Some(key.generation)) {
+    /// I7: every member takes part in approving a whole key's use.
+    fn check_all_sign(cluster: &Cluster) -> Result<(), CallError> {
+        if cluster.signers().iter().eq(cluster.members().keys()) {
             return Ok(());
         }
-
-        Err(CallError::Failed(format!(
-            "this key of chain {} was dropped from the member list. It cannot be added again after \
-             a membership change or a reshare, so create a new cluster for it. If the other \
-             cosigners still have the key, copy their cluster.toml to the cosigner that dropped it",
-            key.chain
-        )))
+        Err(CallError::failed(
+            "a cosigner in the member list has no share of the other keys. Finish that membership \
+             change first",
+        ))
     }
 
     /// Activates a generation by writing the member list with this `serial`. If the chain is new to
@@ -406,34 +368,21 @@ impl KeyShares<'_> {
         self.keystore.set_unsettled(chain, None).map_err(CallError::failed)
     }
 
-    /// Creates the watermark of a key that is not in the member list yet. An existing watermark is
-    /// only ever raised (I2).
+    /// Checks a key that is not in the member list yet, and writes its watermark.
     fn init_watermark(
         &self,
-        cluster: &Cluster,
-        listed: &ClusterKey,
+        list: &Cluster,
+        key: &ClusterKey,
         first: &Record,
         now: UnixMillis,
     ) -> Result<(), CallError> {
-        self.check_readded_key(cluster, listed)?;
-
-        let chain = &listed.chain;
-        let key = listed.public_key.id();
-        let Some(Stored { record: own, .. }) = read_watermark(self.home, chain, &key)? else {
-            return self.watermarks.create(chain, &key, first).map_err(CallError::failed);
-        };
-
-        let event = Event::AddKey {
-            first,
-            is_first_generation: listed.generation == 1,
-            min_generation: min_generation_for_first_share(cluster, listed),
-        };
-        let next = transition(Some(&own), event, now)?;
-
-        if *next.record() == own {
-            Ok(())
-        } else {
-            self.watermarks.commit(chain, &key, &next).map_err(CallError::failed)
+        let Self { home, keystore, watermarks } = self;
+        let addition = KeyAddition { home, keystore, list, key, has_share: false };
+        let (chain, id) = (&key.chain, &key.public_key.id());
+        match addition.plan(InitialWatermark::Agreed(first.clone()), now)? {
+            Some(WatermarkWrite::Create(record)) => Ok(watermarks.create(chain, id, &record)?),
+            Some(WatermarkWrite::Change(next)) => Ok(watermarks.commit(chain, id, &next)?),
+            None => Ok(()),
         }
     }
 
@@ -443,16 +392,11 @@ impl KeyShares<'_> {
         chain: &ChainId,
         tables: Option<&str>,
     ) -> Result<(), CallError> {
-        let settings = self.home.settings(&Overrides::default())?;
-        if settings.chains.iter().any(|known| known.id == *chain) {
-            return Ok(());
+        let defaults = NewChain::split(chain).render();
+        match settings_with_chain(self.home, chain, tables.unwrap_or(&defaults), None)? {
+            Some(text) => Ok(replace(&self.home.cosigner_toml(), text.as_bytes())?),
+            None => Ok(()),
         }
-
-        let chain = NewChain::split(chain);
-        let path = self.home.cosigner_toml();
-        let updated = with_tables(&read_text(&path)?, tables.unwrap_or(&chain.render()));
-        Settings::parse(&updated, &path, self.home.root())?;
-        replace(&path, updated.as_bytes()).map_err(CallError::failed)
     }
 }
 

@@ -1,14 +1,5 @@
-//! Plans and writes the addition of a chain to the home directory of one stopped cosigner.
-//!
-//! Planning runs every check and writes nothing. It never lowers an existing watermark (I2), and it
-//! refuses to add a dropped key again where old backups could sign alongside the current cosigners
-//! (I1, I6). These checks can use only what this home directory still records.
-//!
-//! The *member list* is `cluster.toml`, which names the members and their keys. A key is *dropped*
-//! when it is removed from that list. A chain is *served* while it is in `cosigner.toml`. Each
-//! reshare of a key creates a new *generation* of shares.
-//!
-//! Invariants I1, I2 and I6 are defined in `docs/internals/design.md`.
+//! Locks the home directory of a stopped cosigner, and writes the addition of a chain that
+//! [`KeyAddition`] has planned.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,20 +11,15 @@ use super::lists::{adopts_list, check_unused};
 use crate::cli::common::values::now;
 use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
 use crate::cli::{Failure, note};
-use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
+use crate::config::parse_cluster;
 use crate::home::{
-    Home, LoadError, LockedState, lock_state, min_generation_for_first_share, open_keys,
+    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, lock_state,
+    open_keys, settings_with_chain,
 };
 use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
-use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
-use crate::watermark::{
-    Event, Fault, FileError, KeyState, Record, Stored, Transition, peek, transition,
-};
-
-/// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such
-/// a file behind, and the command may then be run again.
-const NEW_WATERMARK_WRITES: u64 = 2;
+use crate::types::{ChainId, Cluster, KeyId, MemberId};
+use crate::watermark::peek;
 
 /// A member's home directory, which stays locked until this value is dropped.
 pub(in crate::cli) struct LockedHome {
@@ -60,18 +46,6 @@ pub(in crate::cli) struct Addition<'a> {
     pub(in crate::cli) floor: InitialWatermark,
 }
 
-/// The initial watermark of an added chain.
-pub(in crate::cli) enum InitialWatermark {
-    /// No state was provided, so a watermark must already exist.
-    Unknown,
-    /// The state for a chain that this cosigner has never served. It never replaces the lost
-    /// watermark of a chain that was served, because it may be older than what was signed since.
-    Initial(Record),
-    /// A state that the operator provides now, for this home directory. It may replace a lost
-    /// watermark.
-    Given(Record),
-}
-
 /// The planned writes to one home directory. A part that is already in place is `None`.
 pub(in crate::cli) struct Change<'h> {
     pub(super) home: &'h LockedHome,
@@ -81,11 +55,6 @@ pub(in crate::cli) struct Change<'h> {
     share: Option<(KeyShare, Cluster)>,
     list: Option<String>,
     settings: Option<Zeroizing<String>>,
-}
-
-enum WatermarkWrite {
-    Create(Record),
-    Change(Transition),
 }
 
 impl LockedHome {
@@ -176,7 +145,7 @@ impl LockedHome {
         let Addition { chain, list, list_text, settings, share, floor } = addition;
         let adopts_list = adopts_list(self, list, chain)?;
         let effective_list = if adopts_list { list } else { &self.list };
-        let settings = self.with_settings(chain, settings, effective_list)?;
+        let settings = settings_with_chain(&self.home, chain, settings, Some(effective_list))?;
         let Some(cluster_key) = effective_list.keys().get(chain) else {
             return Err(self.other_cluster());
         };
@@ -205,144 +174,15 @@ impl LockedHome {
             }
         };
 
-        let has_ever_held_share = self.keystore.has_ever_held(chain, &cluster_key.public_key)?;
-        let was_served = if is_whole {
-            // I6: the next start would refuse a whole key that was split here, and the other chains
-            // would stop too.
-            if has_ever_held_share {
-                let path = self.home.keys();
-                return Err(LoadError::IsSplit { path, chain: chain.clone() }.into());
-            }
-            let own = self.list.keys().get(chain);
-            own.is_some_and(|own| own.public_key == cluster_key.public_key)
-        } else {
-            has_ever_held_share
-        };
-
-        self.check_not_dropped(chain, cluster_key, has_ever_held_share && !has_share)?;
-        if share.is_some() {
-            self.check_generation(chain, cluster_key)?;
-        }
-
-        let watermark = self.plan_watermark(
-            chain,
-            &key,
-            floor,
-            was_served,
-            min_generation_for_first_share(&self.list, cluster_key),
-        )?;
+        let Self { home, keystore, list, .. } = self;
+        let addition = KeyAddition { home, keystore, list, key: cluster_key, has_share };
+        let watermark = addition.plan(floor, now()).map_err(|error| {
+            let Failure { exit, message } = error.into();
+            Failure::new(exit, format!("{}: {message}", self.root().display()))
+        })?;
 
         let list = adopts_list.then(|| list_text.to_owned());
         Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
-    }
-
-    /// I6: a key that was dropped from the member list cannot be added again after a membership
-    /// change. Old copies of the list and of `keys/` could sign alongside the current members.
-    fn check_not_dropped(
-        &self,
-        chain: &ChainId,
-        key: &ClusterKey,
-        has_other_share: bool,
-    ) -> Result<(), Failure> {
-        let is_listed =
-            self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
-        let stored = peek(&self.home.watermarks(), chain, &key.public_key.id());
-
-        // For a split key, only a stored share distinguishes a list that has dropped the key from
-        // one that predates it. For a whole key, the evidence is a used watermark.
-        let was_used =
-            |file: Stored| !file.record.state().is_active() || file.seq > NEW_WATERMARK_WRITES;
-        let had_key = has_other_share || (key.threshold.is_none() && stored.is_ok_and(was_used));
-        // `name()` is `None` until the first membership change.
-        if is_listed || !had_key || self.list.name().is_none() {
-            return Ok(());
-        }
-
-        Err(Failure::refused(format!(
-            "{}: this key of chain {chain} was dropped from the member list, and the membership \
-             has changed. The key cannot be added again, because old backups could sign alongside \
-             the current cosigners. Create a new cluster for it",
-            self.root().display()
-        )))
-    }
-
-    /// I1: shares are retired by their generation alone. A dropped key that is split again restarts
-    /// at generation 1, so its old shares with a higher generation would never be retired.
-    fn check_generation(&self, chain: &ChainId, key: &ClusterKey) -> Result<(), Failure> {
-        let is_listed =
-            self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
-        let latest = self.keystore.latest_generation(chain, &key.public_key)?;
-        let Some(latest) = latest.filter(|latest| !is_listed && *latest > key.generation) else {
-            return Ok(());
-        };
-
-        Err(Failure::refused(format!(
-            "{}: this key of chain {chain} was dropped from the member list after a reshare (share \
-             generation {latest}). The key cannot be added again with new shares, because backups \
-             of the old shares could sign alongside them. Create a new cluster for it",
-            self.root().display()
-        )))
-    }
-
-    /// Returns `cosigner.toml` with the chain's tables appended, or `None` if it already has the
-    /// chain.
-    fn with_settings(
-        &self,
-        chain: &ChainId,
-        tables: &str,
-        list: &Cluster,
-    ) -> Result<Option<Zeroizing<String>>, Failure> {
-        if self.serves(chain) {
-            return Ok(None);
-        }
-
-        let text = with_tables(&self.settings_text, tables);
-        let file = self.home.cosigner_toml();
-        let refused = |error: ConfigError| super::would_be_invalid(chain, &error);
-        let settings = Settings::parse(&text, &file, self.root()).map_err(refused)?;
-        settings.check_against(list, &file).map_err(refused)?;
-        Ok(Some(text))
-    }
-
-    /// Plans the watermark write. An existing watermark is never lowered (I2). `was_served` means
-    /// that this cosigner has had the key before, so a missing watermark was lost.
-    fn plan_watermark(
-        &self,
-        chain: &ChainId,
-        key: &KeyId,
-        floor: InitialWatermark,
-        was_served: bool,
-        min_generation: u32,
-    ) -> Result<Option<WatermarkWrite>, Failure> {
-        let (floor, may_create) = match floor {
-            InitialWatermark::Unknown => (None, false),
-            InitialWatermark::Initial(record) => (Some(record), !was_served),
-            InitialWatermark::Given(record) => (Some(record), true),
-        };
-
-        match (peek(&self.home.watermarks(), chain, key), floor) {
-            (Ok(Stored { record, .. }), first) => {
-                let event = Event::AddChain { first: first.as_ref(), min_generation };
-                let next = transition(Some(&record), event, now())?;
-                // Staging always writes, so that the cosigner asks its peers at its next start.
-                let is_staged = first.is_some_and(|first| first.state() == KeyState::Staged);
-                Ok((is_staged || *next.record() != record).then_some(WatermarkWrite::Change(next)))
-            }
-            (Err(error), Some(floor)) if may_create && is_missing(&error) => {
-                Ok(Some(WatermarkWrite::Create(floor)))
-            }
-            (Err(error), None) if is_missing(&error) => Err(Failure::usage(format!(
-                "{}: chain {chain} has no watermark, and the file does not provide one. Pass \
-                 --state-height H with a height that the chain has not reached",
-                self.root().display()
-            ))),
-            (Err(source), _) => Err(LoadError::Watermark {
-                chain: chain.clone(),
-                home: self.root().to_owned(),
-                source: Box::new(source),
-            }
-            .into()),
-        }
     }
 }
 
@@ -412,8 +252,4 @@ fn standalone_failure(home: &Home) -> Failure {
          create a separate home directory with `cosigner init`",
         settings.display()
     ))
-}
-
-const fn is_missing(error: &FileError) -> bool {
-    matches!(error.fault, Fault::Missing)
 }

@@ -15,16 +15,14 @@ use super::{PassphraseArgs, share_file_failure};
 use crate::cli::address::chain_id;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
-use crate::cli::keys::add_chain::{
-    Addition, InitialWatermark, LockedHome, already_added, write_all,
-};
+use crate::cli::keys::add_chain::{Addition, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
 use crate::cli::membership::reshare::describe_shares;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
 use crate::config::{parse_cluster, with_required_settings, with_rpc};
 use crate::custody::SigningHistory;
-use crate::home::{Home, KnownMembers};
+use crate::home::{Home, InitialWatermark, KnownMembers};
 use crate::key_share::KeyShare;
 use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, read_head};
 use crate::node::Shard;

@@ -1,0 +1,73 @@
+//! Whether a key may be added to a cosigner's member list. Stopped and running cosigners apply this
+//! one rule.
+//!
+//! Backups of a key that was dropped from the list still exist. They must not be able to sign
+//! alongside the key's new holders, so it returns only for the same members (I6), and never with an
+//! earlier generation of shares (I1). The rule can use only what this cosigner's disk still records.
+
+use crate::types::{ChainId, Cluster, ClusterKey};
+use crate::watermark::Stored;
+
+/// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such
+/// a file behind, and may be repeated.
+const NEW_WATERMARK_WRITES: u64 = 2;
+
+/// What a disk records about a key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyPast<'a> {
+    /// The latest generation of its shares, except those that an interrupted addition has left.
+    pub generation: Option<u32>,
+    /// Its watermark file.
+    pub watermark: Option<&'a Stored>,
+}
+
+/// Why a key cannot be added.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DroppedKeyError {
+    /// The members have changed since the cluster was created.
+    #[error(
+        "this key of chain {0} was dropped from the member list, and the membership has changed. \
+         The key cannot be added again, because old backups could sign alongside the current \
+         cosigners. Create a new cluster for it. If the other cosigners still have the key, copy \
+         their cluster.toml to the cosigner that dropped it"
+    )]
+    OtherMembers(ChainId),
+    /// The key had reached this generation of shares.
+    #[error(
+        "this key of chain {0} was dropped from the member list after a reshare (share generation \
+         {1}). The key cannot be added again with new shares, because backups of the old shares \
+         could sign alongside them. Create a new cluster for it"
+    )]
+    EarlierGeneration(ChainId, u32),
+}
+
+/// Whether the watermark shows more than an interrupted addition. A staged watermark does, because
+/// `begin` would also activate it for older member lists.
+pub fn was_used(file: &Stored) -> bool {
+    !file.record.state().is_active() || file.seq > NEW_WATERMARK_WRITES
+}
+
+/// Checks that `key` may be added to `list`.
+///
+/// # Errors
+/// [`DroppedKeyError`] if backups of the key could sign alongside its new holders.
+pub fn check(list: &Cluster, key: &ClusterKey, past: KeyPast<'_>) -> Result<(), DroppedKeyError> {
+    let chain = &key.chain;
+    if list.keys().get(chain).is_some_and(|listed| listed.public_key == key.public_key) {
+        return Ok(());
+    }
+
+    // A whole key leaves no share behind, only its watermark.
+    let was_whole_key = key.threshold.is_none() && past.watermark.is_some_and(was_used);
+    let was_dropped = past.generation.is_some() || was_whole_key;
+    // A cluster gets a name only when its members or its share holders first change.
+    if was_dropped && list.name().is_some() {
+        return Err(DroppedKeyError::OtherMembers(chain.clone()));
+    }
+
+    // Shares are retired by their generation alone, so later ones would never be retired.
+    match past.generation.filter(|latest| *latest > key.generation) {
+        Some(latest) => Err(DroppedKeyError::EarlierGeneration(chain.clone(), latest)),
+        None => Ok(()),
+    }
+}

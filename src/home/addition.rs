@@ -1,0 +1,169 @@
+//! Plans the addition of a key to a home directory, whether its cosigner is stopped or running.
+//!
+//! Planning runs every check and writes nothing. The caller then writes in this order: watermark,
+//! share, `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before,
+//! and an interrupted addition can be repeated.
+
+use cosigner_core::added_key::{self, DroppedKeyError, KeyPast};
+use zeroize::Zeroizing;
+
+use super::{Home, LoadError};
+use crate::config::{ConfigError, Overrides, with_tables};
+use crate::keystore::{Keystore, KeystoreError};
+use crate::types::{ChainId, Cluster, ClusterKey, UnixMillis};
+use crate::watermark::{Event, Fault, Record, Refusal, Stored, Transition, peek, transition};
+
+/// The initial watermark of an added key. An existing watermark is only ever raised to it (I2).
+pub enum InitialWatermark {
+    /// No state was provided, so a watermark must already exist.
+    Unknown,
+    /// The state for a chain that this cosigner has never served. It never replaces the lost
+    /// watermark of a chain that was served, because it may be older than what was signed since.
+    Initial(Record),
+    /// A state that the operator provides now, for this home directory. It may replace a lost
+    /// watermark.
+    Given(Record),
+    /// The state on which all running cosigners have agreed.
+    Agreed(Record),
+}
+
+pub enum WatermarkWrite {
+    Create(Record),
+    Change(Transition),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum AdditionError {
+    #[error(transparent)]
+    Dropped(#[from] DroppedKeyError),
+    #[error(
+        "chain {0} has no watermark, and the file does not provide one. Pass --state-height H with \
+         a height that the chain has not reached"
+    )]
+    NoWatermark(ChainId),
+    #[error(
+        "adding chain {0} would make cosigner.toml invalid: {1}. Nothing was changed. Fix the file \
+         and try again. If it has the line `validator = []`, remove that line"
+    )]
+    Settings(ChainId, Box<ConfigError>),
+    #[error(transparent)]
+    Home(#[from] LoadError),
+    #[error(transparent)]
+    Keystore(#[from] KeystoreError),
+    #[error(transparent)]
+    Transition(#[from] Refusal),
+}
+
+/// A key that is being added to a home directory.
+pub struct KeyAddition<'a> {
+    pub home: &'a Home,
+    pub keystore: &'a Keystore,
+    /// The member list before the addition.
+    pub list: &'a Cluster,
+    pub key: &'a ClusterKey,
+    /// Whether an interrupted addition has already stored this very share.
+    pub has_share: bool,
+}
+
+impl KeyAddition<'_> {
+    /// Checks that the key may be added, and returns the write that its watermark needs, if any.
+    pub fn plan(
+        &self,
+        initial: InitialWatermark,
+        now: UnixMillis,
+    ) -> Result<Option<WatermarkWrite>, AdditionError> {
+        let Self { home, keystore, list, key, has_share } = *self;
+        let ClusterKey { chain, public_key, .. } = key;
+        let unusable = |source| LoadError::Watermark {
+            chain: chain.clone(),
+            home: home.root().to_owned(),
+            source: Box::new(source),
+        };
+        let stored = match peek(&home.watermarks(), chain, &public_key.id()) {
+            Err(error) if !matches!(error.fault, Fault::Missing) => {
+                return Err(unusable(error).into());
+            }
+            stored => stored,
+        };
+
+        // I6: the next start would refuse a whole key that was split here, because it needs fewer
+        // approvals. The other chains would stop too.
+        let held_generation = keystore.latest_generation(chain, public_key)?;
+        if key.threshold.is_none() && held_generation.is_some() {
+            return Err(LoadError::IsSplit { path: home.keys(), chain: chain.clone() }.into());
+        }
+
+        // Running cosigners leave an inactive generation behind whenever they are interrupted.
+        let generation = match initial {
+            InitialWatermark::Agreed(_) => keystore.last_active_generation(chain, public_key)?,
+            _ => held_generation.filter(|_| !has_share),
+        };
+        added_key::check(list, key, KeyPast { generation, watermark: stored.as_ref().ok() })?;
+
+        let is_listed = list.keys().get(chain).is_some_and(|own| own.public_key == *public_key);
+        let was_served =
+            if key.threshold.is_none() { is_listed } else { held_generation.is_some() };
+        match (stored, initial) {
+            (Ok(Stored { record, .. }), initial) => self.plan_change(&record, &initial, now),
+            (Err(_), InitialWatermark::Unknown) => Err(AdditionError::NoWatermark(chain.clone())),
+            (Err(missing), InitialWatermark::Initial(_)) if was_served => {
+                Err(unusable(missing).into())
+            }
+            (
+                Err(_),
+                InitialWatermark::Initial(first)
+                | InitialWatermark::Given(first)
+                | InitialWatermark::Agreed(first),
+            ) => Ok(Some(WatermarkWrite::Create(first))),
+        }
+    }
+
+    fn plan_change(
+        &self,
+        own: &Record,
+        initial: &InitialWatermark,
+        now: UnixMillis,
+    ) -> Result<Option<WatermarkWrite>, AdditionError> {
+        // I1: if the members have changed, a split key may previously have been a whole key here. A
+        // whole key has generation 0, so a minimum of 1 rules it out even if older settings return.
+        let min_generation = u32::from(self.list.name().is_some() && self.key.threshold.is_some());
+        let event = match initial {
+            InitialWatermark::Unknown => Event::AddChain { first: None, min_generation },
+            InitialWatermark::Initial(first) | InitialWatermark::Given(first) => {
+                Event::AddChain { first: Some(first), min_generation }
+            }
+            InitialWatermark::Agreed(first) => Event::AddKey {
+                first,
+                is_first_generation: self.key.generation == 1,
+                min_generation,
+            },
+        };
+        let next = transition(Some(own), event, now)?;
+
+        // Staging on a stopped cosigner always writes, so that it asks its peers at its next start.
+        let stages =
+            matches!(event, Event::AddChain { first: Some(first), .. } if first.is_staged());
+        Ok((stages || next.record() != own).then_some(WatermarkWrite::Change(next)))
+    }
+}
+
+/// Returns `cosigner.toml` with a chain's tables appended, or `None` if it already has the chain.
+/// The result is also checked against the member list, if one is given.
+pub fn settings_with_chain(
+    home: &Home,
+    chain: &ChainId,
+    tables: &str,
+    list: Option<&Cluster>,
+) -> Result<Option<Zeroizing<String>>, AdditionError> {
+    let current = home.settings_text().map_err(LoadError::Config)?;
+    let settings = home.settings_in(&current, &Overrides::default()).map_err(LoadError::Config)?;
+    if settings.chains.iter().any(|known| known.id == *chain) {
+        return Ok(None);
+    }
+
+    let invalid = |error| AdditionError::Settings(chain.clone(), Box::new(error));
+    let text = with_tables(&current, tables);
+    let next = home.settings_in(&text, &Overrides::default()).map_err(invalid)?;
+    list.map_or(Ok(()), |list| next.check_against(list, &home.cosigner_toml())).map_err(invalid)?;
+    Ok(Some(text))
+}

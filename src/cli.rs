@@ -30,6 +30,7 @@ use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior,
 use crate::home::Home;
 use crate::ops::{VERSION, write_exit_message};
 use common::failure::Failure;
+use common::script::{self, Outcome};
 #[doc(hidden)]
 pub use help::GROUPS;
 
@@ -127,10 +128,7 @@ pub fn main() -> ExitCode {
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 
     // On invalid usage, clap exits here with code 2.
-    let program = common::variables::without_empty(
-        help::with_groups(Cli::command()),
-        &common::variables::is_empty,
-    );
+    let program = common::variables::without_empty(definition(), &common::variables::is_empty);
     let user_home = std::env::home_dir().filter(|_| !Path::new("~").exists());
     let arguments =
         std::env::args_os().map(|argument| expand_tilde(argument, user_home.as_deref()));
@@ -141,7 +139,11 @@ pub fn main() -> ExitCode {
         cli.command,
         Command::Start(_) | Command::Relay(run::relay::RelayCommand::Start(_))
     );
-    let (code, text) = match run(cli, &matches) {
+    let (name, matches) = innermost(&matches);
+    script::configure(&name, matches);
+    let (json, result) = script::conclude(run(cli, &name, matches));
+    let written = io::stdout().write_all(json.unwrap_or_default().as_bytes());
+    let (code, text) = match result.and(written.map_err(stdout_failure)) {
         Ok(()) => (ExitCode::SUCCESS, String::new()),
         Err(Failure { exit, message }) => (
             ExitCode::from(exit as u8),
@@ -186,10 +188,14 @@ fn truncate_middle(message: String) -> String {
     format!("{first} … ({omitted} characters omitted) … {last}")
 }
 
+fn definition() -> clap::Command {
+    script::with_flags(help::with_groups(Cli::command()), "")
+}
+
 /// Builds the complete command tree, with full command names, for man pages and completions.
 #[doc(hidden)]
 pub fn program() -> clap::Command {
-    let mut program = help::with_groups(Cli::command()).disable_help_subcommand(true);
+    let mut program = definition().disable_help_subcommand(true);
     program.build();
     program
 }
@@ -203,19 +209,27 @@ fn hide_memory() {
     let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
-fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
+fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
     let home = cli.home.filter(|home| !home.as_os_str().is_empty());
     // A command that creates a home directory never defaults to the packaged one.
     let is_creating =
         matches!(cli.command, Command::Init(_) | Command::Join(_) | Command::Restore(_));
-    let home = || home_or_default(home, is_creating);
+    let home = || {
+        let home = home_or_default(home, is_creating)?;
+        if script::writes_home(name) {
+            common::files::become_owner(&home, matches)?;
+        }
+        Ok::<_, Failure>(home)
+    };
 
     match cli.command {
         Command::SplitKey(args) => setup::split_key::run(&args),
-        Command::Init(args) => setup::init::run(home, &args),
+        Command::Init(args) => setup::init::run(home, &args, matches),
         Command::Keygen(args) => keys::keygen::run(&home()?, &args),
         Command::Reshare(args) => membership::reshare::run(&home()?, &args),
-        Command::Invite(args) => membership::change::invitation::run(&home()?, &args),
+        Command::Invite(args) => {
+            membership::change::invitation::run(&home()?, &args).map(read_only)
+        }
         Command::Join(args) => membership::change::join::run(&home()?, &args),
         Command::Propose(args) => membership::change::propose::run(&home()?, &args),
         Command::Approve(args) => membership::change::approve::run(&home()?, &args),
@@ -223,40 +237,49 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Resume(args) => chains::resume::run(&home()?, &args),
         Command::Backup(args) => keys::backup::run(&home()?, &args),
         Command::Restore(args) => keys::backup::restore::run(&home()?, &args),
-        Command::Start(args) => run::start::run(&home()?, &args),
-        Command::Status(args) => inspect::status::run(&home()?, &args),
-        Command::Doctor(args) => inspect::doctor::run(&home()?, &args),
-        Command::Explain(args) => inspect::explain::run(&home()?, &args),
+        Command::Start(args) => run::start::run(&home()?, &args).map(read_only),
+        Command::Status(args) => inspect::status::run(&home()?, &args).map(read_only),
+        Command::Doctor(args) => inspect::doctor::run(&home()?, &args).map(read_only),
+        Command::Explain(args) => inspect::explain::run(&home()?, &args).map(read_only),
         Command::Leader(args) => run::leader::run(&home()?, &args),
         Command::Reload(args) => run::reload::run(&home()?, &args),
         Command::Drain(args) => run::drain::run(&home()?, &args),
         Command::Relay(command) => run::relay::run(command),
-        Command::Localnet(args) => tools::localnet::run(args),
-        Command::Conformance(args) => tools::conformance::run(&args),
+        Command::Localnet(args) => tools::localnet::run(args).map(read_only),
+        Command::Conformance(args) => tools::conformance::run(&args).map(read_only),
         Command::Chain(command) => chains::chain::run(&home()?, &command),
         Command::Member(command) => membership::member::run(&home()?, &command),
         Command::State(command) => state::run(&home()?, &command),
         Command::Share(command) => keys::share::run(&home()?, &command),
         Command::Keys(command) => keys::encryption::run(&home()?, &command),
         Command::Certificate(command) => membership::certificate::run(&home()?, &command),
-        Command::Address(args) => address::run(&home()?, &args),
+        Command::Address(args) => address::run(&home()?, &args).map(read_only),
         Command::PeerId(args) => inspect::peer_id::run(&home()?, &args),
-        Command::Config(ConfigCommand::Check(args)) => inspect::check::run(&home()?, &args),
-        Command::Config(ConfigCommand::Show(args)) => {
-            inspect::show::run(&home()?, &args, innermost(matches))
+        Command::Config(ConfigCommand::Check(args)) => {
+            inspect::check::run(&home()?, &args).map(read_only)
         }
-        Command::Completions(args) => tools::completions::run(&args),
-        Command::Man(args) => tools::man::run(&args),
-        Command::Version => print(&format!("cosigner {VERSION}\n")),
+        Command::Config(ConfigCommand::Show(args)) => {
+            inspect::show::run(&home()?, &args, matches).map(read_only)
+        }
+        Command::Completions(args) => tools::completions::run(&args).map(read_only),
+        Command::Man(args) => tools::man::run(&args).map(read_only),
+        Command::Version => print(&format!("cosigner {VERSION}\n")).map(read_only),
     }
 }
 
-/// Returns the matches of the innermost subcommand, such as `config show`.
-fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
-    while let Some((_, inner)) = matches.subcommand() {
+/// The outcome of a command that changes nothing.
+const fn read_only((): ()) -> Outcome {
+    Outcome::Unchanged
+}
+
+/// Returns the full name and the matches of the innermost subcommand, such as `config show`.
+fn innermost(mut matches: &ArgMatches) -> (String, &ArgMatches) {
+    let mut names = Vec::new();
+    while let Some((name, inner)) = matches.subcommand() {
+        names.push(name);
         matches = inner;
     }
-    matches
+    (names.join(" "), matches)
 }
 
 fn home_or_default(given: Option<PathBuf>, is_creating: bool) -> Result<Home, Failure> {
@@ -295,6 +318,9 @@ fn replace_control_chars(text: &str) -> String {
 /// Prints a command's result to stdout. A write error fails the command, because the result is
 /// lost.
 fn print(text: &str) -> Result<(), Failure> {
+    if script::capture(text) {
+        return Ok(());
+    }
     let mut out = io::stdout().lock();
     out.write_all(replace_control_chars(text).as_bytes())
         .and_then(|()| out.flush())

@@ -30,6 +30,7 @@ mod holders;
 mod last_signed;
 mod member;
 mod proposal;
+mod repeat;
 mod secret;
 
 pub use adopt::{Adoption, ImportExtras, PublicShard, Shard, SigningHistory};
@@ -45,6 +46,7 @@ pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
+pub use repeat::{FirstUse, Form, RepeatError, check_repeat, is_spent};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 

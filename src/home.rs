@@ -5,6 +5,7 @@ mod addition;
 mod approval;
 mod certificates;
 mod directory;
+mod first_uses;
 mod history_files;
 mod incarnation_store;
 mod keys_secret;
@@ -24,6 +25,7 @@ pub use certificates::{
     render_certificates, use_next_certificate, write_certificates,
 };
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
+pub use first_uses::{read_first_uses, write_first_use};
 pub use history_files::{read_histories, write_history};
 pub use incarnation_store::{
     IncarnationError, IncarnationStore, StoredIncarnations, check_owner, clear_proven_in,

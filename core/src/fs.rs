@@ -161,7 +161,14 @@ pub fn read_up_to(mut file: impl Read, limit: usize) -> io::Result<Option<Zeroiz
 /// # Errors
 /// If the file cannot be read, is not UTF-8 or is larger than 4 MiB.
 pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
-    let file = File::open(path)?;
+    read_text_of(File::open(path)?)
+}
+
+/// Like [`read_text`], for a file that is already open.
+///
+/// # Errors
+/// Those of [`read_text`].
+pub fn read_text_of(file: File) -> io::Result<Zeroizing<String>> {
     // Preallocate, because reallocation would leave unwiped copies. A pipe reports no length, so
     // its buffer still grows.
     let length = file.metadata()?.len().min(MAX_TEXT_BYTES).saturating_add(1);

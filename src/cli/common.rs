@@ -3,11 +3,13 @@
 pub(super) mod approval;
 pub(super) mod chain_table;
 pub(super) mod failure;
+pub(super) mod files;
 pub(super) mod network;
 pub(super) mod overrides;
 pub(super) mod prompt;
 pub(super) mod rpc;
 pub(super) mod running;
+pub(super) mod script;
 pub(super) mod state_path;
 pub(super) mod values;
 pub(super) mod variables;

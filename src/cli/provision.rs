@@ -13,7 +13,9 @@ mod write;
 use std::fmt::Write as _;
 
 pub(in crate::cli) use flags::{ChainArgs, NewKey};
-pub(in crate::cli) use members::{Cosigner, check_absent, check_out, cosigners, home_of};
+pub(in crate::cli) use members::{
+    Cosigner, already_set_up, check_absent, check_out, cosigners, has_homes, home_of,
+};
 pub(in crate::cli) use out::{StagedOutput, write_file};
 pub(in crate::cli) use owner::give_to_service;
 pub(in crate::cli) use report::{

@@ -24,6 +24,7 @@ use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
 use crate::cli::common::network;
 use crate::cli::common::state_path::check_chain;
@@ -34,7 +35,7 @@ use crate::rollback::{StoppedDisk, record_rollback};
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey};
 use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
 
-pub(in crate::cli) use export::{hand_over, open_current, stale_export_warning};
+pub(in crate::cli) use export::{hand_over, has_state, open_current, stale_export_warning};
 pub(in crate::cli) use import::{Program, read_state_file};
 
 /// Show or change the watermark (last sign state)
@@ -105,10 +106,12 @@ pub(in crate::cli) struct InitArgs {
     never_signed: bool,
 }
 
-pub(in crate::cli) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &StateCommand) -> Result<Outcome, Failure> {
     let is_rolled_back = record_rollback(home);
     match command {
-        StateCommand::Show(args) => show(home, args.json, is_rolled_back),
+        StateCommand::Show(args) => {
+            show(home, args.json, is_rolled_back).map(crate::cli::read_only)
+        }
         StateCommand::Init(args) => init(home, args),
         StateCommand::Import(args) => import::run(home, args),
         StateCommand::Export(args) => export::run(home, args),
@@ -354,7 +357,7 @@ const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record
      command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before this \
      command is accepted as current until the machine reboots.";
 
-fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
+fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let record = match args.height {
@@ -363,6 +366,9 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     };
 
     let disk = open_disk(home, &locked)?;
+    if is_exactly_at(home, &disk, (chain, &key.id()), &record) {
+        return unchanged_watermark(chain, &record);
+    }
     // Check the history only for a missing watermark. `disk.init` refuses an existing one with its
     // own error.
     if peek(&home.watermarks(), chain, &key.id())
@@ -381,7 +387,26 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
         None => "marked as never signed, so this cosigner may sign at any height".to_owned(),
     };
     let ceiling_note = if locked.state.is_none() { SET_CEILING_NOTE } else { "" };
-    crate::cli::print(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
+    Outcome::Changed
+        .report(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
+}
+
+/// Whether a command is being repeated: the key is active with exactly this watermark. A lower one
+/// is still refused, because it may be a mistake.
+fn is_exactly_at(
+    home: &Home,
+    disk: &StoppedDisk<'_>,
+    (chain, key): (&ChainId, &KeyId),
+    wanted: &Record,
+) -> bool {
+    let is_wanted = |own: Record| own.state().is_active() && own.mark() == wanted.mark();
+    disk.condition_of(chain, key) == watermark::FileCondition::Current
+        && peek(&home.watermarks(), chain, key).is_ok_and(|stored| is_wanted(stored.record))
+}
+
+fn unchanged_watermark(chain: &ChainId, record: &Record) -> Result<Outcome, Failure> {
+    let watermark = describe_hrs(record.hrs());
+    Outcome::Unchanged.report(&format!("chain {chain}: {watermark}. Nothing was changed\n"))
 }
 
 /// Printed for a standalone signer, which has no peers from which to recover a lost ceiling.

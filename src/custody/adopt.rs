@@ -19,7 +19,7 @@ use crate::key_share::{KeyShare, threshold_of};
 use crate::types::{
     Algorithm, ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, UnixMillis,
 };
-use crate::watermark::{Mark, Record};
+use crate::watermark::{Epoch, Mark, Record};
 
 /// A shard as the operator imports it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +103,16 @@ impl SigningHistory {
         !record.state().is_active() || Self::from_record(record) >= self
     }
 
+    /// Whether adding the key with this history again is a repetition: `record` is what the first
+    /// addition led to, and needs no change.
+    pub fn is_repeated_by(self, record: &Record) -> bool {
+        match self {
+            // Only an activation or a handover gives a key this epoch.
+            Self::Staged => record.is_staged() || record.epochs().handover != Epoch::NONE,
+            _ => record.state().is_active() && Self::from_record(record) >= self,
+        }
+    }
+
     /// The key's initial watermark record. `last_mark` may supply the content of the last
     /// signature.
     pub fn record(self, last_mark: Option<Mark>, now: UnixMillis) -> Record {
@@ -160,6 +170,10 @@ impl Shard {
 
     pub fn public_key(&self) -> &[u8] {
         &self.public.public_key.0
+    }
+
+    pub fn past(&self) -> Option<SigningHistory> {
+        self.public.past()
     }
 
     #[must_use]

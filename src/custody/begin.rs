@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::{Action, Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use crate::watermark::{
-    InactiveReason, Mark, PeerReport, Record, Stored, highest, is_floor, merge,
+    InactiveReason, KeyState, Mark, PeerReport, Record, Stored, highest, is_floor, merge,
 };
 
 /// How far above the watermark a state without sign bytes may be, and still be assumed to belong to
@@ -48,6 +48,10 @@ impl BeginReply {
     /// The decoded watermark, if the peer is signing.
     fn stored(&self) -> Option<Stored> {
         Stored::from_bytes(&self.signs.as_ref()?.0)
+    }
+
+    fn is_activated_after(&self, own: &Record) -> bool {
+        self.stored().is_some_and(|peer| peer.record.epochs().handover > own.epochs().handover)
     }
 }
 
@@ -112,7 +116,7 @@ pub enum StaleStateError {
     ApprovedBy(MemberId, Hrs),
     #[error(
         "this state shows no signature since the key was handed over, so it may be the cosigners' \
-         own export. Use the state of the signer that ran last. If nothing has signed since, pass \
+         own export, or the state of an earlier `cosigner begin`. Use the state of the signer that ran last. If nothing has signed since, pass \
          --state-height with a height that the chain has not reached, or stop the cosigners and \
          run `cosigner state import` on each"
     )]
@@ -160,6 +164,28 @@ impl BeginReplies {
     /// The cosigners that have approved this state or are already signing.
     pub fn supporters(&self, last: &LastSigned) -> Vec<MemberId> {
         self.members(|reply| reply.signs.is_some() || reply.approved.as_ref() == Some(last))
+    }
+
+    /// Whether the peers show that a handover in `own`, if there is one, has been lifted since.
+    fn have_taken_back(&self, own: &Record, needed: u16) -> bool {
+        match own.state() {
+            KeyState::HandedOver => {
+                self.members(|reply| reply.is_activated_after(own)).len() >= needed.into()
+            }
+            KeyState::LeftOut => self.0.values().any(|reply| reply.has_begun),
+            _ => true,
+        }
+    }
+
+    /// The number of [`Self::supporters`] that count for `own`. A peer that was past `last` before a
+    /// handover here shows that `last` is from an earlier occasion.
+    fn count_support(&self, last: &LastSigned, own: Option<&Record>) -> usize {
+        let handed_over = own.filter(|own| own.state() == KeyState::HandedOver);
+        let stale = self.members(|reply| {
+            reply.last_known >= Some(last.hrs)
+                && handed_over.is_some_and(|own| !reply.is_activated_after(own))
+        });
+        self.supporters(last).iter().filter(|member| !stale.contains(member)).count()
     }
 
     pub fn are_all_signing(&self) -> bool {
@@ -261,6 +287,7 @@ impl ApprovedStates {
         last: LastSigned,
         own: Option<&Record>,
         replies: &BeginReplies,
+        needed: u16,
     ) -> Result<LastSigned, StaleStateError> {
         let known = last_known(own).max(replies.last_known());
         if let Some(later) = known.filter(|hrs| last.hrs < *hrs) {
@@ -274,6 +301,14 @@ impl ApprovedStates {
             own.is_some_and(|own| own.inactive_reason() == Some(InactiveReason::HandedOver));
         let is_first = !is_floor(last.hrs) && !replies.has_begun(1);
         if is_exported && is_first && known == Some(last.hrs) {
+            return Err(StaleStateError::OwnExport);
+        }
+
+        // An activation raises the watermark to its state. A state that is not above the watermark
+        // may therefore be a repeated command, which must not lift a later handover.
+        let may_be_repeat =
+            |own: &Record| own.hrs() >= Some(last.hrs) && !replies.have_taken_back(own, needed);
+        if own.is_some_and(may_be_repeat) {
             return Err(StaleStateError::OwnExport);
         }
 
@@ -295,9 +330,15 @@ impl ApprovedStates {
 
     /// The mark at which to activate the key. It requires a local approval, `needed` supporters
     /// including this cosigner, and no later approved state on any peer.
-    pub fn agreed(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> Option<Mark> {
+    pub fn agreed(
+        &self,
+        chain: &ChainId,
+        own: Option<&Record>,
+        replies: &BeginReplies,
+        needed: u16,
+    ) -> Option<Mark> {
         let own_approval = self.unused(chain);
-        let is_enough = |last: &&LastSigned| replies.supporters(last).len() + 1 >= needed.into();
+        let is_enough = |last: &&LastSigned| replies.count_support(last, own) + 1 >= needed.into();
         let agreed = own_approval.filter(is_enough);
         agreed.filter(|last| replies.later_than(last).is_none()).map(|last| last.mark(chain))
     }
@@ -370,6 +411,7 @@ mod tests {
     use super::*;
     use crate::privval::{BlockId, Fields, Vote, VoteKind};
     use crate::types::{Height, Round, Timestamp, UnixMillis};
+    use crate::watermark::{Event, transition};
 
     const NOW: UnixMillis = UnixMillis(1);
 
@@ -413,7 +455,8 @@ mod tests {
     fn state_is_rejected_if_a_later_one_is_approved() {
         let mut states = ApprovedStates::default();
         let later = up_to(7).hrs;
-        let mut approve = |height, others| states.approve(&chain(), up_to(height), None, &others);
+        let mut approve =
+            |height, others| states.approve(&chain(), up_to(height), None, &others, 2);
         let second = MemberId::new(2).unwrap();
 
         assert_eq!(
@@ -424,24 +467,24 @@ mod tests {
         assert_eq!(approve(7, replies([up_to(3)])), Ok(up_to(7)));
         assert_eq!(approve(3, replies([up_to(3)])), Err(StaleStateError::ApprovedHere(later)));
 
-        assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
-        assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
+        assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(3)]), 2).is_some());
+        assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(8)]), 2).is_none());
     }
 
     #[test]
     fn peers_approvals_do_not_replace_the_local_approval() {
         let mut states = ApprovedStates::default();
         let peers = replies([up_to(7), up_to(7)]);
-        assert_eq!(states.agreed(&chain(), &peers, 2), None);
+        assert_eq!(states.agreed(&chain(), None, &peers, 2), None);
 
-        states.approve(&chain(), up_to(7), None, &peers).unwrap();
-        assert_eq!(states.agreed(&chain(), &peers, 2), Some(up_to(7).mark(&chain())));
+        states.approve(&chain(), up_to(7), None, &peers, 2).unwrap();
+        assert_eq!(states.agreed(&chain(), None, &peers, 2), Some(up_to(7).mark(&chain())));
     }
 
     #[test]
     fn activation_returns_the_approved_state_once() {
         let mut states = ApprovedStates::default();
-        states.approve(&chain(), up_to(7), None, &replies([])).unwrap();
+        states.approve(&chain(), up_to(7), None, &replies([]), 2).unwrap();
         assert_eq!(states.note_activated(&chain()), Some(up_to(7).mark(&chain())));
         assert_eq!(states.note_activated(&chain()), None);
     }
@@ -451,7 +494,7 @@ mod tests {
         let mut others = replies([up_to(3)]);
         let later = up_to(7).hrs;
         others.0.values_mut().for_each(|reply| reply.last_known = Some(later));
-        let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others);
+        let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others, 2);
         assert_eq!(approved, Err(StaleStateError::Signed(later)));
     }
 
@@ -471,12 +514,12 @@ mod tests {
         let unknown = LastSigned::from_mark(&chain(), &Mark::bytes_unknown(one.hrs));
         let mut states = ApprovedStates::default();
         let mut approve =
-            |last: &LastSigned, others| states.approve(&chain(), last.clone(), None, &others);
+            |last: &LastSigned, others| states.approve(&chain(), last.clone(), None, &others, 2);
 
         assert_eq!(approve(&one, replies([one.clone()])), Ok(one.clone()));
         assert_eq!(approve(&other, replies([])), Ok(unknown.clone()));
 
-        let fresh = ApprovedStates::default().approve(&chain(), one, None, &replies([other]));
+        let fresh = ApprovedStates::default().approve(&chain(), one, None, &replies([other]), 2);
         assert_eq!(fresh, Ok(unknown));
     }
 
@@ -508,7 +551,7 @@ mod tests {
         let signed = Record::floor(Height::new(9).unwrap(), NOW);
         let none = ApprovedStates::default();
         let mut approved = ApprovedStates::default();
-        approved.approve(&chain(), up_to(9), None, &replies([])).unwrap();
+        approved.approve(&chain(), up_to(9), None, &replies([]), 2).unwrap();
 
         assert!(abort_check(Some((&none, staged_record.clone()))).is_safe());
         assert!(!abort_check(None).is_safe());
@@ -518,5 +561,50 @@ mod tests {
             !abort_check(Some((&none, signed.with_inactive_reason(Some(InactiveReason::LeftOut)))))
                 .is_safe()
         );
+    }
+
+    /// A record at the end of `height`, after an event at the time `at`.
+    fn after(height: i64, event: Event<'_>, at: u64) -> Record {
+        let own = Record::floor(Height::new(height).unwrap(), NOW);
+        transition(Some(&own), event, UnixMillis(at)).unwrap().record().clone()
+    }
+
+    /// Replies of members 2, 3, …, which were activated above `height` at these times.
+    fn activated<const N: usize>(height: i64, times: [u64; N]) -> BeginReplies {
+        let reply = |(id, at)| {
+            let last = up_to(height).mark(&chain());
+            let event = Event::Activate { last: &last, active: &[] };
+            let own = transition(Some(&Record::staged(NOW)), event, UnixMillis(at)).unwrap();
+            let key = KeyId::from_bytes([7; 32]);
+            let reply = ApprovedStates::default().reply(&chain(), key, own.record().clone(), true);
+            (MemberId::new(id).unwrap(), reply)
+        };
+        BeginReplies((2..).zip(times).map(reply).collect())
+    }
+
+    #[test]
+    fn repeated_state_does_not_lift_a_later_handover() {
+        let approve = |own: &Record, height, peers| {
+            ApprovedStates::default().approve(&chain(), up_to(height), Some(own), &peers, 2).is_ok()
+        };
+        let [exported, left_out] =
+            [Event::HandOver, Event::LeaveOut].map(|event| after(7, event, 50));
+
+        for own in [&exported, &left_out] {
+            assert!(!approve(own, 7, replies([])));
+            assert!(approve(own, 8, replies([])));
+        }
+        assert!(!approve(&exported, 7, activated(7, [40, 60])));
+        assert!(approve(&exported, 7, activated(7, [60, 60])));
+    }
+
+    #[test]
+    fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
+        let own = after(3, Event::HandOver, 50);
+        let mut states = ApprovedStates::default();
+        states.approve(&chain(), up_to(7), Some(&own), &replies([]), 2).unwrap();
+
+        assert_eq!(states.agreed(&chain(), Some(&own), &activated(7, [40]), 2), None);
+        assert!(states.agreed(&chain(), Some(&own), &activated(7, [60]), 2).is_some());
     }
 }

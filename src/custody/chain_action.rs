@@ -9,7 +9,7 @@
 //! Invariant I2 is defined in `docs/internals/design.md`.
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::FirstUse;
 use crate::types::{ChainId, Hrs, MemberId, name_members};
 use crate::watermark::KeyState;
 
@@ -184,6 +185,18 @@ pub struct HolderReport {
     pub approved: Option<ChainProposal>,
     /// The ID of the last proposal that it has executed.
     pub applied: Option<u64>,
+    // Earlier releases do not report the following.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended_at: Option<i64>,
+    /// When its key was last handed over or activated.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub handover_epoch: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub first_uses: Vec<FirstUse>,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl HolderReport {

@@ -11,14 +11,14 @@ use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::changes::ChangeKeeper;
 use crate::node::membership::members::MemberListUpdater;
-use crate::node::shares::maker::ShareMaker;
+use crate::node::shares::requests::ShareRequests;
 
 /// The components that change a running cosigner. A standalone signer has no certificates, shares
 /// or members.
 #[derive(Clone)]
 pub(in crate::node) struct Keepers {
     pub(in crate::node) certificates: Option<CertificateKeeper>,
-    pub(in crate::node) shares: Option<Arc<ShareMaker>>,
+    pub(in crate::node) shares: Option<Arc<ShareRequests>>,
     pub(in crate::node) members: Option<MemberListUpdater>,
     /// Carries out approved membership changes, using the three components above.
     pub(in crate::node) changes: Option<Arc<ChangeKeeper>>,

@@ -25,7 +25,7 @@ impl Keepers {
         let change = self.changes.as_ref().and_then(|changes| changes.change());
         // A membership change includes its reshares.
         let shares = self.shares.iter().filter(|_| change.is_none());
-        let reshares: Vec<_> = shares.flat_map(|shares| shares.approved_reshares()).collect();
+        let reshares: Vec<_> = shares.flat_map(|shares| shares.maker.approved_reshares()).collect();
 
         let mut all = self.begins.approvals();
         all.extend(change.map(Action::Membership));
@@ -45,7 +45,7 @@ impl Keepers {
         if let Some(changes) = &self.changes {
             changes.withdraw().await?;
         }
-        self.shares.iter().for_each(|shares| shares.clear_approvals());
+        self.shares.iter().for_each(|shares| shares.maker.clear_approvals());
 
         // A key may have been activated in the meantime, so `begins` names its own withdrawals.
         withdrawn.retain(|action| !matches!(action, Action::Activate(..)));

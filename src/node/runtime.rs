@@ -13,4 +13,5 @@ pub(super) mod peer_calls;
 pub(super) mod raft_tasks;
 pub(super) mod steps;
 pub(super) mod tasks;
+pub(super) mod turn;
 pub(super) mod writers;

@@ -13,33 +13,27 @@
 //! signer. Neither signs. A *mark* is a height, round and step, with the signed content if known. A
 //! *floor* is a mark that covers a whole height, as `--state-height` creates.
 
+mod cutover;
 mod search;
 
-use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
-use crate::call::CallError;
+use crate::cli::Outcome;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
-use crate::cli::chains::chain::proposal::reports;
-use crate::cli::common::approval::confirm;
-use crate::cli::common::rpc::{ChainRpc, UrlParser, run_requests};
-use crate::cli::common::running::{ask_with_hint, request_failure};
+use crate::cli::chains::repeat::RepeatArgs;
+use crate::cli::common::rpc::{ChainRpc, UrlParser};
+use crate::cli::common::script::is_interactive;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
-use crate::cli::{Failure, note, print};
-use crate::custody::{AbortCheck, Action, HolderState, LastSigned, StaleStateError};
+use crate::cli::{Failure, note};
+use crate::custody::Form;
+use crate::custody::{AbortCheck, LastSigned, StaleStateError};
 use crate::home::{Home, consensus_keys};
-use crate::node::control::{
-    Activation, ActivationProgress, ApproveActivation, CutoverRpc, WatchCutover, ask_cosigner,
-};
 use crate::rpc::RpcUrl;
-use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb, name_members};
+use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb};
 use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor, peek};
-use search::{Options, check_chain};
-
-/// The advice to print if the running cosigner does not reply.
-const NO_REPLY_ADVICE: &str = "The approval may still have been recorded, so run this command \
-    again. Do not start the old signer unless `cosigner approve --withdraw` says that you may";
+use cutover::{ALREADY_ACTIVE, Cutover};
+use search::Options;
 
 /// The advice to print if a state file is rejected.
 const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-height H` with a height that \
@@ -81,7 +75,7 @@ Examples:
 `cosigner state import --help` lists the state files of each signer.
 An approval is lost when the cosigner restarts.
 
-Exit codes: 0 approved; 1 the cosigner is not running, or the RPC failed; 2 a file is invalid, or
+Exit codes: 0 approved or already active; 1 the cosigner is not running, or the RPC failed; 2 a file is invalid, or
 the cosigners rejected the state; 3 the chain contradicts the state, you answered no, or other
 cosigners have already activated the key from an earlier state.",
     group = clap::ArgGroup::new("state").required(true)
@@ -115,18 +109,31 @@ pub(in crate::cli) struct Args {
     /// sure that the state is final
     #[arg(long, conflicts_with_all = ["rpc", "from_chain"])]
     skip_chain_check: bool,
+    #[command(flatten)]
+    repeat: RepeatArgs,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
     let rpc = ChainRpc::find(home, &chain, &key, &args.rpc)?.filter(|_| !args.skip_chain_check);
 
-    let floor = match (args.from_chain, &rpc) {
-        (true, Some(rpc)) => Some(run_requests(rpc.wait_until_unused())?),
-        (true, None) => {
-            return Err(Failure::usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml"));
+    if args.from_chain && rpc.is_none() {
+        return Err(Failure::usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml"));
+    }
+    let form = args.from_chain.then_some(Form::BeginFromChain);
+    let occasion = args.repeat.check(home, (&chain, &key), form)?;
+    let read_record = || peek(&home.watermarks(), &chain, &key.id()).ok().map(|file| file.record);
+
+    let floor = match rpc.as_ref().filter(|_| args.from_chain) {
+        Some(_) if read_record().is_some_and(|own| own.state().is_active()) => {
+            occasion.record()?;
+            return Outcome::Unchanged.report(ALREADY_ACTIVE);
         }
-        (false, _) => args.state_height,
+        Some(rpc) => match occasion.wait_until_unused(rpc)? {
+            None => return Outcome::Changed.report(ALREADY_ACTIVE),
+            floor => floor,
+        },
+        None => args.state_height,
     };
 
     let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
@@ -135,9 +142,11 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         is_from_height_flag: args.state_height.is_some(),
         allow_far_ahead: args.far_ahead,
     };
-    let rpc_to_watch = check_chain(rpc.as_ref(), last.hrs, options)?;
+    let cutover = Cutover { home, chain: &chain, key: &key, rpc, is_from_chain: args.from_chain };
+    let last = cutover.higher_floor(&last).unwrap_or(last);
+    let rpc_to_watch = cutover.check(&last, options)?;
 
-    let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|stored| stored.record);
+    let record = read_record();
     let handed_over_record =
         record.filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
     // The running cosigner assumes that the operator chose every floor. Only this command knows
@@ -159,8 +168,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     // A script is not prompted: running the command counts as the confirmation.
-    approve(home, chain, &key, last, rpc_to_watch, !io::stdin().is_terminal())
-        .map(|unresponsive| warn_of_unresponsive(&unresponsive))
+    cutover.confirm(&last, !is_interactive())?;
+    occasion.record()?;
+    cutover.approve(last, rpc_to_watch)
 }
 
 impl Args {
@@ -210,109 +220,13 @@ pub(in crate::cli) fn approve_proposed(
     chain: &ChainId,
     last: LastSigned,
     yes: bool,
-) -> Result<(), Failure> {
-    let (chain, key) = chosen_key(home, Some(chain))?;
-    // If peers are already signing, the later votes on the chain are the cluster's own.
-    let (holders, _) = reports(home, &chain)?;
-    let active = holders.members(|report| report.state == HolderState::Active);
-    let rpc_to_watch = if active.len() >= holders.threshold.into() {
-        None
-    } else {
-        let rpc = ChainRpc::find(home, &chain, &key, &[])?;
-        check_chain(rpc.as_ref(), last.hrs, Options::default())?
-    };
-
-    approve(home, chain, &key, last, rpc_to_watch, yes).map(drop)
-}
-
-/// Asks the operator to confirm `last` unless `yes` is set, and sends the approval to the running
-/// cosigner. Returns the share holders that did not respond.
-fn approve(
-    home: &Home,
-    chain: ChainId,
-    key: &PublicKey,
-    last: LastSigned,
-    rpc_to_watch: Option<CutoverRpc>,
-    yes: bool,
-) -> Result<Vec<MemberId>, Failure> {
-    warn_of_ceiling(home, &chain, key);
-    confirm(home, &Action::Activate(chain.clone(), last.clone()), yes)?;
-
-    keep_watching(home, &chain, rpc_to_watch)?;
-    let request = ApproveActivation(chain, last);
-    let Activation::InProgress(progress) = ask_with_hint(home, &request, NO_REPLY_ADVICE)? else {
-        return print("the key is already active on this cosigner\n").map(|()| Vec::new());
-    };
-    if progress.is_late() {
-        return report_late_state(progress).map(|()| Vec::new());
-    }
-
-    let ActivationProgress { chain, by, needed, unresponsive, .. } = progress;
-    print(&match usize::from(needed).saturating_sub(by.len()) {
-        0 => format!(
-            "approved. The key of chain {chain} is being activated. Start the node if it is not \
-             running\n"
-        ),
-        1 => format!(
-            "approved. To activate the key of chain {chain}, run `cosigner approve` on one more \
-             cosigner\n"
-        ),
-        more => format!(
-            "approved. To activate the key of chain {chain}, run `cosigner approve` on {more} more \
-             cosigners\n"
-        ),
-    })?;
-    Ok(unresponsive)
-}
-
-/// Asks the running cosigner to keep checking the chain for later votes until the key is active.
-fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
-    let expects_watch = rpc.is_some();
-    match ask_cosigner(home, &WatchCutover(chain.clone(), rpc)) {
-        Err(error @ CallError::NoAnswer(..)) => {
-            return Err(request_failure(home, error, NO_REPLY_ADVICE));
-        }
-        Err(error) if expects_watch => note(format_args!(
-            "WARNING: the running cosigner will not keep checking the chain for later votes: {error}"
-        )),
-        _ => {}
-    }
-    Ok(())
-}
-
-/// Activating a key does not remove a ceiling that was set before its handover.
-fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
-    let stored = peek(&home.watermarks(), chain, &key.id());
-    if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
-        note(format_args!(
-            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
-             denied. To remove it, run `cosigner resume --chain-id {chain}` once the key is active"
-        ));
-    }
-}
-
-/// Reports a state that was submitted after the key had been activated from an earlier one. Fails
-/// as long as a peer may still have the earlier watermark.
-fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
-    let ActivationProgress { chain, last, unresponsive, mut below, .. } = progress;
-    print(&format!(
-        "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
-         anything before {}\n",
-        last.hrs
-    ))?;
-
-    // `below` lists the active peers whose watermark does not cover this state. An unresponsive
-    // peer may be one of them.
-    below.extend(unresponsive);
-    below.sort_unstable();
-    if below.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "{} can still double-sign at heights that the old signer has signed. Stop the node, then \
-         run `cosigner begin` with this state there too",
-        name_members(&below)
-    )))
+) -> Result<Outcome, Failure> {
+    let (chain, key) = &chosen_key(home, Some(chain))?;
+    let rpc = ChainRpc::find(home, chain, key, &[])?;
+    let cutover = Cutover { home, chain, key, rpc, is_from_chain: false };
+    let rpc_to_watch = cutover.check(&last, Options::default())?;
+    cutover.confirm(&last, yes)?;
+    cutover.approve(last, rpc_to_watch)
 }
 
 pub(in crate::cli) fn warn_of_unresponsive(unresponsive: &[MemberId]) {

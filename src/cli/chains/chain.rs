@@ -8,6 +8,7 @@ mod remove;
 mod search;
 pub(in crate::cli) mod unpause;
 
+use crate::cli::Outcome;
 use crate::cli::common::chain_table::ChainTable;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::{Failure, chains::resume, print};
@@ -50,9 +51,9 @@ pub(in crate::cli) struct ListArgs {
     running: RunningArgs,
 }
 
-pub(in crate::cli) fn run(home: &Home, command: &ChainCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &ChainCommand) -> Result<Outcome, Failure> {
     match command {
-        ChainCommand::List(args) => list(home, args),
+        ChainCommand::List(args) => list(home, args).map(crate::cli::read_only),
         ChainCommand::Pause(args) => pause::run(home, args),
         ChainCommand::Resume(args) => resume::run(home, args),
         ChainCommand::Export(args) => export::run(home, args),

@@ -1,14 +1,18 @@
 //! `resume`: reactivates a suspended key, or removes the ceiling of a paused chain.
 
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
+use crate::cli::chains::chain::proposal::reports;
 use crate::cli::chains::chain::unpause::{self, SignedSince};
+use crate::cli::chains::repeat::{Occasion, RepeatArgs};
 use crate::cli::common::rpc::{
     ChainRpc, UrlParser, check_near, check_unreached, run_requests, warn_if_stuck,
 };
 use crate::cli::common::running::ask;
 use crate::cli::common::values::parse_height;
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, note};
+use crate::custody::{ChainAction, Form};
 use crate::home::Home;
 use crate::node::control::{KeyReport, KeyReports, Resume};
 use crate::rpc::{RpcError, RpcUrl, most_current};
@@ -34,9 +38,9 @@ Examples:
   cosigner resume --chain-id cosmoshub-4 --height 21000010
   cosigner resume --chain-id cosmoshub-4 --no-other-signer
 
-Exit codes: 0 resumed or approved; 1 the cosigner or the RPC is not responding, or too few cosigners
-resumed; 2 the key is neither suspended nor paused; 3 the chain contradicts --height or
---no-other-signer, or you did not confirm.")]
+Exit codes: 0 resumed, approved or already signing; 1 the cosigner or the RPC is not responding, or
+too few cosigners resumed; 2 the key is staged or handed over; 3 the chain contradicts --height or
+--no-other-signer, the command may be meant for an earlier occasion, or you did not confirm.")]
 pub(in crate::cli) struct Args {
     /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -52,15 +56,20 @@ pub(in crate::cli) struct Args {
     /// Query the chain at this node RPC URL (repeatable) [default: `rpc` in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     rpc: Vec<RpcUrl>,
+    #[command(flatten)]
+    repeat: RepeatArgs,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    let form = if args.no_other_signer { Form::ResumeNoOtherSigner } else { Form::Resume };
+    let occasion =
+        args.repeat.check(home, (&chain, &key), args.height.is_none().then_some(form))?;
     let before = request(home, &chain, None)?;
     let Some(suspended_at) =
         before.holders.iter().filter_map(|(_, report)| (*report)?.suspended_at).max()
     else {
-        return resume_paused(home, &chain, &key, args);
+        return resume_paused(home, &chain, &key, args, &occasion);
     };
 
     if args.no_other_signer {
@@ -99,11 +108,15 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         (Some(signed), None, _) => signed,
         (_, Some(height), Some(rpc)) => run_requests(check_height(&rpc, height))?,
         (_, Some(height), None) => height.get(),
-        (None, None, Some(rpc)) => check_unseen(run_requests(rpc.wait_until_unused())?)?.get(),
+        (None, None, Some(rpc)) => match occasion.wait_until_unused(&rpc)? {
+            Some(height) => check_unseen(height)?.get(),
+            None => return Outcome::Changed.report(&format!("chain {chain} is resumed\n")),
+        },
         (None, None, None) => {
             return Err(Failure::usage("no `rpc` is configured for this chain. Add --rpc URL"));
         }
     };
+    occasion.record()?;
     print_outcome(&chain, above, &request(home, &chain, Some(above))?)
 }
 
@@ -112,23 +125,20 @@ fn resume_paused(
     chain: &ChainId,
     key: &PublicKey,
     args: &Args,
-) -> Result<(), Failure> {
+    occasion: &Occasion<'_>,
+) -> Result<Outcome, Failure> {
     let rpc = ChainRpc::find(home, chain, key, &args.rpc)?;
+    let is_paused =
+        || Ok::<_, Failure>(!reports(home, chain)?.0.has_reached(ChainAction::Resume(None)));
     let since = match (args.height, &rpc) {
         _ if args.no_other_signer => SignedSince::Nothing,
-        (Some(height), Some(rpc)) => SignedSince::UpTo(run_requests(check_height(rpc, height))?),
-        (Some(height), None) => SignedSince::UpTo(height.get()),
+        (Some(height), Some(rpc)) if is_paused()? => {
+            SignedSince::UpTo(run_requests(check_height(rpc, height))?)
+        }
+        (Some(height), _) => SignedSince::UpTo(height.get()),
         (None, _) => SignedSince::Unknown,
     };
-
-    if unpause::run(home, chain, since, rpc.as_ref())? {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
-         status`. If the chain was handed over, stop the other signer permanently and take the \
-         chain back with `cosigner begin --from-chain`"
-    )))
+    unpause::run(home, chain, since, rpc.as_ref(), occasion)
 }
 
 /// Asks the running cosigner to resume the key above a height. With `None`, it only collects the
@@ -186,7 +196,7 @@ async fn check_height(rpc: &ChainRpc, height: Height) -> Result<i64, Failure> {
 }
 
 /// Prints the outcome, and fails if fewer than the threshold number of cosigners are active.
-fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure> {
+fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<Outcome, Failure> {
     let warnings = [
         (
             holders_where(after, |report| report.is_none()),
@@ -220,5 +230,6 @@ fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), 
             after.threshold
         )));
     }
-    print(&format!("chain {chain} is resumed: heights above {above} will be signed\n"))
+    Outcome::Changed
+        .report(&format!("chain {chain} is resumed: heights above {above} will be signed\n"))
 }

@@ -3,16 +3,51 @@
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use serde::de::DeserializeOwned;
 
 use crate::call::{Call, CallError};
-use crate::cli::Failure;
+use crate::cli::{Failure, note};
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
 use crate::node::control::{Changed, ask_cosigner};
 use crate::ops::Status;
 use crate::rpc::{LocalError, get_local};
+
+/// How long a cosigner may take to restart for a reload.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// Makes a request again if the cosigner restarts meanwhile, as a command on another cosigner can
+/// cause. The request must be safe to repeat.
+pub(in crate::cli) fn across_restarts<T>(
+    mut request: impl FnMut() -> Result<T, CallError>,
+) -> Result<T, CallError> {
+    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+
+    let mut restarted_at: Option<Instant> = None;
+    loop {
+        let result = request();
+        // A restart leaves the socket in place, whereas a clean stop removes it.
+        let is_restarting = match &result {
+            Err(CallError::NoAnswer(NotFound, _)) => restarted_at.is_some(),
+            Err(CallError::NoAnswer(kind, _)) => {
+                [ConnectionRefused, ConnectionReset, BrokenPipe, UnexpectedEof].contains(kind)
+            }
+            _ => false,
+        };
+        if !is_restarting || restarted_at.is_some_and(|at| at.elapsed() > RESTART_TIMEOUT) {
+            return result;
+        }
+
+        if restarted_at.is_none() {
+            note(format_args!("waiting for the cosigner to start"));
+            restarted_at = Some(Instant::now());
+        }
+        std::thread::sleep(RESTART_POLL_INTERVAL);
+    }
+}
 
 /// Converts the error of a request. `hint` says what to do if a running cosigner did not answer.
 pub(in crate::cli) fn request_failure(home: &Home, error: CallError, hint: &str) -> Failure {
@@ -40,6 +75,15 @@ pub(in crate::cli) fn request_failure(home: &Home, error: CallError, hint: &str)
 /// Sends a request to the control socket.
 pub(in crate::cli) fn ask<C: Call>(home: &Home, request: &C) -> Result<C::Reply, Failure> {
     ask_with_hint(home, request, "Check its log")
+}
+
+/// Like [`ask`], but waits for a cosigner that is restarting.
+pub(in crate::cli) fn ask_across_restarts<C: Call>(
+    home: &Home,
+    request: &C,
+) -> Result<C::Reply, Failure> {
+    across_restarts(|| ask_cosigner(home, request))
+        .map_err(|error| request_failure(home, error, "Check its log"))
 }
 
 /// Like [`ask`], with a custom hint for when the cosigner does not answer.

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::config::{ConfigError, Overrides};
 use crate::home::{Home, create_noise_identity, read_noise_identity};
 use crate::privval::noise::Identity;
@@ -63,10 +64,10 @@ impl Format {
     }
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     if let Some(file) = &args.node_key {
         let node = read_noise_identity(file, home.root())?;
-        return args.format.print(&node);
+        return args.format.print(&node).map(crate::cli::read_only);
     }
 
     let settings = home.settings(&Overrides::default()).map_err(|error| match error {
@@ -80,10 +81,11 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     });
     let path = settings?.noise_identity;
 
-    let identity = if args.new {
+    let creates = args.new && path.symlink_metadata().is_err();
+    let identity = if creates {
         create_noise_identity(&path)?
     } else {
         read_noise_identity(&path, home.root())?
     };
-    args.format.print(&identity)
+    args.format.print(&identity).map(|()| Outcome::from_changed(creates))
 }

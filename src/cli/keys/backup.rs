@@ -16,13 +16,17 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::backend::{Pin, Source};
+use crate::cli::Outcome;
+use crate::cli::common::files::Output;
 use crate::cli::common::values::now;
 use crate::cli::keys::share::passphrase::PassphraseArgs;
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, note};
 use crate::config::{KeySource, KeysSecret, NodeSettings, Overrides, Settings};
-use crate::fs::{read_up_to, write_new};
+use crate::fs::read_up_to;
 use crate::home::{Home, LoadError, consensus_keys, read_keys_secret};
-use crate::keystore::{BackupEntry, EntryKind, StoredKeys, seal_backup};
+use crate::keystore::{
+    BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
+};
 use crate::node::{BackupRecord, inventory_of};
 use crate::types::{ChainId, PublicKey};
 
@@ -45,10 +49,10 @@ const MAX_FILE_BYTES: usize = 1 << 20;
 Example:
   cosigner backup --out /var/tmp/cosigner-1.backup
 
-Exit codes: 0 written; 1 a file cannot be read or written; 2 invalid passphrase or settings;
-3 the file already exists.")]
+Exit codes: 0 written or already current; 1 a file cannot be read or written; 2 invalid passphrase or settings;
+3 the file already exists and is not a current backup.")]
 pub(in crate::cli) struct Args {
-    /// Write the backup to this new file (permissions 0600)
+    /// Write the backup to this new file (permissions 0600), or - for standard output
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -63,22 +67,26 @@ struct Manifest {
     standalone_keys: Option<BTreeMap<ChainId, [u8; 32]>>,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     home.check_writer().map_err(Failure::refused)?;
     let settings = home.settings(&Overrides::default())?;
-    if args.out.symlink_metadata().is_ok() {
-        return Err(Failure::refused(format!(
-            "--out {}: the file already exists. Choose another name",
-            args.out.display()
-        )));
-    }
+    let out = Output::for_secret(&args.out)?;
     let passphrase = args.passphrase.read_new()?;
 
     let (record, entries) = read_home(home, &settings)?;
+    let is_current = |file: &[u8]| {
+        let stored = SealedBackup::parse(file).and_then(|sealed| sealed.open(&passphrase));
+        stored.is_ok_and(|stored| content_of(&stored) == content_of(&entries))
+    };
+    if out.is_written(MAX_BACKUP_BYTES, is_current)? {
+        let path = args.out.display();
+        return Outcome::Unchanged.report(&format!("{path}: this backup is already current.\n"));
+    }
+
     let omissions =
         [external_requirements(home, &settings), other_entries(home, &settings)].concat();
     let file = seal_backup(&entries, &passphrase).map_err(Failure::failed)?;
-    write_new(&args.out, &file).map_err(Failure::could_not("write", &args.out))?;
+    out.write(&file)?;
     if let Err(error) = record.write(home) {
         note(format_args!(
             "warning: `cosigner status` will not notice when this backup becomes obsolete. Cannot \
@@ -87,12 +95,19 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ));
     }
 
-    print(&format!(
+    out.print(&format!(
         "{}: backup written. Move it off this machine, and destroy this cosigner's earlier \
          backups.\n",
         args.out.display()
     ))?;
-    omissions.iter().try_for_each(|item| print(&format!("Not in the backup: {item}\n")))
+    omissions.iter().try_for_each(|item| out.print(&format!("Not in the backup: {item}\n")))?;
+    Ok(Outcome::Changed)
+}
+
+/// The entries without the manifest, which records when the backup was made.
+fn content_of(entries: &[BackupEntry]) -> Vec<(EntryKind, &[u8], &[u8])> {
+    let content = entries.iter().filter(|entry| entry.kind != EntryKind::Manifest);
+    content.map(|entry| (entry.kind, entry.name.as_slice(), entry.value.as_slice())).collect()
 }
 
 fn read_home(

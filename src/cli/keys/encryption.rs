@@ -3,6 +3,7 @@
 use zeroize::Zeroizing;
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::config::{KeysSecret, NodeSettings, Overrides};
 use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use crate::keystore::{SecretKind, StoredKeys, remove_spare};
@@ -53,7 +54,7 @@ Example:
 Stop the cosigner first.")]
 pub(in crate::cli) struct DecryptArgs {}
 
-pub(in crate::cli) fn run(home: &Home, command: &KeysCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &KeysCommand) -> Result<Outcome, Failure> {
     let (node, _lock) = lock_home(home)?;
     match command {
         KeysCommand::Encrypt(args) => encrypt(home, &node, args),
@@ -75,7 +76,7 @@ fn lock_home(home: &Home) -> Result<(NodeSettings, HomeLock), Failure> {
     Ok((node, lock))
 }
 
-fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), Failure> {
+fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<Outcome, Failure> {
     let path = home.keys();
     let Some(source) = &node.keys_secret else {
         return Err(Failure::usage(format!(
@@ -101,7 +102,7 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
             open_keys(home, node)?;
             // An earlier run may have been interrupted just before it removed the old database.
             remove_spare(&path)?;
-            return crate::cli::print("keys/ is already encrypted with this secret\n");
+            return Outcome::Unchanged.report("keys/ is already encrypted with this secret\n");
         }
     };
     drop(stored);
@@ -111,7 +112,7 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     let kind = if is_passphrase { SecretKind::Passphrase } else { SecretKind::Random };
     keystore.rewrite(Some((&secret, kind)))?;
 
-    crate::cli::print(
+    Outcome::Changed.report(
         "keys/ is now encrypted. Keep a copy of the secret elsewhere: without it, the shares are \
          lost.\n\
          Earlier backups of keys/ can be read without this secret. Run `cosigner backup` again, \
@@ -131,9 +132,15 @@ fn read_new_secret(source: &KeysSecret) -> Result<Zeroizing<Vec<u8>>, Failure> {
     Ok(secret)
 }
 
-fn decrypt(home: &Home, node: &NodeSettings) -> Result<(), Failure> {
+fn decrypt(home: &Home, node: &NodeSettings) -> Result<Outcome, Failure> {
+    if !StoredKeys::open(&home.keys())?.is_encrypted() {
+        // An earlier run may have been interrupted just before it removed the old database.
+        remove_spare(&home.keys())?;
+        return Outcome::Unchanged.report("keys/ is already in plaintext\n");
+    }
+
     open_keys(home, node)?.rewrite(None)?;
-    crate::cli::print(
+    Outcome::Changed.report(
         "keys/ is now in plaintext. Remove `keys_secret` from cosigner.toml before the next \
          start.\n\
          Run `cosigner backup` again, because earlier backups still need the secret.\n",

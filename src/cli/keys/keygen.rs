@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use crate::cli::Outcome;
 use crate::cli::address::{chain_id, describe};
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::membership::member::list_verification_code;
@@ -43,7 +44,7 @@ pub(in crate::cli) struct Args {
     rpc: NewChainRpc,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let chain = args.chain_id.clone();
     let threshold = args.threshold;
     if args.algorithm.public_share_bytes().is_none() {
@@ -59,9 +60,12 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let is_bls = args.algorithm == Algorithm::Bls12381;
     let request = GenerateKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
-    let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+    let (outcome, created) = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
 
     let mut text = String::new();
+    if outcome == Outcome::Unchanged {
+        text.push_str("The chain already has this key. Nothing was changed.\n");
+    }
     for shares in created {
         let key = public_key_of(&shares)?;
         text.push_str(&describe_shares(&shares));
@@ -80,7 +84,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             number = list_verification_code(&home.cluster()?)?,
         );
     }
-    crate::cli::print(&text)
+    outcome.report(&text)
 }
 
 /// The remaining steps after a chain's key was added to running cosigners.

@@ -8,8 +8,13 @@
 //! A key that is imported with `--state-later` is *staged*: it signs nothing until `cosigner begin`
 //! supplies the old signer's final state.
 
+use std::time::Duration;
+
+use crate::cli::Outcome;
+use crate::cli::chains::chain::proposal::reports;
+use crate::cli::common::script::wait_for;
 use crate::cli::keys::add_chain::check_unused;
-use crate::cli::membership::reshare::run_share_request;
+use crate::cli::membership::reshare::{describe_shares, run_share_request};
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, note};
 use crate::config::Overrides;
@@ -20,10 +25,27 @@ use crate::node::control::CreatedShares;
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
-/// The message for an import on any cosigner but the last.
-pub(in crate::cli) const IMPORT_PENDING: &str = "Import accepted. The shares are created after the import on the last cosigner.\n\
-     Until then, the import is held only in memory. Repeat it if this cosigner restarts or \
-     reloads.\n";
+/// Prints the result of an import. `next_steps` follow a completed one.
+pub(in crate::cli) fn report_import(
+    (outcome, created): (Outcome, Vec<CreatedShares>),
+    next_steps: &str,
+) -> Result<Outcome, Failure> {
+    let shares: String = created.iter().map(describe_shares).collect();
+    outcome.report(&match outcome {
+        Outcome::Pending => {
+            "Import accepted. The shares are created after the import on the last cosigner.\n\
+             Until then, the import is held only in memory. Repeat it if this cosigner restarts or \
+             reloads.\n"
+                .to_owned()
+        }
+        Outcome::Changed => shares + next_steps,
+        Outcome::Unchanged => {
+            shares
+                + "Already imported, so nothing was changed. `cosigner chain list` shows whether a \
+                      key is staged or active.\n"
+        }
+    })
+}
 
 /// A member whose cosigner is running.
 pub(in crate::cli) struct RunningMember<'h> {
@@ -50,13 +72,13 @@ impl<'h> RunningMember<'h> {
         Ok(known_members(home)?.map(|known| Self { home, known }))
     }
 
-    /// Sends the shard to the running cosigner. Returns a description of the created shares, or
-    /// `None` while other members still have to import theirs.
+    /// Sends the shard to the running cosigner. Also returns a description of the shares, if this
+    /// import was the last one.
     pub(in crate::cli) fn submit(
         &self,
         key: &NewChainKey<'_>,
         shard: Shard,
-    ) -> Result<Option<CreatedShares>, Failure> {
+    ) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
         self.check_settings(key)?;
         self.check_not_above_watermark(key)?;
 
@@ -77,14 +99,21 @@ impl<'h> RunningMember<'h> {
                  stopped. Fix the problem, then run the same command again"
         };
 
-        let created = run_share_request(self.home, &shard, failure_advice)?.pop();
-        if created.is_some() && is_staged {
+        let (mut outcome, created) = run_share_request(self.home, &shard, failure_advice)?;
+        if outcome == Outcome::Pending {
+            outcome = wait_for(Duration::ZERO, || Ok(self.is_served_by_all(key.chain)))?;
+        }
+        if outcome != Outcome::Pending && is_staged && !self.may_sign(key) {
             note(format_args!(
                 "the key is staged. When you are ready for the cutover, stop the old signer \
                  permanently and run `cosigner begin`"
             ));
         }
-        Ok(created)
+        Ok((outcome, created))
+    }
+
+    fn is_served_by_all(&self, chain: &ChainId) -> bool {
+        reports(self.home, chain).is_ok_and(|(holders, _)| holders.unreachable().is_empty())
     }
 
     /// Whether an earlier run may have activated the key by providing its state.
@@ -122,7 +151,11 @@ impl<'h> RunningMember<'h> {
         let imported_history =
             key.first.map_or(SigningHistory::Nothing, SigningHistory::from_record);
         let is_staged_import = imported_history == SigningHistory::Staged;
-        if is_staged_import && stored_record.is_staged() {
+        let settings = self.home.settings(&Overrides::default())?;
+        let is_served = settings.chains.iter().any(|served| served.id == *chain);
+        if imported_history.is_repeated_by(&stored_record)
+            && (is_served || !is_staged_import || stored_record.is_staged())
+        {
             return Ok(());
         }
 
@@ -141,12 +174,6 @@ impl<'h> RunningMember<'h> {
                 "this cluster already has the key of chain {chain}, and {advice}. Nothing was \
                  changed"
             )));
-        }
-
-        if imported_history <= SigningHistory::from_record(&stored_record)
-            && stored_record.state().is_active()
-        {
-            return Ok(());
         }
 
         Err(Failure::refused(format!(

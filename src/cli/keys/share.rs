@@ -7,10 +7,9 @@ mod horcrux;
 mod import;
 pub(in crate::cli) mod passphrase;
 
-use std::io;
 use std::path::Path;
 
-use crate::fs::{sync_directory_of, write_new};
+use crate::cli::Outcome;
 use crate::home::Home;
 use crate::keystore::ShareFileError;
 
@@ -30,7 +29,7 @@ pub(in crate::cli) enum ShareCommand {
     Combine(combine::Args),
 }
 
-pub(in crate::cli) fn run(home: &Home, command: &ShareCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &ShareCommand) -> Result<Outcome, Failure> {
     match command {
         ShareCommand::Import(args) => import::run(home, args),
         ShareCommand::Export(args) => export::run(home, args),
@@ -51,21 +50,4 @@ fn share_file_failure(path: &Path, error: &ShareFileError) -> Failure {
         | ShareFileError::TooLong => Exit::Refused,
     };
     Failure::new(exit, format!("{}: {error}", path.display()))
-}
-
-/// Writes a private file durably. It never overwrites an existing file.
-fn write_secret(path: &Path, content: &[u8]) -> Result<(), Failure> {
-    write_new(path, content).and_then(|()| sync_directory_of(path)).map_err(|error| {
-        match error.kind() {
-            io::ErrorKind::AlreadyExists => already_exists_failure(path),
-            _ => Failure::could_not("write", path)(error),
-        }
-    })
-}
-
-fn already_exists_failure(path: &Path) -> Failure {
-    Failure::refused(format!(
-        "{} already exists, and secrets are never overwritten. Choose a different --out",
-        path.display()
-    ))
 }

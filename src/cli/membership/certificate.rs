@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::common::running::request_change;
 use crate::cli::run::leader::member;
 use crate::cli::run::reload::reload;
@@ -119,13 +120,21 @@ pub(in crate::cli) struct CancelArgs {
     member: Option<MemberId>,
 }
 
-pub(in crate::cli) fn run(home: &Home, command: &CertificateCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &CertificateCommand) -> Result<Outcome, Failure> {
     let standalone = || Failure::usage("this is a standalone signer, so it has no certificate");
     let known = known_members(home)?.ok_or_else(standalone)?;
     if !matches!(command, CertificateCommand::Show(_)) {
         home.check_writer().map_err(Failure::refused)?;
     }
 
+    let snapshot = || {
+        let files = [home.certificate_key(), home.next_certificate_key()];
+        (
+            files.map(|path| path.exists()),
+            known_members(home).ok().flatten().map(|known| known.certificates),
+        )
+    };
+    let before = snapshot();
     let output = match command {
         CertificateCommand::Show(args) => show(home, &known, args)?,
         CertificateCommand::Renew(_) => renew(home, &known)?,
@@ -155,7 +164,7 @@ pub(in crate::cli) fn run(home: &Home, command: &CertificateCommand) -> Result<(
         },
     };
 
-    crate::cli::print(&output)
+    Outcome::from_changed(snapshot() != before).report(&output)
 }
 
 fn read_next_certificate(home: &Home) -> Result<Option<Identity>, Failure> {
@@ -214,10 +223,17 @@ fn renew(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
 fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<String, Failure> {
     let KnownMembers { me, cluster, certificates } = known;
     let Some(next) = read_next_certificate(home)? else {
+        if let Some(current) =
+            read_certificate_key(&home.certificate_key()).map_err(Failure::refused)?
+        {
+            return Ok(format!(
+                "There is no next certificate, and {} is already in place. If the switch has not \
+                 been applied yet, run `cosigner reload`.\n",
+                current.pin()
+            ));
+        }
         return Err(Failure::usage(
-            "this cosigner has no next certificate. Create one with `cosigner certificate renew`. \
-             If you have already run `cosigner certificate use`, run `cosigner reload` in case \
-             the switch has not been applied yet",
+            "this cosigner has no next certificate. Create one with `cosigner certificate renew`",
         ));
     };
 

@@ -14,12 +14,14 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::host_port;
+use crate::cli::common::files::read_text;
 use crate::cli::provision::{
     StagedOutput, check_home_unused, cosigners, next_steps, write_file, write_one_member,
 };
 use crate::config::{HostPort, Overrides};
-use crate::fs::{read_text, remove_secret};
+use crate::fs::remove_secret;
 use crate::home::{Home, read_certificate_key};
 use crate::ops::NO_KEY_REMEDY;
 use crate::protocol::Identity;
@@ -96,7 +98,7 @@ pub(in crate::cli) struct ListArgs {
     lines: Vec<String>,
 }
 
-pub(in crate::cli) fn run(home: &Home, command: &MemberCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, command: &MemberCommand) -> Result<Outcome, Failure> {
     match command {
         MemberCommand::New(args) => new(home, &args.address),
         MemberCommand::List(args) => list(home, &args.lines),
@@ -109,11 +111,17 @@ pub(in crate::cli) fn run(home: &Home, command: &MemberCommand) -> Result<(), Fa
     }
 }
 
-fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
+fn new(home: &Home, address: &HostPort) -> Result<Outcome, Failure> {
+    if let Some(own) = own_entry(home).filter(|own| own.address == address.to_string()) {
+        let request = JoinRequest { address: address.clone(), certificate: own.certificate };
+        crate::cli::note(format_args!("This home directory is already cosigner {}.", own.id));
+        return Outcome::Unchanged.report(&format!("{request}\n"));
+    }
+
     check_home_unused(home)?;
-    let identity = match read_pending_identity(home)? {
-        Some(identity) => identity,
-        None => create_pending_identity(home)?,
+    let (outcome, identity) = match read_pending_identity(home)? {
+        Some(identity) => (Outcome::Unchanged, identity),
+        None => (Outcome::Changed, create_pending_identity(home)?),
     };
 
     let request = JoinRequest { address: address.clone(), certificate: identity.pin() };
@@ -122,7 +130,13 @@ fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
         "Send this join request to all other operators. When you have theirs, run `cosigner member \
          list` with all join requests, including your own."
     ));
-    Ok(())
+    Ok(outcome)
+}
+
+/// This cosigner's entry in the member list, if its home directory is complete.
+pub(in crate::cli) fn own_entry(home: &Home) -> Option<Member> {
+    let me = home.settings(&Overrides::default()).ok()?.node?.id;
+    home.cluster().ok()?.members().get(&me).cloned()
 }
 
 /// Reads the identity from `member.key`, where it is stored until the home directory is set up.
@@ -138,17 +152,16 @@ pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, F
     Ok(identity)
 }
 
-fn list(home: &Home, arguments: &[String]) -> Result<(), Failure> {
+fn list(home: &Home, arguments: &[String]) -> Result<Outcome, Failure> {
     let requests = if arguments.is_empty() {
         Vec::new()
     } else {
         parse_join_requests(&read_arguments(arguments)?)?
     };
-    let text = match home.cluster_toml().symlink_metadata() {
-        Ok(_) => show_existing_list(home, requests)?,
-        Err(_) => create_list(home, requests)?,
-    };
-    crate::cli::print(&text)
+    match home.cluster_toml().symlink_metadata() {
+        Ok(_) => Outcome::Unchanged.report(&show_existing_list(home, requests)?),
+        Err(_) => Outcome::Changed.report(&create_list(home, requests)?),
+    }
 }
 
 /// Concatenates the arguments. Each is a join request, a file of join requests, or `-` for standard

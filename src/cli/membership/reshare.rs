@@ -8,14 +8,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::call::{Call, CallError};
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::{chain_id, host_port};
-use crate::cli::common::running::request_failure;
+use crate::cli::common::running::{across_restarts, request_failure};
+use crate::cli::common::script::wait_for;
 use crate::cli::run::leader::member;
 use crate::cli::run::reload::reload;
 use crate::config::HostPort;
 use crate::home::Home;
 use crate::node::control::{ControlCall, CreatedShares, Reload, Reshare, ShareProgress};
-use crate::types::{ChainId, MemberId, PublicKey};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey};
 
 /// The longest wait between two replies of the cosigner. In one step, every cosigner may write to
 /// its disk and query all of its peers.
@@ -122,7 +124,7 @@ fn parse_replacement(text: &str) -> Result<(MemberId, MemberRef), String> {
     Ok((member(old)?, new.parse()?))
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let chain = args.chain_id.clone();
     let (replaced, replacements): (Vec<_>, Vec<_>) = args.replace.iter().cloned().unzip();
     let without = args.remove.iter().chain(&replaced).copied().collect();
@@ -130,51 +132,76 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let with = with.collect::<Result<_, Failure>>()?;
 
     let request = Reshare { chain, threshold: args.threshold, with, without };
-    let created = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
-    if created.is_empty() {
-        return crate::cli::print("No shares have changed.\n");
+    let (outcome, created) = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+    let outcome = match outcome {
+        Outcome::Pending => {
+            wait_for(Duration::ZERO, || Ok(is_reached(&request, &home.cluster()?)))?
+        }
+        outcome => outcome,
+    };
+    if outcome == Outcome::Pending {
+        return outcome.report("No shares have changed.\n");
     }
 
     let shown: String = created.iter().map(describe_shares).collect();
-    crate::cli::print(&format!(
+    outcome.report(&format!(
         "{shown}Now run `cosigner backup` on each cosigner, and delete the old backups.\n"
     ))
 }
 
-/// Asks the running cosigner to create shares, prints each step, and returns the results.
-/// `after_failure` is appended to errors, and says what still works and what to do next.
+/// Whether the selected keys have the requested holders and threshold.
+fn is_reached(request: &Reshare, list: &Cluster) -> bool {
+    let is_selected =
+        |key: &&ClusterKey| request.chain.as_ref().is_none_or(|chain| key.chain == *chain);
+    list.keys().values().filter(is_selected).all(|key| {
+        let Some(threshold) = key.threshold else { return true };
+        let holds = |member| key.verifying_shares.contains_key(member);
+        request.threshold.is_none_or(|wanted| wanted == threshold.t())
+            && request.with.iter().all(holds)
+            && !request.without.iter().any(holds)
+    })
+}
+
+/// Asks the running cosigner to create shares, prints each step, and returns the keys that have
+/// them. `after_failure` is appended to errors, and says what still works and what to do next.
 pub(in crate::cli) fn run_share_request(
     home: &Home,
     request: &impl Call<Reply = ShareProgress>,
     after_failure: &str,
-) -> Result<Vec<CreatedShares>, Failure> {
-    let hint = format!("It may still complete the request, so check its log. {after_failure}");
-    let failure = |error| match error {
-        CallError::Failed(reason) => Failure::failed(format!("{reason}. {after_failure}")),
-        error => request_failure(home, error, &hint),
-    };
-    let mut call = ControlCall::send(home, request).map_err(failure)?;
-
-    let mut created = Vec::new();
-    loop {
-        match call.next(STEP_TIMEOUT).map_err(failure)? {
-            ShareProgress::Step { what } => {
-                crate::cli::note(format_args!("{}", crate::cli::replace_control_chars(&what)))
-            }
-            ShareProgress::Shares(shares) => created.push(shares),
-            ShareProgress::Finished => {
-                if !created.is_empty()
-                    && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
-                {
-                    crate::cli::note(format_args!(
-                        "this cosigner is not using its new share yet: {}",
-                        crate::cli::replace_control_chars(&message)
-                    ));
-                }
-                return Ok(created);
+) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
+    let list = || home.cluster().ok();
+    let before = list();
+    let exchange = || {
+        let mut call = ControlCall::send(home, request)?;
+        let mut created = Vec::new();
+        loop {
+            match call.next(STEP_TIMEOUT)? {
+                ShareProgress::Step { what } => crate::cli::note(format_args!("{what}")),
+                ShareProgress::Shares(shares) => created.push(shares),
+                ShareProgress::Finished => return Ok(created),
             }
         }
+    };
+    let created = across_restarts(exchange).map_err(|error| match error {
+        CallError::Failed(reason) => Failure::failed(format!("{reason}. {after_failure}")),
+        error => {
+            let hint =
+                format!("It may still complete the request, so check its log. {after_failure}");
+            request_failure(home, error, &hint)
+        }
+    })?;
+
+    if created.is_empty() {
+        return Ok((Outcome::Pending, created));
     }
+    let has_restarted =
+        reload(home, Reload::ForShares).unwrap_or_else(|Failure { message, .. }| {
+            crate::cli::note(format_args!(
+                "this cosigner is not using its new share yet: {message}"
+            ));
+            true
+        });
+    Ok((Outcome::from_changed(has_restarted || list() != before), created))
 }
 
 /// Describes a key and its new shares for the operator.

@@ -6,16 +6,18 @@ use std::path::PathBuf;
 use clap::ArgGroup;
 
 use crate::cli::address::{chain_id, prefix};
+use crate::cli::common::files::read_text;
 use crate::cli::common::rpc::{NEW_CHAIN_HELP, UrlParser, given_urls};
 use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{is_valid_signature, now, parse_height};
 use crate::cli::{Failure, common::network};
-use crate::config::{Bech32Prefix, KeySource, NewChain};
-use crate::fs::read_text;
+use crate::config::{Bech32Prefix, ChainSettings, KeySource, NewChain, Overrides};
+use crate::custody::SigningHistory;
+use crate::home::Home;
 use crate::rpc::{RpcUrl, RpcUrls};
-use crate::types::{ChainId, ClusterKey, Height, PublicKey, UnixMillis};
+use crate::types::{ChainId, ClusterKey, Height, PublicKey, Threshold, UnixMillis};
 use crate::validator::Address as ValidatorAddress;
-use crate::watermark::{Dialect, Record, read_state};
+use crate::watermark::{Dialect, Record, peek, read_state};
 
 /// What homes say about a chain, and the watermark that its key begins with: exactly one of the group.
 #[derive(Debug, clap::Args)]
@@ -147,6 +149,31 @@ impl ChainArgs {
 }
 
 impl NewKey<'_> {
+    /// Whether an earlier run has already set this home directory up for the key. Its watermark must
+    /// protect the state that is given now.
+    pub(in crate::cli) fn is_served_by(&self, home: &Home, threshold: Option<Threshold>) -> bool {
+        let chain = &self.args.chain_id;
+        let Ok(settings) = home.settings(&Overrides::default()) else { return false };
+        let has_node = |address: &ValidatorAddress| {
+            settings.validators.iter().any(|node| node.chain == *chain && node.address == *address)
+        };
+        let is_listed =
+            |key: &ClusterKey| key.public_key == self.public_key && key.threshold == threshold;
+        let has_key = |served: &ChainSettings| match &served.public_key {
+            Some(key) if settings.node.is_none() => *key == self.public_key,
+            _ => home.cluster().is_ok_and(|list| list.keys().get(chain).is_some_and(is_listed)),
+        };
+        let is_same = |served: &ChainSettings| {
+            served.id == *chain && has_key(served) && (self.rpc.is_none() || served.rpc == self.rpc)
+        };
+
+        let history = SigningHistory::from_record(&self.record);
+        settings.chains.iter().any(is_same)
+            && self.args.validators.iter().all(has_node)
+            && peek(&home.watermarks(), chain, &self.public_key.id())
+                .is_ok_and(|stored| history.is_repeated_by(&stored.record))
+    }
+
     /// The chain's settings for the `cosigner.toml` of a cosigner in a cluster.
     pub(in crate::cli) fn settings(&self) -> NewChain {
         NewChain {

@@ -7,7 +7,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::config::HostPort;
+use crate::home::Home;
+use crate::types::Cluster;
 use crate::types::{CertificatePin, Member, MemberId};
 
 /// The first port that is tried for the health and status endpoints.
@@ -115,6 +118,28 @@ pub(in crate::cli) fn check_absent(
         }
     }
     Ok(())
+}
+
+/// Whether `out` already has the home directories of exactly these cosigners, and each `is_set_up`.
+pub(in crate::cli) fn has_homes(
+    out: &Path,
+    cosigners: &[Cosigner],
+    is_set_up: impl Fn(&Home) -> bool,
+) -> bool {
+    let addresses = || cosigners.iter().map(|cosigner| cosigner.address.to_string());
+    cosigners.iter().map(|cosigner| Home::new(&home_of(out, cosigner.id))).all(|home| {
+        let has_members = |list: Cluster| {
+            list.members().values().map(|member| member.address.clone()).eq(addresses())
+        };
+        home.cluster().is_ok_and(has_members) && is_set_up(&home)
+    })
+}
+
+/// The result of a command whose home directories already exist.
+pub(in crate::cli) fn already_set_up(place: &Path) -> Result<Outcome, Failure> {
+    let place = place.display();
+    Outcome::Unchanged
+        .report(&format!("{place} is already set up in this way. Nothing was changed.\n"))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::call::CallError;
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::common::running::request_failure;
 use crate::home::Home;
 use crate::node::control::{ControlCall, Drain, DrainProgress};
@@ -33,7 +34,7 @@ pub(in crate::cli) struct Args {
     force: bool,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let failure = |error| match error {
         CallError::Failed(reason) => refused(&reason),
         CallError::Unsupported => Failure::failed(
@@ -66,7 +67,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         }
     }
 
-    crate::cli::print("stopped\n")
+    Outcome::Changed.report("stopped\n")
 }
 
 fn draining_message(leader: Option<u16>, validators: usize) -> String {

@@ -1,6 +1,7 @@
 //! `leader` and `leader transfer`: show the Raft leader, or transfer leadership.
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
 use crate::config::Overrides;
 use crate::home::Home;
@@ -49,12 +50,15 @@ struct TransferArgs {
     to: Option<MemberId>,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let output = match &args.command {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
+    let (outcome, output) = match &args.command {
         Some(LeaderCommand::Transfer(args)) => transfer(home, args.to)?,
-        None => describe_leader(&StatusClient::new(home, &args.running)?.status()?)?,
+        None => {
+            let status = StatusClient::new(home, &args.running)?.status()?;
+            (Outcome::Unchanged, describe_leader(&status)?)
+        }
     };
-    crate::cli::print(&format!("{output}\n"))
+    outcome.report(&format!("{output}\n"))
 }
 
 fn describe_leader(status: &Status) -> Result<String, Failure> {
@@ -74,8 +78,9 @@ fn describe_leader(status: &Status) -> Result<String, Failure> {
     }
 }
 
-fn transfer(home: &Home, to: Option<MemberId>) -> Result<String, Failure> {
-    if home.settings(&Overrides::default())?.node.is_none() {
+fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Failure> {
+    let me = home.settings(&Overrides::default())?.node.map(|node| node.id.get());
+    if me.is_none() {
         return Err(Failure::usage(
             "this is a standalone signer, so there is no leadership to transfer",
         ));
@@ -84,7 +89,20 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<String, Failure> {
     let to = to.map(MemberId::get);
     let hint = "Run `cosigner leader` to see the current leader";
     let reply = ask_with_hint(home, &TransferLeadership { to }, hint)?;
-    outcome(reply, to)
+    match reply {
+        Leadership::NotLeader { leader: Some(LeaderAddress { member, .. }), .. }
+            if to.is_none_or(|to| to == member) =>
+        {
+            Ok((
+                Outcome::Unchanged,
+                format!("cosigner {member} is the leader, so there is nothing to transfer"),
+            ))
+        }
+        Leadership::Leads { member, .. } if to == Some(member) && to == me => {
+            Ok((Outcome::Unchanged, outcome(reply, to)?))
+        }
+        reply => Ok((Outcome::Changed, outcome(reply, to)?)),
+    }
 }
 
 fn no_leader(me: u16) -> Failure {

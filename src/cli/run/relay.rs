@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, note};
 use crate::config::{LogFormat, LogLevel};
 use crate::fs::shell_quote;
 use crate::node::survive_hangup;
@@ -73,10 +74,10 @@ pub(in crate::cli) struct StartArgs {
     log_format: LogFormat,
 }
 
-pub(in crate::cli) fn run(command: RelayCommand) -> Result<(), Failure> {
+pub(in crate::cli) fn run(command: RelayCommand) -> Result<Outcome, Failure> {
     match command {
         RelayCommand::Init(args) => init(*args),
-        RelayCommand::Start(args) => start(&args),
+        RelayCommand::Start(args) => start(&args).map(crate::cli::read_only),
     }
 }
 
@@ -94,7 +95,7 @@ fn start(args: &StartArgs) -> Result<(), Failure> {
     relay::run(config).map_err(Failure::failed)
 }
 
-fn init(args: InitArgs) -> Result<(), Failure> {
+fn init(args: InitArgs) -> Result<Outcome, Failure> {
     let InitArgs { chain_id: chain, listen, signer, node, ops_listen, config } = args;
     let (path, start_command) = match config {
         Some(path) => {
@@ -128,7 +129,7 @@ fn init(args: InitArgs) -> Result<(), Failure> {
         listen.to_string()
     };
 
-    print(&format!(
+    Outcome::from_changed(is_changed).report(&format!(
         "{result}\n\n\
          1. Start the relay:\n\n    {start_command}\n\n\
          2. Use this node section in every cosigner.toml, and run `cosigner reload`:\n\n    \

@@ -1,11 +1,12 @@
 //! `reload`: asks the running cosigner to apply its changed settings, and waits for the result.
 
-use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 use crate::call::CallError;
-use crate::cli::common::running::request_failure;
-use crate::cli::{Failure, note, print, replace_control_chars};
+use crate::cli::Outcome;
+use crate::cli::common::running::{across_restarts, request_failure};
+use crate::cli::common::script::keeps_waiting;
+use crate::cli::{Failure, note, replace_control_chars};
 use crate::home::Home;
 use crate::node::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
 
@@ -39,51 +40,24 @@ pub(in crate::cli) struct Args {
     force: bool,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let changed = reload(home, if args.force { Reload::Forced } else { Reload::Asked })?;
-    print(if changed { "applied\n" } else { "nothing has changed\n" })
-}
-
-/// Sends the request. Waits if the cosigner is restarting, as it does after it receives its first
-/// share.
-fn request(home: &Home, reload: Reload, deadline: Instant) -> Result<ReloadProgress, CallError> {
-    let ask = || ask_cosigner(home, &reload);
-    let mut reply = ask();
-    if !reply.as_ref().is_err_and(may_be_restarting) {
-        return reply;
-    }
-
-    note(format_args!("waiting for the cosigner to start"));
-    while matches!(reply, Err(CallError::NoAnswer(..))) && Instant::now() < deadline {
-        std::thread::sleep(POLL_INTERVAL);
-        reply = ask();
-    }
-    reply
-}
-
-/// A restart leaves the socket in place, whereas a clean stop removes it.
-fn may_be_restarting(error: &CallError) -> bool {
-    matches!(
-        error,
-        CallError::NoAnswer(
-            ErrorKind::ConnectionRefused
-                | ErrorKind::ConnectionReset
-                | ErrorKind::BrokenPipe
-                | ErrorKind::UnexpectedEof,
-            _
-        )
-    )
+    Outcome::from_changed(changed).report(if changed {
+        "applied\n"
+    } else {
+        "nothing has changed\n"
+    })
 }
 
 /// Asks the running cosigner to reload, and waits until it has. Returns whether anything changed.
 pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
     let started_at = Instant::now();
     let mut last_step = String::new();
-    let mut reply = request(home, reload, started_at + RELOAD_TIMEOUT);
+    let mut reply = across_restarts(|| ask_cosigner(home, &reload));
     let has_answered = !matches!(reply, Err(CallError::NoAnswer(..)));
 
     loop {
-        let is_late = started_at.elapsed() > RELOAD_TIMEOUT;
+        let is_late = started_at.elapsed() > RELOAD_TIMEOUT && !keeps_waiting(false);
         let mut asks_again = false;
         match reply {
             Ok(ReloadProgress::Applied(Changed { changed: false })) => {

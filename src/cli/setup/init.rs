@@ -10,13 +10,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::host_port;
+use crate::cli::common::files::become_owner;
+use crate::cli::common::files::check_directory;
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember};
 use crate::cli::provision::{
     ChainArgs, NewCluster, begin_step, check_home_unused, check_out, cosigners, stop_step,
     write_standalone_home,
 };
+use crate::cli::provision::{already_set_up, has_homes};
 use crate::cli::provision::{
     are_all_local, key_heading, member_lines, next_steps, on_each_machine, start_lines,
     write_members,
@@ -122,56 +126,68 @@ struct KeyRequest<'a> {
 pub(in crate::cli) fn run(
     home: impl FnOnce() -> Result<Home, Failure>,
     args: &Args,
-) -> Result<(), Failure> {
+    matches: &clap::ArgMatches,
+) -> Result<Outcome, Failure> {
+    check_directory(args.out())?;
     let (Some(chain), Some(key)) = (&args.chain, &args.key) else {
-        return crate::cli::print(&members_only(args)?);
+        return members_only(args);
     };
     let request = KeyRequest { chain, key, public_key: args.public_key.as_ref() };
     chain.check()?;
 
-    let report = if !args.join.is_empty() {
-        join(args, request)?
+    if let Some(first) = args.join.first() {
+        become_owner(&Home::new(first), matches)?;
+        join(args, request)
     } else if args.cosigners.is_empty() {
-        init_standalone(args, request, &home()?)?
+        init_standalone(args, request, &home()?)
     } else {
-        cluster(args, request)?
-    };
-    crate::cli::print(&report)
+        cluster(args, request)
+    }
 }
 
 /// Creates a standalone signer.
-fn init_standalone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<String, Failure> {
+fn init_standalone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<Outcome, Failure> {
     if args.out.is_some() {
         return Err(Failure::usage(
             "--out is only for a cluster and needs --cosigner. For a standalone signer, use --home",
         ));
     }
-    check_home_unused(home)?;
 
-    let source = plan::relative_to_home(home, &request.key.source(Paths::Absolute)?);
     let mut warnings = Vec::new();
-    let key = request.new_key(&source, &mut warnings)?;
+    let source =
+        request.key.source(Paths::Absolute).map(|source| plan::relative_to_home(home, &source));
+    let opened = source.and_then(|source| Ok((request.new_key(&source, &mut warnings)?, source)));
+    if opened.as_ref().is_ok_and(|(key, _)| key.is_served_by(home, None)) {
+        return already_set_up(home.root());
+    }
+    check_home_unused(home)?;
+    let (key, source) = opened?;
     crate::cli::warn(&warnings);
 
     let signer = write_standalone_home(home, &key)?;
-    Ok(report::standalone(&key, &source, home, &signer))
+    Outcome::Changed.report(&report::standalone(&key, &source, home, &signer))
 }
 
 /// Creates a cluster whose members share one whole key.
-fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
+fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     let source = request.key.source(Paths::AsGiven)?;
     let mut warnings = Vec::new();
     let approvals = args.majority()?;
     let cosigners = cosigners(&args.cosigners, "both go offline if it fails", &mut warnings)?;
     let out = args.out();
-    check_out(out)?;
 
-    let key = request.new_key(&source, &mut warnings)?;
+    let key = request.new_key(&source, &mut warnings);
+    if key.as_ref().is_ok_and(|key| has_homes(out, &cosigners, |home| key.is_served_by(home, None)))
+    {
+        return already_set_up(out);
+    }
+    check_out(out)?;
+    let key = key?;
     crate::cli::warn(&warnings);
 
     let cluster = NewCluster { out, cosigners, key };
     let written = cluster.write(cluster.key.listed(), &BTreeMap::new())?;
-    Ok(report::cluster(&cluster, &source, approvals, &written))
+    Outcome::Changed.report(&report::cluster(&cluster, &source, approvals, &written))
 }
 
 impl Args {
@@ -202,7 +218,7 @@ impl Args {
 }
 
 /// `init --join`: adds a whole key to an existing cluster.
-fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
+fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     if let [home] = args.join.as_slice() {
         let home = Home::new(home);
         if let Some(running) = RunningMember::from_home(&home)? {
@@ -214,6 +230,11 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     let source = request.key.source(Paths::AsGiven)?;
     let homes = LockedHome::lock_all(&args.join)?;
     let key = request.new_key(&source, &mut warnings)?;
+    if let Some(first) = args.join.first()
+        && args.join.iter().all(|home| key.is_served_by(&Home::new(home), None))
+    {
+        return already_set_up(first);
+    }
 
     let whole = || Ok((key.listed(), BTreeMap::new()));
     let home_lines = add_to_all(&homes, &key, None, &warnings, whole)?;
@@ -227,14 +248,14 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
         begin_step(&key).to_owned(),
     ]);
     let heading = key_heading(&key, true);
-    Ok(format!("{heading}{home_lines}{steps}Other chains are unchanged.\n"))
+    Outcome::Changed.report(&format!("{heading}{home_lines}{steps}Other chains are unchanged.\n"))
 }
 
 fn join_running(
     home: &Home,
     running: &RunningMember<'_>,
     request: KeyRequest<'_>,
-) -> Result<String, Failure> {
+) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
     let key = request.new_key(
         &plan::relative_to_home(home, &request.key.source(Paths::Absolute)?),
@@ -249,25 +270,25 @@ fn join_running(
         Shard::whole(chain, running.known.me, public_key, SigningHistory::from_record(&key.record));
     let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
 
-    let next_step = match running.submit(&new, shard)? {
-        Some(_) => {
-            "All cosigners have the key. If they were given different states, the highest \
-            one applies.\n"
-        }
-        None => {
-            "Run the same command on the other cosigners. Until all have run it, this cosigner \
-             holds the new chain only in memory.\n"
-        }
+    let outcome = running.submit(&new, shard)?.0;
+    let next_step = if outcome == Outcome::Pending {
+        "Run the same command on the other cosigners. Until all have run it, this cosigner holds \
+         the new chain only in memory.\n"
+    } else {
+        "All cosigners have the key. If they were given different states, the highest one applies.\n"
     };
-    Ok(key_heading(&key, true) + next_step)
+    outcome.report(&(key_heading(&key, true) + next_step))
 }
 
 /// `init --members-only`: creates a cluster that has no key yet.
-fn members_only(args: &Args) -> Result<String, Failure> {
+fn members_only(args: &Args) -> Result<Outcome, Failure> {
     args.majority()?;
     let mut warnings = Vec::new();
     let cosigners = cosigners(&args.cosigners, "both go offline if it fails", &mut warnings)?;
     let out = args.out();
+    if has_homes(out, &cosigners, |_| true) {
+        return already_set_up(out);
+    }
     check_out(out)?;
     crate::cli::warn(&warnings);
 
@@ -293,7 +314,7 @@ fn members_only(args: &Args) -> Result<String, Failure> {
         ])
     };
 
-    Ok(format!(
+    Outcome::Changed.report(&format!(
         "{}The cluster has no key yet, and signs nothing until you add one.\n{steps}",
         member_lines(out, &list)
     ))

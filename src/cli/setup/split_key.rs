@@ -19,13 +19,17 @@ use zeroize::Zeroizing;
 use crate::access::exposed;
 use crate::backend::KeyFile;
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::host_port;
+use crate::cli::common::files::check_directory;
 use crate::cli::common::network::keep_key_file_step;
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::share::PassphraseArgs;
 use crate::cli::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
+use crate::cli::provision::{already_set_up, has_homes};
 use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
 use crate::config::{HostPort, KeySource};
+use crate::home::Home;
 use crate::key_share::{KeyShare, split};
 use crate::types::{ClusterKey, MemberId, Threshold};
 use report::tolerance;
@@ -94,17 +98,17 @@ pub(in crate::cli) struct Args {
     passphrase: PassphraseArgs,
 }
 
-pub(in crate::cli) fn run(args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(args: &Args) -> Result<Outcome, Failure> {
     args.chain.check()?;
-    let report = match &args.members {
-        Some(list) => members::run(args, list)?,
-        None if args.join.is_empty() => new_homes(args)?,
-        None => join(args)?,
-    };
-    crate::cli::print(&report)
+    check_directory(&args.out)?;
+    match &args.members {
+        Some(list) => Outcome::Changed.report(&members::run(args, list)?),
+        None if args.join.is_empty() => new_homes(args),
+        None => join(args),
+    }
 }
 
-fn new_homes(args: &Args) -> Result<String, Failure> {
+fn new_homes(args: &Args) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
     let n = args.cosigners.len();
     let threshold = checked_threshold(args, n, &format!("with {n} cosigner(s)"))?;
@@ -118,15 +122,21 @@ fn new_homes(args: &Args) -> Result<String, Failure> {
 
     let shared_machine_risk = "an attacker who compromises it gets both shares";
     let cosigners = cosigners(&args.cosigners, shared_machine_risk, &mut warnings)?;
+    let opened = read_key(args, &mut warnings);
+    if let Ok((key, _)) = &opened
+        && has_homes(&args.out, &cosigners, |home| key.is_served_by(home, Some(threshold)))
+    {
+        return already_set_up(&args.out);
+    }
     check_out(&args.out)?;
-    let (key, seed) = read_key(args, &mut warnings)?;
+    let (key, seed) = opened?;
     crate::cli::warn(&warnings);
 
     let members = cosigners.iter().map(|cosigner| cosigner.id).collect();
     let (listed, shares) = split_and_test(&key, &seed, threshold, &members)?;
     let cluster = NewCluster { out: &args.out, cosigners, key };
     let written = cluster.write(listed, &shares)?;
-    Ok(report::report(&cluster, threshold, &written))
+    Outcome::Changed.report(&report::report(&cluster, threshold, &written))
 }
 
 /// Splits the key among `members`, and tests that every signing set can sign. Returns the key's
@@ -157,7 +167,7 @@ fn split_and_test(
 }
 
 /// Runs `split-key --join`, which adds a chain to all home directories of a stopped cluster.
-fn join(args: &Args) -> Result<String, Failure> {
+fn join(args: &Args) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
     let (key, seed) = read_key(args, &mut warnings)?;
     let homes = LockedHome::lock_all(&args.join)?;
@@ -165,6 +175,11 @@ fn join(args: &Args) -> Result<String, Failure> {
         homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
     let n = members.len();
     let threshold = checked_threshold(args, n, &format!("in a cluster of {n} cosigners"))?;
+    if let Some(first) = args.join.first()
+        && args.join.iter().all(|home| key.is_served_by(&Home::new(home), Some(threshold)))
+    {
+        return already_set_up(first);
+    }
 
     let deal = || split_and_test(&key, &seed, threshold, &members);
     let home_lines = add_to_all(&homes, &key, Some(threshold), &warnings, deal)?;
@@ -191,7 +206,7 @@ fn join(args: &Args) -> Result<String, Failure> {
         }),
     ]);
 
-    Ok(format!(
+    Outcome::Changed.report(&format!(
         "{}threshold   {}\n\
          {home_lines}{steps}Other chains are unchanged. Run `cosigner backup` for each home \
          directory.\n",

@@ -6,6 +6,7 @@ use super::{
     parse_height, select_key, watermark_failure,
 };
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::home::{Home, lock_state};
 use crate::types::{ChainId, Height};
@@ -54,7 +55,7 @@ pub(in crate::cli) struct Args {
     clear: bool,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let dir = home.watermarks();
@@ -133,7 +134,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
                  ceiling, or none, can keep signing without this cosigner.\n"
         },
     ));
-    crate::cli::print(&text)
+    Outcome::from_changed(record.configured_ceiling() != args.height).report(&text)
 }
 
 fn describe_ceiling(ceiling: Option<Height>) -> String {

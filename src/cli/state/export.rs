@@ -13,23 +13,25 @@
 //! Invariants I2 and I8 are defined in `docs/internals/design.md`.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::history_check::check_export;
+use super::import::MAX_STATE_FILE_BYTES;
 use super::{
     check_unambiguous_chain, describe_hrs, is_valid_signature, now, open_disk, select_key,
     watermark_failure,
 };
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::fs::write_new;
+use crate::cli::common::files::Output;
 use crate::home::{Home, LoadError, LockedState, lock_state};
 use crate::keystore::StoredKeys;
 use crate::privval::VoteEncoding;
 use crate::raft::{SettledSignature, read_settled_signatures};
 use crate::rollback::{StoppedDisk, Verdict};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
+use crate::watermark::KeyState;
 use crate::watermark::{
     Event, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
 };
@@ -72,7 +74,8 @@ pub(in crate::cli) struct Args {
     disk_is_never_restored: bool,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
+    let out = Output::new(args.out.as_deref())?;
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let disk = open_current(home, &locked, chain, args.disk_is_never_restored)?;
@@ -93,22 +96,33 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         None => None,
     };
 
-    if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
-        return Err(write_failure(path, &io::ErrorKind::AlreadyExists.into()));
-    }
+    let was_handed_over = record.state() == KeyState::HandedOver;
+    let is_written = has_state(&out, was_handed_over.then_some(&text))?;
 
     // Record the handover first, before another signer can start from the file.
-    hand_over(home, disk, chain, key)?;
-    match &args.out {
-        Some(path) => {
-            write_new(path, text.as_bytes()).map_err(|error| write_failure(path, &error))?
-        }
-        None => crate::cli::print(&text)?,
+    if !is_written {
+        hand_over(home, disk, chain, key)?;
+        out.write(text.as_bytes())?;
     }
 
     let notes = export_notes(chain, &record, hrs, signed.is_some(), cluster);
     crate::cli::note(format_args!("{}", notes.trim_end()));
-    Ok(())
+    Ok(Outcome::from_changed(!was_handed_over || matches!(out, Output::New(_))))
+}
+
+/// Whether the output already has the `final_state`, with or without its signature. Fails if it has
+/// anything else.
+pub(in crate::cli) fn has_state(
+    out: &Output<'_>,
+    final_state: Option<&String>,
+) -> Result<bool, Failure> {
+    let position = |json: &[u8]| {
+        let state: serde_json::Value = serde_json::from_slice(json).ok()?;
+        Some(["height", "round", "step"].map(|field| state.get(field).cloned()))
+    };
+    out.is_written(MAX_STATE_FILE_BYTES, |file| {
+        final_state.is_some_and(|wanted| position(file) == position(wanted.as_bytes()))
+    })
 }
 
 /// Marks the chain as handed over. The cosigner then signs nothing for it until the operator takes
@@ -304,17 +318,6 @@ fn state_to_export<'s>(
         encodings.any(|encoding| encoding.sign_bytes(chain, fields) == settled.sign_bytes)
     };
     (record.hrs(), verified.map(|(_, settled)| settled).find(matches_watermark))
-}
-
-fn write_failure(path: &Path, error: &io::Error) -> Failure {
-    let path = path.display();
-    if error.kind() == io::ErrorKind::AlreadyExists {
-        return Failure::refused(format!(
-            "--out {path}: the file already exists, and a state file is never overwritten. Choose \
-             another name"
-        ));
-    }
-    Failure::failed(format!("--out {path}: cannot write the file: {error}"))
 }
 
 /// The cosigners that can sign for a chain, according to the local member list.

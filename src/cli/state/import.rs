@@ -21,9 +21,10 @@ use super::{
     describe_mark, if_in_cluster, is_valid_signature, now, open_disk, select_key,
     watermark_failure,
 };
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::failure::{Exit, Failure};
-use crate::fs::read_text;
+use crate::cli::common::files::read_text;
 use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
@@ -36,7 +37,7 @@ const WITHOUT_FILE_HINT: &str = "To continue without the file, run `cosigner sta
      not reached, a few blocks above its latest block";
 
 /// No supported signer writes a larger state file.
-const MAX_STATE_FILE_BYTES: usize = 65_536;
+pub(super) const MAX_STATE_FILE_BYTES: usize = 65_536;
 
 /// Import the watermark from another signer's state files
 ///
@@ -103,7 +104,7 @@ impl From<Program> for Dialect {
     }
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
     let activates_key = peek(&home.watermarks(), chain, &key.id())
@@ -119,6 +120,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         marks.push(mark);
     }
 
+    let read_record = || peek(&home.watermarks(), chain, &key.id()).ok().map(|file| file.record);
+    let before = read_record();
     let outcome = import(home, &locked, chain, key, highest(marks))?;
     let _ = writeln!(text, "chain {chain}: {outcome}");
     text.push_str("The signer that wrote these files must never sign with this key again.\n");
@@ -126,7 +129,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         &locked,
         "Import the same files into every other cosigner of the cluster.\n",
     ));
-    crate::cli::print(&text)
+    Outcome::from_changed(read_record() != before).report(&text)
 }
 
 /// Reads the last sign state from a file, or from standard input if `path` is `-`. Returns `None`

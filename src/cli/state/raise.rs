@@ -6,8 +6,6 @@
 //! A raise can also activate an inactive key, such as one that was handed over to another signer. A
 //! watermark file has two copies (*slots*), so a damaged file may still have a readable record.
 
-use std::io::{self, IsTerminal as _};
-
 use super::history_check::{check_not_below_history, check_votes_seen};
 use super::{
     OTHER_SIGNER_WARNING, SET_CEILING_NOTE, STATE_RECOVERY_NOTE, TAKEN_BACK_WARNING,
@@ -15,7 +13,9 @@ use super::{
     watermark_failure,
 };
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
+use crate::cli::common::script::is_interactive;
 use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
@@ -49,7 +49,7 @@ pub(in crate::cli) struct Args {
     height: Height,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = key_to_raise(home, &locked, args.chain_id.as_ref())?;
     let chain = &chain;
@@ -57,6 +57,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let before = read_previous(home, chain, &key, height)?;
     let disk = open_disk(home, &locked)?;
+    let floor = Record::floor(height, now());
+    if super::is_exactly_at(home, &disk, (chain, &key), &floor) {
+        return super::unchanged_watermark(chain, &floor);
+    }
     super::warn_of_confirmers(&locked);
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
@@ -81,7 +85,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         check_votes_seen(home, &locked, (chain, &key), next.record().hrs())?;
     }
 
-    if activates_key && io::stdin().is_terminal() {
+    if activates_key && is_interactive() {
         let warning = "is not active here (handed over, staged or suspended), and this command \
              activates it.\n\
              If both signers run, the validator can DOUBLE SIGN";
@@ -115,7 +119,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             format!(" Also raise the other cosigners to height {height}.\n{STATE_RECOVERY_NOTE}")
         }
     };
-    crate::cli::print(&format!(
+    Outcome::Changed.report(&format!(
         "chain {chain}: this cosigner will sign nothing at or below height {height}, in any round\n\
          before: {}\n\
          {outcome}{next_steps}",

@@ -2,6 +2,7 @@
 
 use super::{confirm, now};
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::provision::write_empty_state;
 use crate::home::{Home, identity_of};
 
@@ -25,7 +26,7 @@ Example:
   cosigner state rejoin --home /var/lib/cosigner")]
 pub(in crate::cli) struct Args {}
 
-pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
     let path = home.state();
     if path.exists() {
         return Err(Failure::refused(format!(
@@ -56,7 +57,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     )?;
 
     write_empty_state(home, me, certificate, now())?;
-    crate::cli::print(&format!(
+    Outcome::Changed.report(&format!(
         "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
          answered.\n"
     ))

@@ -5,6 +5,7 @@
 
 use super::{confirm, describe_hrs, now, open_disk, select_key};
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::home::{Home, lock_state};
 use crate::raft::remove_settled_signatures;
@@ -38,7 +39,7 @@ pub(in crate::cli) struct Args {
 const ACTIVATION_WARNING: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED, and a reset activates it. \
      If another signer has the key, both would sign on the new network. Stop that signer permanently first.\n";
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, Some(&args.chain_id))?;
     let dir = home.watermarks();
@@ -96,7 +97,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     disk.reset(chain, &id, &next)?;
 
-    crate::cli::print(&format!(
+    Outcome::Changed.report(&format!(
         "chain {chain}: reset to never signed, with no ceiling. The key may now sign at any \
          height\n\
          before: {before}\n"

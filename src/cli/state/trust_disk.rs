@@ -6,6 +6,7 @@
 
 use super::confirm;
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::home::{Home, LockedState, lock_state};
 use crate::rollback::{StoppedDisk, Verdict};
 use crate::watermark::{FileError, list, peek};
@@ -64,10 +65,10 @@ fn check_intact(home: &Home, locked: &LockedState) -> Result<(), Failure> {
     all.into_iter().try_for_each(|file| file.map(drop).map_err(unreadable))
 }
 
-pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     if locked.state.is_none() {
-        return crate::cli::print(
+        return Outcome::Unchanged.report(
             "This is a standalone signer. It has no peers to ask, so it always relies on its own \
              disk. Nothing was changed.\n",
         );
@@ -106,7 +107,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         }
     }
 
-    crate::cli::print(
+    Outcome::Changed.report(
         "The next start will trust this disk, unless the machine reboots first. The override \
          applies only once. After a later reboot, the cosigner runs state recovery again.\n\
          Restore no image of this disk until each other cosigner has reconnected or restarted.\n",

@@ -11,7 +11,7 @@ fn hrs(height: i64) -> Hrs {
     Hrs { height: Height::new(height).unwrap(), round: Round::new(0).unwrap(), step: Step::Prevote }
 }
 
-fn report(state: HolderState, height: i64) -> HolderReport {
+pub(in crate::custody) fn report(state: HolderState, height: i64) -> HolderReport {
     let watermark = Some(hrs(height));
     let setup = Some([1; 32]);
     HolderReport {
@@ -23,10 +23,13 @@ fn report(state: HolderState, height: i64) -> HolderReport {
         may_begin: false,
         approved: None,
         applied: None,
+        suspended_at: None,
+        handover_epoch: 0,
+        first_uses: Vec::new(),
     }
 }
 
-fn two_of_three(reports: [Option<HolderReport>; 3]) -> HolderReports {
+pub(in crate::custody) fn two_of_three(reports: [Option<HolderReport>; 3]) -> HolderReports {
     let members = (1..).map(|id| MemberId::new(id).unwrap());
     HolderReports { threshold: 2, holders: members.zip(reports).collect() }
 }

@@ -124,7 +124,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
             if past == Some(SigningHistory::Staged) && !is_covered(SigningHistory::Staged).await? {
                 return Err(CustodyError::NotStaged(chain));
             }
-            progress(EARLIER_STATE_WARNING.to_owned());
+            if past != Some(SigningHistory::Staged) {
+                progress(EARLIER_STATE_WARNING.to_owned());
+            }
             return Ok(key.clone());
         }
 

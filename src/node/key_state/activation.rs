@@ -176,6 +176,10 @@ impl BeginKeeper {
         }
     }
 
+    pub(super) fn key_id(&self, chain: &ChainId) -> Option<KeyId> {
+        self.keys.get(chain).copied()
+    }
+
     /// Whether an approval can still activate the key. If not, any activation has already been sent
     /// to the engine.
     pub(in crate::node) async fn may_begin(&self, chain: &ChainId) -> bool {
@@ -192,25 +196,33 @@ impl BeginKeeper {
         let replies = self.ask_holders(chain, own).await;
         let peer_reports =
             self.keys.get(chain).map(|key| replies.records(chain, key)).unwrap_or_default();
-        let is_clear = self.is_chain_clear(chain, &replies, required_approvals(own)).await;
+        let is_clear = self.is_chain_clear(chain, own, &replies).await;
 
         let approved = self.approved.lock().await;
-        let input =
-            match approved.agreed(chain, &replies, required_approvals(own)).filter(|_| is_clear) {
-                Some(last) => Input::Begin(chain.clone(), last, peer_reports),
-                None => Input::Follow(chain.clone(), peer_reports),
-            };
+        let input = match approved
+            .agreed(chain, own.record.as_ref(), &replies, required_approvals(own))
+            .filter(|_| is_clear)
+        {
+            Some(last) => Input::Begin(chain.clone(), last, peer_reports),
+            None => Input::Follow(chain.clone(), peer_reports),
+        };
         // The send fails only if this process is stopping.
         let _ = self.events.send(Event::Input(input));
     }
 
     /// Whether the search for votes after the approved state permits an activation now. A later
     /// vote withdraws the approval.
-    async fn is_chain_clear(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> bool {
+    async fn is_chain_clear(
+        &self,
+        chain: &ChainId,
+        own: &ChainSnapshot,
+        replies: &BeginReplies,
+    ) -> bool {
+        let needed = required_approvals(own);
         let (last, is_agreed) = {
             let approved = self.approved.lock().await;
             let Some(last) = approved.unused(chain) else { return false };
-            (last.hrs, approved.agreed(chain, replies, needed).is_some())
+            (last.hrs, approved.agreed(chain, own.record.as_ref(), replies, needed).is_some())
         };
 
         // Without an RPC, the approvals alone decide.
@@ -348,7 +360,7 @@ impl BeginKeeper {
         }
 
         let last = approved
-            .approve(&chain, last, own.record.as_ref(), &replies)
+            .approve(&chain, last, own.record.as_ref(), &replies, required_approvals(&own))
             .map_err(|error| CallError::Rejected(format!("{given} is not approved: {error}")))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
         self.approval_added.notify_one();

@@ -8,6 +8,7 @@
 //! cosigner that is offline at that time misses the proposal, and the command names it.
 
 mod removal;
+mod reports;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,13 +17,12 @@ use std::time::{Duration, Instant};
 use cosigner_core::participant::KeyCommand;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{oneshot, watch};
-use tokio::time::timeout;
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::call::CallError;
 use crate::custody::{
-    Action, Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, HolderReports, Pending,
+    Action, Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, Pending,
 };
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
@@ -32,6 +32,7 @@ use crate::node::key_state::activation::BeginKeeper;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
+use crate::node::shares::maker::ShareMaker;
 use crate::raft::Raft;
 use crate::signing::{ChainSnapshot, Input};
 use crate::types::{ChainId, Height, MemberId};
@@ -67,6 +68,8 @@ pub(in crate::node) struct ChainActions {
     reloader: Reloader,
     activations: Arc<BeginKeeper>,
     checker: Arc<ChainChecker>,
+    /// `None` for a standalone signer.
+    shares: Option<Arc<ShareMaker>>,
     approvals: Mutex<ChainApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
@@ -80,6 +83,7 @@ impl ChainActions {
         reloader: &Reloader,
         activations: &Arc<BeginKeeper>,
         checker: &Arc<ChainChecker>,
+        shares: Option<Arc<ShareMaker>>,
     ) -> Self {
         Self {
             me: peers.me,
@@ -89,6 +93,7 @@ impl ChainActions {
             reloader: reloader.clone(),
             activations: Arc::clone(activations),
             checker: Arc::clone(checker),
+            shares,
             approvals: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
@@ -199,50 +204,6 @@ impl ChainActions {
         let last_signed = replicated
             .map(|signed| (Bytes(signed.sign_bytes), Bytes(signed.signature.as_bytes().to_vec())));
         Ok(ChainReports { holders, last_signed })
-    }
-
-    /// Collects the reports of all holders, including this cosigner.
-    async fn reports(&self, chain: &ChainId) -> Result<HolderReports, CallError> {
-        let own = self.snapshot(chain).await?;
-        let call = ReportKey(chain.clone());
-        let others = self.peers.ask_all(own.holders.clone(), &call);
-        let (own_report, mut reports) = tokio::join!(self.report(chain), others);
-        reports.extend(own_report.map(|report| (self.me, report)));
-
-        let holders = own.holders.iter().map(|member| (*member, reports.remove(member))).collect();
-        Ok(HolderReports {
-            threshold: own.threshold.map_or(u16::MAX, |threshold| threshold.t()),
-            holders,
-        })
-    }
-
-    /// Reports only durable state, because another signer may be started on the basis of this
-    /// report (I2).
-    async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
-        // Read both before the record, so that the record already reflects their effects.
-        let applied = self.approvals().applied(chain).map(|proposal| proposal.id);
-        let may_begin = self.activations.may_begin(chain).await;
-        let own = self.snapshot(chain).await.ok()?;
-
-        let (done, written) = oneshot::channel();
-        self.events.send(Event::Flush(chain.clone(), done)).ok()?;
-        timeout(REPORT_TIMEOUT, written).await.ok()?.ok()?;
-        // `stopped` means that a watermark write has failed, so the record may not be on disk.
-        if self.snapshot(chain).await.ok()?.stopped {
-            return None;
-        }
-
-        let record = own.record?;
-        Some(HolderReport {
-            state: record.state().into(),
-            ceiling: record.configured_ceiling().map(Height::get),
-            watermark: record.hrs(),
-            seen: self.checker.highest_seen(chain),
-            setup: own.settled_setup.map(|setup| setup.0),
-            may_begin: may_begin && !record.state().is_active(),
-            approved: self.approvals().approved(chain, Instant::now()).cloned(),
-            applied,
-        })
     }
 
     /// Returns a snapshot of the chain. Fails unless the disk is proven to be current (I8).

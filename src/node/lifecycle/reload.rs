@@ -18,7 +18,6 @@ mod stamps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -28,6 +27,7 @@ use tracing::{info, warn};
 use crate::call::CallError;
 use crate::node::control::{Changed, Reload, ReloadProgress};
 use crate::node::lifecycle::drain::ClusterHealth;
+use crate::node::runtime::turn::Turn;
 use crate::ops::{PendingAction, Status};
 use crate::types::ChainId;
 use changes::{ActiveConfig, Changes};
@@ -64,7 +64,7 @@ pub(in crate::node) struct Reloader {
     /// `None` for a standalone signer.
     members: Option<ReloadPeers>,
     /// Whether this cosigner is about to restart. The peers ask for this.
-    wants_turn: Arc<AtomicBool>,
+    turn: Arc<Turn>,
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
 }
@@ -78,7 +78,7 @@ impl Reloader {
             active_config,
             state: watch::Sender::new(state),
             members,
-            wants_turn: Arc::default(),
+            turn: Arc::default(),
             failing_keys: watch::Sender::default(),
         }
     }
@@ -90,13 +90,17 @@ impl Reloader {
     /// Whether `cosigner.toml` has changes for which no reload was requested, other than the
     /// removal of this chain.
     pub(in crate::node) async fn has_unrequested_edits(&self, removed: &ChainId) -> bool {
-        let is_requested = matches!(*self.state.borrow(), State::Pending { .. });
+        let is_requested = self.is_pending();
         let active_config = Arc::clone(&self.active_config);
         let removed = removed.clone();
         !is_requested
             && spawn_blocking(move || active_config.is_edited_except(&removed))
                 .await
                 .unwrap_or(true)
+    }
+
+    pub(in crate::node) fn is_pending(&self) -> bool {
+        matches!(*self.state.borrow(), State::Pending { .. })
     }
 
     pub(in crate::node) fn pending(&self) -> Option<PendingAction> {
@@ -164,7 +168,7 @@ impl Reloader {
         let mut states = self.state.subscribe();
         loop {
             if !matches!(*states.borrow(), State::Pending { .. }) {
-                self.give_up_turn();
+                self.turn.give_up();
             }
 
             let due = states.wait_for(|state| matches!(state, State::Pending { .. })).await;

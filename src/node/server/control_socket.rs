@@ -297,19 +297,11 @@ impl ControlHandler {
         request: R,
         stream: &mut UnixStream,
     ) -> Result<SecretJson, CallError> {
-        let maker = Arc::clone(in_cluster(self.keepers.shares.as_ref())?);
-        let reloader = self.keepers.reloader.clone();
+        let shares = Arc::clone(in_cluster(self.keepers.shares.as_ref())?);
         let (replies, mut queue) = unbounded_channel();
 
         // Spawn a task, so that the work continues if the client disconnects.
-        let mut task = tokio::spawn(async move {
-            let result = request.run(&maker, &replies).await;
-            // Do this after a failure too, because the next attempt may need these peers.
-            for what in reloader.wait_until_peers_serve().await {
-                let _ = replies.send(ShareProgress::Step { what });
-            }
-            result
-        });
+        let mut task = tokio::spawn(async move { shares.run(request, &replies).await });
 
         loop {
             tokio::select! {

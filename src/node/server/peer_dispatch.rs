@@ -18,7 +18,7 @@ use crate::node::key_state::chain_actions::{
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
 use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
 use crate::node::runtime::peer_calls::Envelope;
-use crate::node::shares::maker::ShareMaker;
+use crate::node::shares::requests::{IsLeading, ShareRequests};
 use crate::types::MemberId;
 
 /// Admits the peers' calls, and limits how many run at once.
@@ -30,7 +30,7 @@ pub(in crate::node) struct PeerCalls {
 
 #[derive(Clone)]
 pub(in crate::node) struct CallDispatcher {
-    pub(in crate::node) maker: Arc<ShareMaker>,
+    pub(in crate::node) shares: Arc<ShareRequests>,
     pub(in crate::node) reloader: Reloader,
     pub(in crate::node) changes: Arc<ChangeKeeper>,
     pub(in crate::node) begins: Arc<BeginKeeper>,
@@ -76,7 +76,8 @@ impl CallDispatcher {
     }
 
     async fn dispatch(&self, from: MemberId, call: &[u8]) -> Result<SecretJson, CallError> {
-        let Self { maker, reloader, changes, begins, checker, actions } = self;
+        let Self { shares, reloader, changes, begins, checker, actions } = self;
+        let maker = &shares.maker;
         let envelope: Envelope<&RawValue> =
             serde_json::from_slice(call).map_err(|_| CallError::Unsupported)?;
         let call = Incoming(envelope.open(from, &maker.vault().status().await?.snapshot)?);
@@ -103,6 +104,7 @@ impl CallDispatcher {
             WantsTurn::TAG => reply(call, |call| reloader.wants_turn(call)).await,
             Serve::TAG => reply(call, |call| reloader.serve(call)).await,
 
+            IsLeading::TAG => reply(call, |call| shares.is_leading(call)).await,
             _ => {
                 let step =
                     serde_json::from_str(call.0.get()).map_err(|_| CallError::Unsupported)?;

@@ -1,19 +1,93 @@
 //! Leads all cosigners through an operator's request to create, import or reshare a key.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::time::sleep;
 use tracing::info;
 
 use super::maker::ShareMaker;
 use crate::call::{Call, CallError};
 use crate::config::rpc_line;
+use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
 use crate::node::control::{CreatedShares, GenerateKey, Reshare, ShareProgress};
+use crate::node::lifecycle::reload::Reloader;
+use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
+use crate::node::runtime::turn::Turn;
 use crate::types::{Algorithm, ClusterKey, name_members};
+use crate::types::{ChainId, Threshold};
+use crate::watermark::Record;
 
 /// A plain reshare needs no operator's approval, unless a cosigner knows different share holders
 /// than the rest. This is the remedy for that case.
 const STALE_HOLDERS_REMEDY: &str = "If a cosigner's keys/ directory is from before a membership change, replace that cosigner \
      with `cosigner propose --replace`, using an empty home directory (see docs/membership.md)";
+
+/// How long a request waits for those of other cosigners. A faulty peer must not block it forever.
+const TURN_TIMEOUT: Duration = Duration::from_secs(300);
+const TURN_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a waiting request reports, so that its command does not time out.
+const TURN_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Asks whether the receiver is carrying out an operator's request for shares.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct IsLeading;
+peer_call!(IsLeading: "is_leading" => bool, Duration::from_secs(2));
+
+/// Runs the operators' requests one at a time in the whole cluster, because a cosigner takes part in
+/// only one run at a time.
+pub(in crate::node) struct ShareRequests {
+    pub(in crate::node) maker: Arc<ShareMaker>,
+    peers: PeerCaller,
+    reloader: Reloader,
+    turn: Turn,
+    running: Mutex<()>,
+}
+
+impl ShareRequests {
+    pub(in crate::node) fn new(
+        maker: &Arc<ShareMaker>,
+        peers: &PeerCaller,
+        reloader: &Reloader,
+    ) -> Self {
+        let (maker, peers, reloader) = (Arc::clone(maker), peers.clone(), reloader.clone());
+        Self { maker, peers, reloader, turn: Turn::default(), running: Mutex::default() }
+    }
+
+    pub(in crate::node) async fn is_leading(&self, _: IsLeading) -> Result<bool, CallError> {
+        Ok(self.turn.is_wanted())
+    }
+
+    pub(in crate::node) async fn run(
+        &self,
+        request: impl ShareRequest,
+        replies: &Replies,
+    ) -> Result<(), CallError> {
+        let _running = self.running.lock().await;
+        let report_step = step_reporter(replies);
+        let started = Instant::now();
+        let mut next_report = started + TURN_REPORT_INTERVAL;
+        while let Err(first) = self.turn.take(&self.peers, &IsLeading).await
+            && started.elapsed() < TURN_TIMEOUT
+        {
+            if Instant::now() > next_report {
+                report_step(format!("waiting for a command on cosigner {first}"));
+                next_report += TURN_REPORT_INTERVAL;
+            }
+            sleep(TURN_POLL_INTERVAL).await;
+        }
+
+        let result = request.run(&self.maker, replies).await;
+        // Do this after a failure too, because the next attempt may need these peers.
+        self.reloader.wait_until_peers_serve().await.into_iter().for_each(report_step);
+        self.turn.give_up();
+        result
+    }
+}
 
 type Replies = UnboundedSender<ShareProgress>;
 
@@ -48,6 +122,13 @@ fn report_key(replies: &Replies, key: &ClusterKey) {
     drop(replies.send(ShareProgress::Shares(shares)));
 }
 
+/// The key with which this process serves a chain. A request that would create it is then a
+/// repetition, and needs no peer.
+async fn served_key(maker: &ShareMaker, chain: &ChainId) -> Option<ClusterKey> {
+    let local = maker.vault().local_state(chain).await.ok().filter(|local| local.serves)?;
+    local.cluster.keys().get(chain).cloned()
+}
+
 impl ShareRequest for GenerateKey {
     async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
         let Self { chain, threshold, is_bls, rpc } = self;
@@ -57,7 +138,20 @@ impl ShareRequest for GenerateKey {
         info!(order, "new shares requested");
 
         let report_step = step_reporter(replies);
-        let key = maker.new_key(&chain, (threshold, algorithm), &report_step).await?;
+        let is_wanted = |key: &ClusterKey| {
+            key.threshold.map(Threshold::t) == Some(threshold)
+                && key.public_key.algorithm() == algorithm
+        };
+        let key = match maker.new_key(&chain, (threshold, algorithm), &report_step).await {
+            Err(error @ (CustodyError::HasKey(_) | CustodyError::Members(_))) => {
+                report_key(
+                    replies,
+                    &served_key(maker, &chain).await.filter(is_wanted).ok_or(error)?,
+                );
+                return Ok(());
+            }
+            key => key?,
+        };
         if let Some(urls) = &rpc {
             let holders = key.verifying_shares.keys();
             maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
@@ -71,7 +165,21 @@ impl ShareRequest for Shard {
     async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
         info!(order = "import a shard", chain = %self.chain(), "new shares requested");
         let report_step = step_reporter(replies);
-        match maker.adopt(self, &report_step).await? {
+        let past = self.past();
+        let is_repeat = |own: &Record| past.is_none_or(|past| past.is_repeated_by(own));
+        let is_same = |key: &ClusterKey| key.public_key.as_bytes() == self.public_key();
+        let served = served_key(maker, self.chain()).await.filter(is_same);
+        let adoption = match (maker.adopt(self, &report_step).await, served) {
+            (
+                Ok(Adoption::Waiting(_))
+                | Err(CustodyError::Members(_) | CustodyError::NotStaged(_)),
+                Some(key),
+            ) if maker.vault().record(&key).await?.is_some_and(|own| is_repeat(&own)) => {
+                Adoption::Done(key)
+            }
+            (adoption, _) => adoption?,
+        };
+        match adoption {
             Adoption::Done(key) => report_key(replies, &key),
             Adoption::Waiting(missing) => missing
                 .iter()

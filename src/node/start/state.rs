@@ -26,6 +26,7 @@ use crate::node::server::peer_dispatch::{CallDispatcher, PeerCalls};
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::node::server::signing_thread::Network;
 use crate::node::shares::maker::{HomeVault, ShareMaker, other_generations};
+use crate::node::shares::requests::ShareRequests;
 use crate::node::shares::storage::RunningHome;
 use crate::node::shares::unserved_key::unserved_key;
 use crate::node::status::explainer::{Explainer, HistoryResponder};
@@ -123,9 +124,19 @@ impl StartupState {
         let reloader = Reloader::new(origin, self.member.as_ref().map(reload_peers));
         let checker = ChainChecker::start(watched, &peers);
         let begins = BeginKeeper::start(home, chains, &checker, &peers);
-        let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker));
+        let maker = self.member.as_ref().map(|member| {
+            let running_home = RunningHome {
+                home: home.clone(),
+                cipher: member.shares.cipher.clone(),
+                watermarks: self.watermarks.clone(),
+            };
+            let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
+            Arc::new(ShareMaker::new(me, peers.clone(), vault))
+        });
+        let actions =
+            Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker, maker.clone()));
 
-        let Some(member) = &mut self.member else {
+        let Some((member, maker)) = self.member.as_mut().zip(maker) else {
             return Ok(Keepers::standalone(begins, checker, actions, reloader));
         };
 
@@ -151,13 +162,7 @@ impl StartupState {
             }
         }
 
-        let running_home = RunningHome {
-            home: home.clone(),
-            cipher: member.shares.cipher.clone(),
-            watermarks: self.watermarks.clone(),
-        };
-        let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
-        let maker = Arc::new(ShareMaker::new(me, peers.clone(), vault));
+        let shares = Arc::new(ShareRequests::new(&maker, &peers, &reloader));
         let members = MemberListUpdater::new(Arc::clone(&maker), Arc::clone(setup));
         let context = ChangeContext {
             home: home.clone(),
@@ -171,16 +176,16 @@ impl StartupState {
         };
         let changes = ChangeKeeper::start(context, &self.options.start);
 
-        let dispatcher = CallDispatcher { maker, reloader, changes, begins, checker, actions };
+        let dispatcher = CallDispatcher { shares, reloader, changes, begins, checker, actions };
         member.peer_calls.set_dispatcher(dispatcher.clone());
-        let CallDispatcher { maker, reloader, changes, begins, checker, actions } = dispatcher;
+        let CallDispatcher { shares, reloader, changes, begins, checker, actions } = dispatcher;
 
         let certificates = Some(certificates);
         let members = Some(members);
         let changes = Some(changes);
         Ok(Keepers {
             certificates,
-            shares: Some(maker),
+            shares: Some(shares),
             members,
             changes,
             begins,

@@ -199,7 +199,7 @@ impl StatusSource {
     /// The unfinished actions that an operator has started on this cosigner.
     fn pending(&self) -> Vec<PendingAction> {
         let Keepers { shares, reloader, .. } = &self.keepers;
-        let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
+        let imports = shares.iter().flat_map(|shares| shares.maker.chains_with_shard());
         let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| {
             PendingAction {
             chain_id: Some(chain.to_string()),

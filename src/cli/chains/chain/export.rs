@@ -7,35 +7,33 @@
 //! To *hand over* a key is to record durably that this cosigner no longer signs with it.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::Instant;
 
-use super::proposal::{LastSignature, confirm_own, is_applied, propose, reports, waiting_message};
-use super::remove::remove_on_all;
+use super::proposal::{
+    APPLY_TIMEOUT, Approved, LastSignature, POLL_INTERVAL, confirm_own, reports,
+};
+use super::remove::{is_configured, remove_on_all};
 use super::search::vote_after;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
+use crate::cli::common::files::Output;
 use crate::cli::common::rpc::ChainRpc;
 use crate::cli::common::values::is_valid_signature;
-use crate::cli::state::describe_hrs;
-use crate::cli::{Failure, note, print};
-use crate::custody::{ChainAction, ChainProposal, ExportError, HolderReports, HolderState};
-use crate::fs::write_new;
+use crate::cli::state::{describe_hrs, has_state};
+use crate::cli::{Failure, note};
+use crate::custody::{ChainAction, ExportError, HolderReports, HolderState};
 use crate::home::Home;
 use crate::privval::VoteEncoding;
 use crate::types::{ChainId, Hrs, PublicKey};
 use crate::watermark::to_cometbft_state;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How many polls may follow once the first cosigner has applied the export (10 seconds).
-const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
 
 /// Stop signing for a chain and export its final state for the next signer
 ///
 /// Waits for the approvals, hands the key over on every cosigner, and writes their highest state as
 /// a CometBFT `priv_validator_state.json`. All cosigners must be online. The file is written only
 /// when no cosigner can sign any more, so the next signer may start as soon as this command
-/// succeeds. If the command is interrupted, run it again with another file name. Once the chain is
-/// removed, only `cosigner state export` on stopped cosigners can write its state again.
+/// succeeds. If the command is interrupted, run it again.
 ///
 /// Always write to a new file, never over a node's state file. To reactivate the chain on these
 /// cosigners, use `cosigner begin`.
@@ -45,7 +43,7 @@ Example:
   cosigner chain export --chain-id cosmoshub-4 --remove > state.json
 
 Exit codes: 0 the next signer may start; 1 a cosigner is not responding, or approvals are missing;
-3 these cosigners do not have the final state, the file already exists, or you answered no.")]
+3 these cosigners do not have the final state, the file has other content, or you answered no.")]
 pub(in crate::cli) struct Args {
     /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -58,29 +56,32 @@ pub(in crate::cli) struct Args {
     remove: bool,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
-    if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
-        return Err(Failure::refused(format!(
-            "--out {}: the file already exists. Choose another name",
-            path.display()
-        )));
-    }
+    let out = Output::new(args.out.as_deref())?;
 
-    let (initial_reports, _) = reports(home, &chain)?;
-    initial_reports.check_complete().map_err(|error| export_failure(&chain, &error))?;
-    let was_signing = initial_reports
+    let (mut holders, mut last_signed) = complete_reports(home, &chain)?;
+    let was_signing = holders
         .reports()
         .any(|report| report.state == HolderState::Active && report.ceiling.is_none());
+    let earlier =
+        holders.final_state().ok().map(|hrs| state_file(&chain, &key, hrs, &last_signed).1);
+    let is_written = has_state(&out, earlier.as_ref())?;
 
     // No new approval is needed if an earlier run has completed the handover.
-    if initial_reports.final_state().is_err() {
+    if earlier.is_none() {
         confirm_own(home, &chain, ChainAction::Export)?;
-        let (proposal, updated_reports) = propose(home, &chain, ChainAction::Export)?;
-        wait_for_handover(home, &proposal, updated_reports)?;
+        let mut approved = Approved::new(home, &chain, ChainAction::Export)?;
+        if approved.wait()? == Outcome::Pending {
+            out.print(&format!(
+                "{}DO NOT START another signer. Run this command again for the state\n",
+                approved.waiting_message()
+            ))?;
+            return Ok(Outcome::Pending);
+        }
+        (holders, last_signed) = (approved.holders, approved.last_signed);
     }
 
-    let (holders, last_signed) = reports(home, &chain)?;
     let highest = holders.final_state().map_err(|error| export_failure(&chain, &error))?;
     let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
     if let Some(vote) = holders.seen_after(hrs) {
@@ -90,12 +91,12 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         check_no_later_vote(&chain, hrs, ChainRpc::find(home, &chain, &key, &[])?.as_ref())?;
     }
 
-    match &args.out {
-        Some(path) => {
-            write_new(path, text.as_bytes()).map_err(Failure::could_not("write", path))?
-        }
-        None => print(&text)?,
+    if !is_written {
+        out.write(text.as_bytes())?;
     }
+    let removes = args.remove && is_configured(home, &chain)?;
+    let outcome =
+        Outcome::from_changed(earlier.is_none() || removes || matches!(out, Output::New(_)));
     note(format_args!("chain {chain} is handed over on all cosigners, at {}.", describe_hrs(hrs)));
 
     if !args.remove {
@@ -104,7 +105,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              run `cosigner chain remove --chain-id {chain}`. Until then, these cosigners compete \
              with it for the connection to the node."
         ));
-        return Ok(());
+        return Ok(outcome);
     }
 
     // The state file is valid even if the removal fails, so a failure is only a warning.
@@ -113,7 +114,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
     }
     note(format_args!("The next signer may start now, with this state file."));
-    Ok(())
+    Ok(outcome)
 }
 
 /// Refuses the export if the chain shows a later vote. Another signer may have used the key since
@@ -141,33 +142,27 @@ fn later_vote_failure(chain: &ChainId, vote: Hrs) -> Failure {
     ))
 }
 
-fn wait_for_handover(
+/// Fetches the reports. After a handover, it waits for cosigners that are restarting, because the same
+/// command on another cosigner may have removed the chain already.
+fn complete_reports(
     home: &Home,
-    proposal: &ChainProposal,
-    mut holders: HolderReports,
-) -> Result<(), Failure> {
-    let chain = &proposal.chain;
-    if !is_applied(proposal, &holders) {
-        note(format_args!("{}.\nWaiting for approvals…", waiting_message(proposal, &holders)));
-    }
-
-    let mut polls_after_approval = 0;
-    while let Err(error) = holders.final_state() {
-        if is_applied(proposal, &holders) {
-            polls_after_approval += 1;
-        } else if holders.approvers(proposal).is_empty() {
-            return Err(Failure::failed(format!(
-                "the export of chain {chain} was withdrawn or has expired. DO NOT START another signer"
-            )));
+    chain: &ChainId,
+) -> Result<(HolderReports, LastSignature), Failure> {
+    let started = Instant::now();
+    loop {
+        let (holders, last_signed) = reports(home, chain)?;
+        let is_handed_over =
+            holders.reports().all(|report| report.state == HolderState::HandedOver);
+        match holders.check_complete() {
+            Err(ExportError::Unreachable(_))
+                if is_handed_over && started.elapsed() < APPLY_TIMEOUT =>
+            {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            Err(error) => return Err(export_failure(chain, &error)),
+            Ok(()) => return Ok((holders, last_signed)),
         }
-        if polls_after_approval > MAX_POLLS_AFTER_APPROVAL {
-            return Err(export_failure(chain, &error));
-        }
-
-        std::thread::sleep(POLL_INTERVAL);
-        holders = reports(home, chain)?.0;
     }
-    Ok(())
 }
 
 /// Returns the exported position and the text of the state file.
@@ -206,9 +201,9 @@ fn export_failure(chain: &ChainId, error: &ExportError) -> Failure {
 }
 
 /// Prints the result of an export for `cosigner approve`.
-pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<String, Failure> {
     holders.final_state().map_err(|error| export_failure(chain, &error))?;
-    print(&format!(
+    Ok(format!(
         "chain {chain} is handed over on all cosigners. The waiting `cosigner chain export` now \
          writes the state file\n"
     ))

@@ -1,10 +1,11 @@
 //! `chain pause`: sets the same ceiling for a chain on all running cosigners.
 
-use super::proposal::{self, check_quorum, confirm_own, propose, reports};
+use super::proposal::{Approved, check_quorum, confirm_own, reports};
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::values::parse_height;
-use crate::cli::{Failure, print};
 use crate::custody::{ChainAction, HolderReports, HolderState};
 use crate::home::Home;
 use crate::types::{ChainId, Height, name_members};
@@ -30,7 +31,7 @@ pub(in crate::cli) struct Args {
     at_height: Option<Height>,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
     let (before, _) = reports(home, &chain)?;
     check_quorum(&before)?;
@@ -44,9 +45,13 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if let Some(height) = height {
         check_height(&chain, height, &before)?;
     }
-    confirm_own(home, &chain, ChainAction::Pause(height))?;
-    let (proposal, after) = propose(home, &chain, ChainAction::Pause(height))?;
-    proposal::conclude(&proposal, &after, || conclude(&chain, &after))
+    let action = ChainAction::Pause(height);
+    if before.has_reached(action) {
+        return Outcome::Unchanged.report(&conclude(&chain, &before)?);
+    }
+
+    confirm_own(home, &chain, action)?;
+    Approved::new(home, &chain, action)?.conclude(|holders| conclude(&chain, holders))
 }
 
 fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result<(), Failure> {
@@ -74,7 +79,7 @@ fn signed_above(height: i64, holders: &HolderReports) -> Option<i64> {
 
 /// Reports the result of an applied pause. Fails unless every share holder has the same ceiling,
 /// and nothing above it was signed.
-pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<String, Failure> {
     let Some(ceiling) = holders.reports().filter_map(|report| report.ceiling).min() else {
         return Err(Failure::failed(format!("chain {chain} is not paused: its key is not active")));
     };
@@ -97,7 +102,7 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), F
         )));
     }
 
-    print(&format!(
+    Ok(format!(
         "chain {chain} is paused on all cosigners. Nothing above height {ceiling} will be signed\n"
     ))
 }

@@ -3,15 +3,22 @@
 //! This module prompts the operator and passes the approval to the running cosigner, which applies
 //! the action once the approvals reach the threshold.
 
-use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
 
 use crate::cli::common::approval::confirm;
-use crate::cli::common::running::ask;
-use crate::cli::{Failure, print};
-use crate::custody::{APPROVAL_TIMEOUT, Action, Bytes, ChainAction, ChainProposal, HolderReports};
+use crate::cli::common::running::ask_across_restarts;
+use crate::cli::common::script::{is_interactive, keeps_waiting};
+use crate::cli::{Failure, Outcome, note};
+use crate::custody::{
+    APPROVAL_TIMEOUT, Action, Bytes, ChainAction, ChainProposal, HolderReports, HolderState,
+};
 use crate::home::Home;
-use crate::node::control::{ApproveAction, ReportChain};
+use crate::node::control::{ApproveAction, ChainReports, ReportChain};
 use crate::types::{ChainId, members_and_verb};
+
+pub(in crate::cli) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the remaining holders may take once a proposal has enough approvals.
+pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sign bytes and the signature of a vote, not verified.
 pub(in crate::cli) type LastSignature = Option<(Bytes, Bytes)>;
@@ -21,7 +28,8 @@ pub(in crate::cli) fn reports(
     home: &Home,
     chain: &ChainId,
 ) -> Result<(HolderReports, LastSignature), Failure> {
-    ask(home, &ReportChain(chain.clone())).map(|reports| (reports.holders, reports.last_signed))
+    let reports = ask_across_restarts(home, &ReportChain(chain.clone()))?;
+    Ok((reports.holders, reports.last_signed))
 }
 
 /// The proposals that some share holder has approved but has not applied yet.
@@ -39,45 +47,96 @@ pub(super) fn confirm_own(
     action: ChainAction,
 ) -> Result<(), Failure> {
     let proposal = ChainProposal { id: 0, chain: chain.clone(), action };
-    confirm(home, &Action::Chain(proposal), !io::stdin().is_terminal())
+    confirm(home, &Action::Chain(proposal), !is_interactive())
 }
 
-/// Approves an action that the operator has confirmed. If another operator has already proposed the
-/// same action, that proposal is approved. Returns it with the updated reports.
-pub(super) fn propose(
-    home: &Home,
-    chain: &ChainId,
-    action: ChainAction,
-) -> Result<(ChainProposal, HolderReports), Failure> {
-    let proposal = reports(home, chain)?.0.proposal(chain, action);
-    let after = ask(home, &ApproveAction(proposal.clone()))?.holders;
-    Ok((proposal, after))
+/// A proposal that this cosigner has approved.
+pub(super) struct Approved<'h> {
+    home: &'h Home,
+    proposal: ChainProposal,
+    pub(super) holders: HolderReports,
+    pub(super) last_signed: LastSignature,
+    /// When the proposal was first seen to have enough approvals.
+    agreed_at: Option<Instant>,
 }
 
-pub(super) fn is_applied(proposal: &ChainProposal, holders: &HolderReports) -> bool {
-    holders.reports().any(|report| report.applied == Some(proposal.id))
-}
-
-/// The message for a proposal that is still waiting for approvals.
-pub(super) fn waiting_message(proposal: &ChainProposal, holders: &HolderReports) -> String {
-    format!(
-        "approved ({} of {}). Run `cosigner approve` on another cosigner within {} minutes",
-        holders.approvers(proposal).len(),
-        holders.threshold,
-        APPROVAL_TIMEOUT.as_secs() / 60
-    )
-}
-
-/// Runs `on_applied` if the proposal has been applied. Otherwise prints how to approve it.
-pub(super) fn conclude(
-    proposal: &ChainProposal,
-    holders: &HolderReports,
-    on_applied: impl FnOnce() -> Result<(), Failure>,
-) -> Result<(), Failure> {
-    if !is_applied(proposal, holders) {
-        return print(&format!("{}\n", waiting_message(proposal, holders)));
+impl<'h> Approved<'h> {
+    /// Approves an action that the operator has confirmed.
+    pub(super) fn new(
+        home: &'h Home,
+        chain: &ChainId,
+        action: ChainAction,
+    ) -> Result<Self, Failure> {
+        let proposal = reports(home, chain)?.0.proposal(chain, action);
+        let ChainReports { holders, last_signed } =
+            ask_across_restarts(home, &ApproveAction(proposal.clone()))?;
+        Ok(Self { home, proposal, holders, last_signed, agreed_at: None })
     }
-    on_applied()
+
+    /// Waits for the other approvals if the flags or the action ask for it, and then for the holders.
+    /// Unless the outcome is pending, the caller must check [`Self::holders`] for the result.
+    pub(super) fn wait(&mut self) -> Result<Outcome, Failure> {
+        let waits_by_default = self.proposal.action == ChainAction::Export;
+        let mut is_announced = false;
+        while !self.is_finished()? {
+            if self.agreed_at.is_none() && !keeps_waiting(waits_by_default) {
+                return Ok(Outcome::Pending);
+            }
+            if self.agreed_at.is_none() && !std::mem::replace(&mut is_announced, true) {
+                note(format_args!("{}Waiting for approvals…", self.waiting_message()));
+            }
+            self.poll()?;
+        }
+        Ok(Outcome::Changed)
+    }
+
+    pub(super) fn poll(&mut self) -> Result<(), Failure> {
+        std::thread::sleep(POLL_INTERVAL);
+        (self.holders, self.last_signed) = reports(self.home, &self.proposal.chain)?;
+        Ok(())
+    }
+
+    pub(super) fn is_finished(&mut self) -> Result<bool, Failure> {
+        let Self { proposal, holders, .. } = &*self;
+        let is_applied = holders.reports().any(|report| report.applied == Some(proposal.id));
+        let is_gone = holders.approvers(proposal).is_empty();
+        // A cosigner forgets the proposal when it restarts without the exported chain.
+        let is_exported = holders.reports().all(|report| report.state == HolderState::HandedOver);
+        let is_reached = match proposal.action {
+            ChainAction::Remove => is_applied && holders.have_all_applied(proposal),
+            action => holders.has_reached(action),
+        };
+
+        if is_applied || holders.is_agreed(proposal) || (is_gone && is_exported) {
+            self.agreed_at.get_or_insert_with(Instant::now);
+        } else if is_gone && !is_reached && self.agreed_at.is_none() {
+            let action = Action::Chain(proposal.clone());
+            return Err(Failure::failed(format!(
+                "{action} was withdrawn or has expired. DO NOT START another signer"
+            )));
+        }
+        Ok(is_reached || self.agreed_at.is_some_and(|at| at.elapsed() > APPLY_TIMEOUT))
+    }
+
+    pub(super) fn waiting_message(&self) -> String {
+        format!(
+            "approved ({} of {}). Run `cosigner approve` on another cosigner within {} minutes\n",
+            self.holders.approvers(&self.proposal).len(),
+            self.holders.threshold,
+            APPROVAL_TIMEOUT.as_secs() / 60
+        )
+    }
+
+    /// Waits, and prints how to approve the proposal or what `result` makes of the holders' reports.
+    pub(super) fn conclude(
+        mut self,
+        result: impl FnOnce(&HolderReports) -> Result<String, Failure>,
+    ) -> Result<Outcome, Failure> {
+        match self.wait()? {
+            Outcome::Pending => Outcome::Pending.report(&self.waiting_message()),
+            outcome => outcome.report(&result(&self.holders)?),
+        }
+    }
 }
 
 /// Refuses an action for which too few cosigners are online to approve it.

@@ -1,15 +1,18 @@
 //! `chain remove`: removes a chain from the settings of all running cosigners.
 
-use super::proposal::{conclude, confirm_own, propose, reports};
+use super::proposal::{Approved, confirm_own, reports};
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
-use crate::cli::common::running::ask;
+use crate::cli::common::running::ask_across_restarts;
 use crate::cli::run::reload::reload;
-use crate::cli::{Failure, print};
+use crate::config::Overrides;
 use crate::custody::{ChainAction, HolderState};
 use crate::home::Home;
 use crate::node::control::{Reload, RemoveChain};
 use crate::types::{ChainId, members_and_verb};
+use crate::watermark::list;
 
 /// Remove a chain from all cosigners
 ///
@@ -32,11 +35,24 @@ pub(in crate::cli) struct Args {
     chain_id: Option<ChainId>,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
-    let (before, _) = reports(home, &chain)?;
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
+    // A standalone signer knows a removed chain only from its watermark.
+    let mut watermarks = list(&home.watermarks()).unwrap_or_default().into_iter().flatten();
+    let known = watermarks.find(|stored| Some(&stored.chain) == args.chain_id.as_ref());
+    let chain = match known {
+        Some(stored) => stored.chain,
+        None => chosen_key(home, args.chain_id.as_ref())?.0,
+    };
+    if !is_configured(home, &chain)? {
+        return Outcome::Unchanged
+            .report(&format!("chain {chain} is not in this cosigner's settings\n"));
+    }
+    let (before, _) = match reports(home, &chain) {
+        Ok(reports) if is_configured(home, &chain)? => reports,
+        result => return finish_if_removed(home, &chain, result.map(|_| Outcome::Changed)),
+    };
     if before.reports().all(|report| report.state == HolderState::HandedOver) {
-        return print(&remove_on_all(home, &chain)?);
+        return Outcome::Changed.report(&remove_on_all(home, &chain)?);
     }
 
     let unreachable = before.unreachable();
@@ -49,8 +65,35 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 
     confirm_own(home, &chain, ChainAction::Remove)?;
-    let (proposal, after) = propose(home, &chain, ChainAction::Remove)?;
-    conclude(&proposal, &after, || print(&remove_on_all(home, &chain)?))
+    approve(home, &chain)
+}
+
+pub(super) fn approve(home: &Home, chain: &ChainId) -> Result<Outcome, Failure> {
+    let waited = Approved::new(home, chain, ChainAction::Remove)
+        .and_then(|mut approved| Ok((approved.wait()?, approved.waiting_message())));
+    match waited {
+        Ok((Outcome::Pending, message)) if is_configured(home, chain)? => {
+            Outcome::Pending.report(&message)
+        }
+        Ok(_) => Outcome::Changed.report(&remove_on_all(home, chain)?),
+        Err(failure) => finish_if_removed(home, chain, Err(failure)),
+    }
+}
+
+pub(super) fn is_configured(home: &Home, chain: &ChainId) -> Result<bool, Failure> {
+    Ok(home.settings(&Overrides::default())?.chains.iter().any(|known| known.id == *chain))
+}
+
+/// Returns `result`, unless the same command on another cosigner has just removed the chain here.
+fn finish_if_removed(
+    home: &Home,
+    chain: &ChainId,
+    result: Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    if is_configured(home, chain)? {
+        return result;
+    }
+    Outcome::Changed.report(&remove_on_all(home, chain)?)
 }
 
 const MANUAL_REMOVAL: &str =
@@ -58,7 +101,7 @@ const MANUAL_REMOVAL: &str =
 
 /// Has every cosigner remove the chain, and returns the success message.
 pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<String, Failure> {
-    let results = ask(home, &RemoveChain(chain.clone()))?;
+    let results = ask_across_restarts(home, &RemoveChain(chain.clone()))?;
     let errors = results
         .iter()
         .filter_map(|(member, error)| Some(format!("\n  cosigner {member}: {}", error.as_ref()?)));

@@ -5,19 +5,27 @@
 //! another signer or the cluster never stopped signing. The final check for a later vote uses the
 //! votes that the cosigners have seen, and an RPC if there is one.
 
-use std::io::{self, IsTerminal as _};
+use std::time::{Duration, Instant};
 
-use super::proposal::{self, check_quorum, confirm_own, open_proposals, propose, reports};
+use super::proposal::{Approved, check_quorum, confirm_own, open_proposals, reports};
 use super::search::vote_after;
+use crate::cli::Outcome;
+use crate::cli::chains::repeat::Occasion;
 use crate::cli::common::approval::{OTHER_SIGNERS_STOPPED, ask_operator};
 use crate::cli::common::rpc::{ChainRpc, run_requests};
+use crate::cli::common::script::{is_interactive, keeps_waiting};
 use crate::cli::common::values::now;
-use crate::cli::{Failure, note, print};
-use crate::custody::{ChainAction, HolderReport, HolderReports, HolderState};
+use crate::cli::{Failure, note};
+use crate::custody::{
+    ChainAction, ChainProposal, HolderReport, HolderReports, HolderState, is_spent,
+};
 use crate::home::Home;
 use crate::rpc::most_current;
 use crate::types::{ChainId, Height, name_members};
 use crate::watermark::Record;
+
+/// How long a command looks for other heights that were read from the chain at the same moment.
+pub(in crate::cli) const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What another signer may have signed above the ceiling.
 #[derive(Clone, Copy)]
@@ -39,23 +47,32 @@ fn is_signing(holders: &HolderReports) -> bool {
     active.len() >= holders.threshold.into()
 }
 
-/// Proposes to remove the ceiling. Returns `false` if no cosigner has paused the chain.
+/// Proposes to remove the ceiling. Does nothing if the chain is signing without one.
 pub(in crate::cli) fn run(
     home: &Home,
     chain: &ChainId,
     since: SignedSince,
     rpc: Option<&ChainRpc>,
-) -> Result<bool, Failure> {
+    occasion: &Occasion<'_>,
+) -> Result<Outcome, Failure> {
     let (before, _) = reports(home, chain)?;
-    let Some(ceiling) = lowest_ceiling(&before) else { return Ok(false) };
+    let Some(ceiling) = lowest_ceiling(&before) else {
+        if before.members(|report| report.state == HolderState::Active).is_empty() {
+            return Err(Failure::usage(format!(
+                "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
+                 status`. If the chain was handed over, stop the other signer permanently and take \
+                 the chain back with `cosigner begin --from-chain`"
+            )));
+        }
+        check_quorum(&before)?;
+        occasion.record()?;
+        return Outcome::Unchanged.report(&format!("chain {chain} is not suspended or paused\n"));
+    };
     check_quorum(&before)?;
 
     // Each operator would read a different height from the chain, so later operators reuse the
     // height that was proposed first.
-    let proposed_height = open_proposals(&before).find_map(|proposal| match proposal.action {
-        ChainAction::Resume(above) => above,
-        _ => None,
-    });
+    let proposed_height = highest_proposed(&before);
     let confirm_resume =
         |above| confirm_own(home, chain, ChainAction::Resume(above)).map(|()| above);
     let above = match (since, proposed_height, rpc) {
@@ -64,7 +81,13 @@ pub(in crate::cli) fn run(
             confirm_resume(Some(height))?
         }
         (SignedSince::Unknown, None, _) if is_signing(&before) => confirm_resume(None)?,
-        (SignedSince::Unknown, None, Some(rpc)) => Some(wait_until_unused(chain, rpc, ceiling)?),
+        (SignedSince::Unknown, None, Some(rpc)) => {
+            confirm_wait(chain, rpc, ceiling)?;
+            let Some(height) = occasion.wait_until_unused(rpc)? else {
+                return Outcome::Changed.report(&format!("chain {chain} is resumed\n"));
+            };
+            highest_proposed(&reports(home, chain)?.0).or(Some(height.get()))
+        }
         (SignedSince::Unknown, None, None) => {
             return Err(Failure::usage(format!(
                 "chain {chain} has a ceiling of {ceiling}, and another signer may have signed \
@@ -75,12 +98,37 @@ pub(in crate::cli) fn run(
     };
 
     check_unused(home, chain, above, rpc)?;
-    let (proposal, after) = propose(home, chain, ChainAction::Resume(above))?;
-    proposal::conclude(&proposal, &after, || conclude(chain, above, &after)).map(|()| true)
+    occasion.record()?;
+    let mut above = above;
+    let mut approved = Approved::new(home, chain, ChainAction::Resume(above))?;
+
+    // Operators who read different heights from the chain at the same moment agree on the highest.
+    let started = Instant::now();
+    let is_from_chain = matches!(since, SignedSince::Unknown) && above.is_some();
+    while is_from_chain
+        && !approved.is_finished()?
+        && (started.elapsed() < AGREEMENT_TIMEOUT || keeps_waiting(false))
+    {
+        if highest_proposed(&approved.holders) > above {
+            above = highest_proposed(&approved.holders);
+            approved = Approved::new(home, chain, ChainAction::Resume(above))?;
+        } else {
+            approved.poll()?;
+        }
+    }
+    approved.conclude(|holders| conclude(chain, above, holders))
 }
 
-/// Returns a height above which no other signer has signed.
-fn wait_until_unused(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<i64, Failure> {
+fn highest_proposed(holders: &HolderReports) -> Option<i64> {
+    let height = |proposal: &ChainProposal| match proposal.action {
+        ChainAction::Resume(above) => above,
+        _ => None,
+    };
+    open_proposals(holders).filter_map(height).max()
+}
+
+/// Checks that waiting for blocks can show whether another signer is voting, and asks the operator.
+fn confirm_wait(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<(), Failure> {
     let latest = run_requests(async {
         let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
         let status = statuses.and_then(|all| most_current(all, |status| status.latest, |_| true));
@@ -96,12 +144,12 @@ fn wait_until_unused(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<i6
         )));
     }
 
-    ask_operator(OTHER_SIGNERS_STOPPED, !io::stdin().is_terminal())?;
+    ask_operator(OTHER_SIGNERS_STOPPED, !is_interactive())?;
     note(format_args!(
         "if the chain has halted and no other signer has used the key, use --no-other-signer \
          instead"
     ));
-    Ok(run_requests(rpc.wait_until_unused())?.get())
+    Ok(())
 }
 
 /// Refuses to resume if the chain has a vote that the key could contradict. Every operator's
@@ -115,6 +163,24 @@ pub(super) fn check_unused(
 ) -> Result<(), Failure> {
     let (holders, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
+    // Peers that have just applied the same proposal have raised their watermarks to its height.
+    let is_being_applied = holders.reports().any(|report| {
+        report.approved.as_ref().is_some_and(|known| {
+            known.action == ChainAction::Resume(above) && report.applied == Some(known.id)
+        })
+    });
+    if let Some(above) = above.filter(|_| !is_being_applied)
+        && is_spent(
+            Record::floor(Height::new(above).map_err(Failure::usage)?, now()).hrs(),
+            &holders,
+        )
+    {
+        return Err(Failure::refused(format!(
+            "chain {chain} has a ceiling of {ceiling}, and the cosigners are already past height \
+             {above}. This command may be meant for an earlier pause, so nothing was approved. Use \
+             a height that has no block yet"
+        )));
+    }
     if is_signing(&holders) {
         return Ok(());
     }
@@ -137,7 +203,7 @@ pub(super) fn conclude(
     chain: &ChainId,
     above: Option<i64>,
     holders: &HolderReports,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let paused = holders.members(HolderReport::is_paused);
     if !paused.is_empty() {
         return Err(Failure::failed(format!(
@@ -158,7 +224,7 @@ pub(super) fn conclude(
     }
 
     match above {
-        Some(above) => print(&format!("chain {chain} is resumed above height {above}\n")),
-        None => print(&format!("chain {chain} is resumed\n")),
+        Some(above) => Ok(format!("chain {chain} is resumed above height {above}\n")),
+        None => Ok(format!("chain {chain} is resumed\n")),
     }
 }

@@ -16,6 +16,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use super::{Manifest, external_requirements, is_restorable};
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::share::passphrase::PassphraseArgs;
@@ -24,7 +25,7 @@ use crate::cli::provision::{
     write_standalone_state,
 };
 use crate::cli::state::confirm;
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, note};
 use crate::config::{NodeSettings, Overrides};
 use crate::fs::read_up_to;
 use crate::home::{Home, known_members, open_keys, read_certificate_key};
@@ -84,7 +85,7 @@ fn chain_height(text: &str) -> Result<(Option<ChainId>, Height), String> {
     }
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     check_home_unused(home)?;
     let (manifest, entries) = read(args)?;
     let watermarks = match &manifest.standalone_keys {
@@ -125,7 +126,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         None => next_step_of_standalone(&watermarks),
     };
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
-    print(&next_step)
+    Outcome::Changed.report(&next_step)
 }
 
 fn read(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {

@@ -8,10 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use zeroize::Zeroizing;
 
-use super::write_secret;
 use crate::backend::ExpandedKey;
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
+use crate::cli::common::files::Output;
 use crate::cli::state::confirm;
 use crate::config::KeysSecret;
 use crate::fs::shell_quote;
@@ -44,7 +45,7 @@ pub(in crate::cli) struct Args {
     /// Chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: ChainId,
-    /// The file to write; never overwritten
+    /// The file to write, or - for standard output; never overwritten
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     /// Source of the secret for an encrypted keys/, in the format of `keys_secret`; may be repeated
@@ -52,11 +53,10 @@ pub(in crate::cli) struct Args {
     keys_secret: Vec<KeysSecret>,
 }
 
-pub(super) fn run(args: &Args) -> Result<(), Failure> {
+pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let chain = &args.chain_id;
-    if args.out.symlink_metadata().is_ok() {
-        return Err(super::already_exists_failure(&args.out));
-    }
+    let out = Output::for_secret(&args.out)?;
+    out.is_written(0, |_| false)?;
 
     // Read the shares, which must all have the same key, threshold and generation.
     let mut shares = BTreeMap::new();
@@ -81,7 +81,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         }
     }
 
-    let Some((public_key, threshold, _)) = first_parameters else { return Ok(()) };
+    let Some((public_key, threshold, _)) = first_parameters else { return Ok(Outcome::Unchanged) };
     let needed = usize::from(threshold.t());
     if shares.len() < needed {
         return Err(Failure::usage(format!(
@@ -105,14 +105,19 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         ),
         chain.as_str(),
     )?;
-    write_key(args, &scalar, &public_key)
+    write_key(args, &out, &scalar, &public_key).map(|()| Outcome::Changed)
 }
 
-fn write_key(args: &Args, scalar: &[u8; 32], public_key: &PublicKey) -> Result<(), Failure> {
+fn write_key(
+    args: &Args,
+    output: &Output<'_>,
+    scalar: &[u8; 32],
+    public_key: &PublicKey,
+) -> Result<(), Failure> {
     let chain = &args.chain_id;
     if public_key.algorithm() == Algorithm::Bls12381 {
-        write_secret(&args.out, bls_key_file(scalar, public_key).as_bytes())?;
-        return crate::cli::print(&format!(
+        output.write(bls_key_file(scalar, public_key).as_bytes())?;
+        return output.print(&format!(
             "Wrote the key of chain {chain} to {}, as a CometBFT priv_validator_key.json.\n\
              Any signer that uses it must start from the highest state that `cosigner state \
              export` reports.\n",
@@ -124,7 +129,7 @@ fn write_key(args: &Args, scalar: &[u8; 32], public_key: &PublicKey) -> Result<(
     getrandom::fill(&mut *prefix)
         .map_err(|error| Failure::failed(format!("the system's random source failed: {error}")))?;
     let key = ExpandedKey::new(scalar, &prefix);
-    write_secret(&args.out, key.text.as_bytes())?;
+    output.write(key.text.as_bytes())?;
 
     let out = shell_quote(&args.out.display().to_string());
     let tmkms = if key.is_tmkms_compatible {
@@ -133,7 +138,7 @@ fn write_key(args: &Args, scalar: &[u8; 32], public_key: &PublicKey) -> Result<(
         "tmkms cannot use this key, because it alters scalars that were not derived from a \
              seed."
     };
-    crate::cli::print(&format!(
+    output.print(&format!(
         "Wrote the key of chain {chain} to {out}.\n\
          To sign with it, create a home directory. H is a height that the chain has not \
          reached:\n    \

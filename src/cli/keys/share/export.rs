@@ -2,18 +2,20 @@
 //!
 //! An export to Horcrux also *hands over* the chain: this cosigner durably stops signing for it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::horcrux::{self, Program};
-use super::{PassphraseArgs, already_exists_failure, share_file_failure, write_secret};
+use super::{PassphraseArgs, share_file_failure};
 use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
+use crate::cli::common::files::Output;
 use crate::cli::keys::add_chain::LockedHome;
 use crate::cli::state::{hand_over, open_current};
 use crate::home::{Home, lock_state};
-use crate::keystore::{ShareContent, ShareHead, seal_share};
+use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share};
 use crate::types::ChainId;
-use crate::watermark::peek;
+use crate::watermark::{KeyState, peek};
 
 /// Export this cosigner's share of a key to a passphrase-protected file
 ///
@@ -34,7 +36,7 @@ pub(in crate::cli) struct Args {
     /// Chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: ChainId,
-    /// The file to write; never overwritten [default with `--to horcrux`: CHAIN_shard.json]
+    /// The file to write, or - for standard output; never overwritten [default with `--to horcrux`: CHAIN_shard.json]
     #[arg(long, value_name = "FILE", required_unless_present = "to")]
     out: Option<PathBuf>,
     /// Write the share in another signer's format
@@ -48,20 +50,29 @@ pub(in crate::cli) struct Args {
     passphrase: PassphraseArgs,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let chain = &args.chain_id;
+    let path = args.out.clone().unwrap_or_else(|| format!("{chain}_shard.json").into());
+    let out = Output::for_secret(&path)?;
     if args.to.is_none() {
-        return export_encrypted(home, args, chain);
+        return export_encrypted(home, args, &path, &out);
     }
 
     // Check the share and the output path first, so that a refusal does not hand the chain over.
-    let (locked, out) = prepare(home, args, chain)?;
+    let locked = prepare(home, chain)?;
     locked.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
     let held_share = locked.keystore.keys(&locked.list, [chain])?;
     let held_share = held_share.get(chain).ok_or_else(|| no_share(chain, ""))?;
     let me = locked.me;
     let record = peek(&home.watermarks(), chain, &held_share.public_key.id())?.record;
     drop(locked);
+
+    let shard = horcrux::shard_file(me, held_share);
+    let is_handed_over = record.state() == KeyState::HandedOver;
+    if out.is_written(shard.len(), |file| is_handed_over && file == shard.as_slice())? {
+        return Outcome::Unchanged
+            .report(&horcrux::export_report(me, chain, held_share, &record, &path));
+    }
 
     // Horcrux signs with this share next, so record the handover before the shard is written.
     let locked = lock_state(home)?;
@@ -70,20 +81,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         hand_over(home, disk, chain, key)?;
     }
 
-    horcrux::export(me, chain, held_share, &record, &out)
-}
-
-fn output_path(args: &Args, chain: &ChainId) -> PathBuf {
-    args.out.clone().unwrap_or_else(|| format!("{chain}_shard.json").into())
+    out.write(&shard)?;
+    out.print(&horcrux::export_report(me, chain, held_share, &record, &path))?;
+    Ok(Outcome::Changed)
 }
 
 fn no_share(chain: &ChainId, detail: &str) -> Failure {
     Failure::usage(format!("this home directory has no share to export for chain {chain}{detail}"))
 }
 
-/// Locks the home directory and checks that it has a share for the chain. Also returns the output
-/// path, which must not exist.
-fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, PathBuf), Failure> {
+/// Locks the home directory and checks that it has a share for the chain.
+fn prepare(home: &Home, chain: &ChainId) -> Result<LockedHome, Failure> {
     let locked = LockedHome::lock(home.root())?;
     let cluster_key = locked.list.keys().get(chain);
     let cluster_key =
@@ -94,16 +102,17 @@ fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(LockedHome, Pat
     if !locked.keystore.has_share(chain)? {
         return Err(no_share(chain, ""));
     }
-
-    let out = output_path(args, chain);
-    if out.symlink_metadata().is_ok() {
-        return Err(already_exists_failure(&out));
-    }
-    Ok((locked, out))
+    Ok(locked)
 }
 
-fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
-    let (locked, out) = prepare(home, args, chain)?;
+fn export_encrypted(
+    home: &Home,
+    args: &Args,
+    out: &Path,
+    output: &Output<'_>,
+) -> Result<Outcome, Failure> {
+    let chain = &args.chain_id;
+    let locked = prepare(home, chain)?;
     let no_share = |detail| no_share(chain, detail);
     let settings = chain_tables(&locked, chain).ok_or_else(|| {
         no_share(
@@ -127,11 +136,19 @@ fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Fai
         list: locked.list_text.clone(),
         settings,
     };
+    let is_current = |file: &[u8]| {
+        open_share(file, &passphrase).is_ok_and(|(found, stored)| {
+            (&found, &stored.share, &stored.settings) == (&head, &content.share, &content.settings)
+        })
+    };
+    if output.is_written(MAX_SHARE_FILE_BYTES, is_current)? {
+        return Outcome::Unchanged.report(&format!("{} already has this share.\n", out.display()));
+    }
     let file = seal_share(&head, &content, &passphrase)
-        .map_err(|error| share_file_failure(&out, &error))?;
-    write_secret(&out, &file)?;
+        .map_err(|error| share_file_failure(out, &error))?;
+    output.write(&file)?;
 
-    crate::cli::print(&format!(
+    output.print(&format!(
         "Wrote the share of cosigner {} for chain {chain} to {}.\n\
          On the other machine, stop the cosigner and run:\n    \
          cosigner share import {} --state-height H\n\
@@ -141,7 +158,8 @@ fn export_encrypted(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Fai
         out.display(),
         out.display(),
         locked.me
-    ))
+    ))?;
+    Ok(Outcome::Changed)
 }
 
 /// Returns the chain's `[[chain]]` and `[[validator]]` tables from `cosigner.toml`.

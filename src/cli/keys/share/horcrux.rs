@@ -7,17 +7,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::write_secret;
+use crate::cli::Outcome;
 use crate::cli::address::describe;
+use crate::cli::common::files::read_text;
 use crate::cli::common::values::now;
 use crate::cli::keys::keygen::next_steps;
-use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
-use crate::cli::membership::reshare::describe_shares;
+use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
 use crate::cli::state::{read_state_file, stale_export_warning};
 use crate::cli::{Failure, common::network};
 use crate::config::{NewChain, default_prefix};
 use crate::custody::SigningHistory;
-use crate::fs::read_text;
 use crate::home::Home;
 use crate::key_share::KeyShare;
 use crate::keystore::HeldShare;
@@ -62,7 +61,7 @@ pub(super) struct Import<'a> {
 }
 
 impl Import<'_> {
-    pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
+    pub(super) fn run(&self, home: &Home) -> Result<Outcome, Failure> {
         network::check_supported(self.chain)?;
         let (member, public_key, share) = read_shard(self.file)?;
         network::warn_of_algorithm(self.chain, public_key.algorithm());
@@ -97,17 +96,13 @@ impl Import<'_> {
             first: initial_watermark.as_ref(),
             tables,
         };
-        let Some(created) = running.submit(&new, shard)? else {
-            return crate::cli::print(IMPORT_PENDING);
-        };
-
-        crate::cli::print(&format!(
-            "{}{}{}Then destroy the Horcrux shards and their backups. A threshold of them can \
-             still reconstruct the key.\n",
-            describe_shares(&created),
+        let next_steps = format!(
+            "{}{}After the cutover, destroy the Horcrux shards and their backups. A threshold of \
+             them can still reconstruct the key.\n",
             describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
-            next_steps(&created.chain)
-        ))
+            next_steps(chain.as_str())
+        );
+        report_import(running.submit(&new, shard)?, &next_steps)
     }
 
     /// Returns the initial watermark, which covers everything that Horcrux may have signed. Returns
@@ -175,27 +170,28 @@ pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> 
     )))
 }
 
-/// Writes this cosigner's share as a Horcrux shard.
-pub(super) fn export(
-    me: MemberId,
-    chain: &ChainId,
-    held: &HeldShare,
-    record: &Record,
-    out: &Path,
-) -> Result<(), Failure> {
+/// This cosigner's share as a Horcrux shard.
+pub(super) fn shard_file(me: MemberId, held: &HeldShare) -> Zeroizing<Vec<u8>> {
     let share = held.share.to_bytes();
     let pub_key = BASE64.encode([PROTOBUF_PREFIX.as_slice(), held.public_key.as_bytes()].concat());
     let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));
     let id = me.get().into();
     let file = ShardFile { pub_key: &pub_key, private_shard: &private_shard, id };
     // Serializing strings and integers cannot fail.
-    let text = Zeroizing::new(serde_json::to_vec(&file).unwrap_or_default());
+    Zeroizing::new(serde_json::to_vec(&file).unwrap_or_default())
+}
 
+pub(super) fn export_report(
+    me: MemberId,
+    chain: &ChainId,
+    held: &HeldShare,
+    record: &Record,
+    out: &Path,
+) -> String {
     // Horcrux signs at the height that its state is set to, so report the height above the
     // watermark.
     let next_height = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
-    write_secret(out, &text)?;
-    crate::cli::print(&format!(
+    format!(
         "Wrote the share of cosigner {me} for chain {chain} to {out}, in plaintext. Any {t} such \
          files from different cosigners can reconstruct the key.\n\
          All files must have the same share generation, and this file has generation \
@@ -210,5 +206,5 @@ pub(super) fn export(
         out = out.display(),
         t = held.threshold.t(),
         generation = held.generation,
-    ))
+    )
 }

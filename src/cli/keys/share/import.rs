@@ -6,18 +6,18 @@
 //!
 //! Invariant I2 is defined in `docs/internals/design.md`.
 
-use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, share_file_failure};
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
+use crate::cli::common::files;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::add_chain::{Addition, LockedHome, already_added, write_all};
-use crate::cli::keys::live_import::{IMPORT_PENDING, NewChainKey, RunningMember};
-use crate::cli::membership::reshare::describe_shares;
+use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
 use crate::config::{parse_cluster, with_required_settings, with_rpc};
@@ -79,7 +79,7 @@ pub(in crate::cli) struct Args {
     passphrase: PassphraseArgs,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let watermark_from_flags = args.state_height.map(|height| Record::floor(height, now()));
     // clap ensures that `--from` comes with `--chain-id` and `--threshold`.
     if let (Some(Program::Horcrux), Some(chain), Some(threshold)) =
@@ -179,7 +179,7 @@ fn import_while_running(
     running: &RunningMember<'_>,
     args: &Args,
     watermark_from_flags: Option<Record>,
-) -> Result<(), Failure> {
+) -> Result<Outcome, Failure> {
     let KnownMembers { me, cluster, .. } = &running.known;
     let file = args.file.display();
     let OpenedShareFile { head, content, key, share, initial_watermark, .. } =
@@ -230,21 +230,16 @@ fn import_while_running(
         first: Some(&initial_watermark),
         tables: Some(&content.settings),
     };
-    crate::cli::print(&match running.submit(&new, shard)? {
-        Some(created) => format!(
-            "{}Now delete all copies of the share files, and run `cosigner backup` on each \
-             cosigner.\n",
-            describe_shares(&created)
-        ),
-        None => IMPORT_PENDING.to_owned(),
-    })
+    let next_steps =
+        "Now delete all copies of the share files, and run `cosigner backup` on each cosigner.\n";
+    report_import(running.submit(&new, shard)?, next_steps)
 }
 
 fn import_while_stopped(
     home: &Home,
     args: &Args,
     watermark_from_flags: Option<Record>,
-) -> Result<(), Failure> {
+) -> Result<Outcome, Failure> {
     let locked = LockedHome::lock(home.root())?;
     let check = |head: &ShareHead| {
         check_member(&locked.list, locked.me, head, &args.file)?;
@@ -280,7 +275,7 @@ fn import_while_stopped(
     write_all(&[change])?;
 
     let watermark = peek(&home.watermarks(), &head.chain, &key.public_key.id())?.record.hrs();
-    crate::cli::print(&report(home, &head, &describe_hrs(watermark)))
+    Outcome::Changed.report(&report(home, &head, &describe_hrs(watermark)))
 }
 
 /// Checks that the file is meant for this cosigner and this cluster.
@@ -318,7 +313,7 @@ fn parse_watermark(head: &ShareHead, key: &KeyId, bytes: &[u8]) -> Option<Option
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let file = File::open(path).map_err(Failure::could_not("read", path))?;
+    let file = files::open(path).map_err(Failure::could_not("read", path))?;
     let mut content = Vec::new();
     // Read at most one byte more than a valid file has. An oversized file then fails its checksum.
     let limit = u64::try_from(MAX_SHARE_FILE_BYTES).unwrap_or(u64::MAX).saturating_add(1);

@@ -1,6 +1,5 @@
 //! Reads the passphrase of a share file or a backup, from a file or from the terminal.
 
-use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
@@ -8,6 +7,7 @@ use zeroize::Zeroizing;
 
 use crate::access::exposed;
 use crate::cli::Failure;
+use crate::cli::common::files;
 use crate::keystore::check_passphrase;
 use crate::types::text_of;
 
@@ -71,7 +71,7 @@ fn read_passphrase_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
         ))
     };
 
-    let file = File::open(path).map_err(failed)?;
+    let file = files::open(path).map_err(failed)?;
     // Check only regular files. Other users cannot open a pipe, such as a shell's `<(…)`.
     if file.metadata().map_err(failed)?.is_file()
         && let Some(mode) = exposed(&file).map_err(failed)?

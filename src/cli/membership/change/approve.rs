@@ -8,17 +8,22 @@
 //! *activates* the key, after which the old signer must not start again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::members;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::chain;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::prompt::prompt;
 use crate::cli::common::running::ask;
-use crate::cli::{Failure, chains::begin, note, print};
-use crate::custody::{Action, Change, Machine, Pending, Selection, choose};
-use crate::home::{Home, KnownMembers};
+use crate::cli::common::script::wait_for;
+use crate::cli::print;
+use crate::cli::{Failure, chains::begin, note};
+use crate::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
+use crate::home::{Home, KnownMembers, read_approval};
 use crate::node::control::{ApproveChange, ListProposals, Withdraw, Withdrawal};
+use crate::node::roster_of;
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
 /// Approve a pending membership change, key activation or `chain` command
@@ -69,7 +74,7 @@ pub(super) struct Answers {
     yes: bool,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     if args.withdraw {
         return withdraw(home);
     }
@@ -97,7 +102,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 /// Withdraws all approvals of this cosigner. Fails if a cutover cannot be aborted.
-fn withdraw(home: &Home) -> Result<(), Failure> {
+fn withdraw(home: &Home) -> Result<Outcome, Failure> {
     let Withdrawal { withdrawn, concerned: mut cutover_chains, abort_checks } =
         ask(home, &Withdraw)?;
 
@@ -127,7 +132,11 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     let cannot_abort = abort_checks
         .iter()
         .any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
-    if cannot_abort { Err(Failure::refused(text.trim_end())) } else { print(&text) }
+    if cannot_abort {
+        Err(Failure::refused(text.trim_end()))
+    } else {
+        Outcome::from_changed(!withdrawn.is_empty()).report(&text)
+    }
 }
 
 /// Shows a change, asks the operator to confirm it, and sends the approval to the running cosigner.
@@ -136,7 +145,7 @@ pub(super) fn approve(
     known: &KnownMembers,
     change: Change,
     answers: &Answers,
-) -> Result<(), Failure> {
+) -> Result<Outcome, Failure> {
     let is_unknown = |machine: &&Machine| {
         machine.member != known.me
             && !known.certificates.accepts(machine.member, machine.certificate)
@@ -157,8 +166,31 @@ pub(super) fn approve(
         missing_approvers.retain(|member| !by.contains(member));
     }
 
-    ask(home, &ApproveChange(change))?;
-    print(&approval_message(&missing_approvers))
+    ask(home, &ApproveChange(change.clone()))?;
+    if let Some(own) = change.machine(known.me).filter(|own| own.role == Role::Renews) {
+        let code = change.before.verification_code(&own.address, own.certificate);
+        print(&format!("number  {}\n", code.map_err(Failure::failed)?))?;
+    }
+    match wait_until_complete(home, &change)? {
+        Outcome::Pending => Outcome::Pending.report(&approval_message(&missing_approvers)),
+        outcome => outcome.report("the change is complete\n"),
+    }
+}
+
+/// Waits for as long as `--wait` allows. The cosigner deletes its approval when the change ends.
+pub(super) fn wait_until_complete(home: &Home, change: &Change) -> Result<Outcome, Failure> {
+    wait_for(Duration::ZERO, || {
+        if read_approval(home).is_some_and(|approval| approval.change == *change) {
+            return Ok(false);
+        }
+        let KnownMembers { cluster, certificates, .. } = members(home)?;
+        if change.has_its_machines(&roster_of(&cluster, &certificates))
+            && (change.is_rotation() || change.has_its_holders(&cluster))
+        {
+            return Ok(true);
+        }
+        Err(Failure::refused("the approval was withdrawn or discarded. See the cosigner's log"))
+    })
 }
 
 fn approval_message(missing_approvers: &BTreeSet<MemberId>) -> String {

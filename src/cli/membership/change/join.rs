@@ -12,7 +12,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::invitation::{Invitation, text_or_file};
+use crate::cli::Outcome;
 use crate::cli::address::host_port;
+use crate::cli::common::script::keeps_waiting;
 use crate::cli::common::values::now;
 use crate::cli::membership::member::{
     JoinRequest, create_pending_identity, listed_cosigner, read_pending_identity,
@@ -29,6 +31,8 @@ use crate::protocol::Identity;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, name_members};
 
 /// How often the members are polled. Each member logs a machine that it refuses.
+type Welcomes = BTreeMap<MemberId, Welcome>;
+
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the command prints why members have not answered.
@@ -75,7 +79,19 @@ struct Admission {
     certificates: String,
 }
 
-pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(
+    home: &Home,
+    Args { address, invitation }: &Args,
+) -> Result<Outcome, Failure> {
+    // A home directory from before the invitation belongs to the machine that is being replaced.
+    let has_joined = crate::home::known_members(home).ok().flatten().is_some_and(|known| {
+        let is_new = |own| !invitation.roster.members.values().any(|listed| *listed == own);
+        known.cluster.members_hash() == invitation.roster.name
+            && known.certificates.current(known.me).is_some_and(is_new)
+    });
+    if has_joined {
+        return Outcome::Unchanged.report("This machine has already joined the cluster.\n");
+    }
     check_absent([home.cosigner_toml(), home.keys(), home.state()], "--home")?;
 
     let identity =
@@ -95,7 +111,9 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
          Waiting for all cosigners to approve…"
     ));
 
-    let (admission, welcomes) = wait_for_members(invitation, &request, &identity)?;
+    let Some((admission, welcomes)) = wait_for_members(invitation, &request, &identity)? else {
+        return Outcome::Pending.report("Run the same command again to keep waiting.\n");
+    };
 
     let write = |path: &Path, text: &str| {
         replace_private(path, text.as_bytes()).map_err(Failure::could_not("write", path))
@@ -123,7 +141,7 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     remove_pending_identity(home)?;
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
 
-    print(&format!(
+    Outcome::Changed.report(&format!(
         "This machine is now cosigner {}. Start it to receive its shares: systemctl enable --now \
          cosigner\n\
          Once `cosigner status` shows no pending change, run `cosigner backup` on each cosigner.\n\
@@ -139,7 +157,7 @@ fn wait_for_members(
     invitation: &Invitation,
     request: &JoinRequest,
     identity: &Identity,
-) -> Result<(Admission, BTreeMap<MemberId, Welcome>), Failure> {
+) -> Result<Option<(Admission, Welcomes)>, Failure> {
     let (list, me) = list_to_dial(invitation, request)?;
     let mut reported_members = BTreeSet::new();
     let mut polls_after_majority = 0;
@@ -173,11 +191,14 @@ fn wait_for_members(
                 .keys()
                 .all(|id| agreeing.contains_key(id) || admission.change.is_new(*id));
             if is_complete || polls_after_majority >= MAX_POLLS_AFTER_MAJORITY {
-                return Ok((admission, agreeing));
+                return Ok(Some((admission, agreeing)));
             }
             polls_after_majority += 1;
         }
 
+        if !keeps_waiting(true) {
+            return Ok(None);
+        }
         std::thread::sleep(POLL_INTERVAL);
     }
 }

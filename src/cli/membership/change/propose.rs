@@ -1,16 +1,17 @@
 //! `propose`: builds a membership change, threshold change or certificate rotation, and approves it
 //! on this cosigner.
 
-use super::approve::{Answers, approve};
+use super::approve::{Answers, approve, wait_until_complete};
 use super::members;
+use crate::cli::Outcome;
 use crate::cli::common::failure::Exit;
 use crate::cli::membership::certificate::next_or_new;
 use crate::cli::membership::member::{JoinRequest, parse_join_requests, read_arguments};
 use crate::cli::run::leader::member;
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, note};
 use crate::custody::{Change, Machine, Role};
 use crate::fs::remove_secret;
-use crate::home::{Home, KnownMembers, MemberChange, NewMember};
+use crate::home::{Home, KnownMembers, MemberChange, NewMember, read_approval};
 use crate::node::{check_change, list_for, roster_of};
 use crate::types::{Cluster, MemberId};
 
@@ -65,7 +66,7 @@ fn parse_replacement(text: &str) -> Result<(MemberId, String), String> {
     Ok((member(lost)?, request.to_owned()))
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let next_certificate = home.next_certificate_key();
     let creates_certificate = args.certificate && !next_certificate.exists();
 
@@ -80,16 +81,41 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     result
 }
 
-fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
+fn propose(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let known = members(home)?;
     home.check_writer().map_err(Failure::refused)?;
     let list = list_for(home, !args.add.is_empty()).map_err(Failure::usage)?;
 
-    let mut machines = joining_machines(&args.add, &list, &known)?;
+    let additions = if args.add.is_empty() {
+        Vec::new()
+    } else {
+        parse_join_requests(&read_arguments(&args.add)?)?
+    };
+    let mut machines = Vec::new();
     for (lost, request) in &args.replace {
         let requests = parse_join_requests(&read_arguments(std::slice::from_ref(request))?)?;
         machines.extend(requests.iter().map(|request| machine(*lost, Role::Replaces, request)));
     }
+
+    let is_listed = |request: &JoinRequest| list.member_by_pin(request.certificate);
+    match read_approval(home).map(|approval| approval.change) {
+        None if !args.certificate && is_reached(args, &additions, &machines, &known) => {
+            return Outcome::Unchanged
+                .report("nothing to change: the cluster already matches this proposal\n");
+        }
+        // The change has begun, so the same one cannot be built from the current list.
+        Some(change)
+            if !additions.is_empty()
+                && additions.iter().all(|request| {
+                    is_listed(request).is_some_and(|member| change.is_new(member))
+                }) =>
+        {
+            return wait_until_complete(home, &change)?.report("this change is already approved\n");
+        }
+        _ => {}
+    }
+
+    machines.splice(..0, joining_machines(additions, &list, &known)?);
     if args.certificate
         && let Some(own) = known.cluster.members().get(&known.me)
     {
@@ -107,29 +133,40 @@ fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
         return Err(Failure::usage("nothing to change: the cluster already matches this proposal"));
     }
 
-    let own_code = change
-        .machine(known.me)
-        .map(|rotated| change.before.verification_code(&rotated.address, rotated.certificate));
     note(format_args!("You are proposing this change:"));
-    approve(home, &known, change, &args.answers)?;
-    match own_code {
-        Some(code) => print(&format!("number  {}\n", code.map_err(Failure::failed)?)),
-        None => Ok(()),
-    }
+    approve(home, &known, change, &args.answers)
+}
+
+/// Whether the cluster already has the members and the threshold that the flags ask for.
+fn is_reached(
+    args: &Args,
+    additions: &[JoinRequest],
+    replacements: &[Machine],
+    KnownMembers { cluster, certificates, .. }: &KnownMembers,
+) -> bool {
+    let signers = cluster.signers();
+    let has_joined = |request: &JoinRequest| {
+        cluster.member_by_pin(request.certificate).is_some_and(|member| signers.contains(&member))
+    };
+    let mut thresholds = cluster.keys().values().filter_map(|key| key.threshold);
+
+    additions.iter().all(has_joined)
+        && replacements.iter().all(|new| certificates.current(new.member) == Some(new.certificate))
+        && args.remove.iter().all(|member| !cluster.members().contains_key(member))
+        && args.threshold.is_none_or(|wanted| thresholds.all(|threshold| threshold.t() == wanted))
 }
 
 /// Assigns member IDs to the joining machines. The join requests are sorted first, so that the same
 /// command on another member proposes the same change.
 fn joining_machines(
-    arguments: &[String],
+    mut requests: Vec<JoinRequest>,
     list: &Cluster,
     known: &KnownMembers,
 ) -> Result<Vec<Machine>, Failure> {
-    if arguments.is_empty() {
+    if requests.is_empty() {
         return Ok(Vec::new());
     }
 
-    let mut requests = parse_join_requests(&read_arguments(arguments)?)?;
     requests.sort_by_key(JoinRequest::sort_key);
     if let Some((request, member)) = requests
         .iter()

@@ -1,8 +1,9 @@
 //! `member address`: announces this cosigner's new address to its peers.
 
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::host_port;
 use crate::cli::common::running::ask;
-use crate::cli::{Failure, print};
 use crate::config::HostPort;
 use crate::home::Home;
 use crate::node::control::AnnounceAddress;
@@ -27,9 +28,9 @@ pub(in crate::cli) struct Args {
     address: HostPort,
 }
 
-pub(super) fn run(home: &Home, Args { address }: &Args) -> Result<(), Failure> {
-    ask(home, &AnnounceAddress(address.to_string()))?;
-    print(&format!(
+pub(super) fn run(home: &Home, Args { address }: &Args) -> Result<Outcome, Failure> {
+    let is_changed = ask(home, &AnnounceAddress(address.to_string()))?.changed;
+    Outcome::from_changed(is_changed).report(&format!(
         "All cosigners now use {address} for this cosigner. Run `cosigner backup` on each cosigner \
          again.\n"
     ))

@@ -4,11 +4,12 @@
 use super::join_request::{JoinRequest, parse_join_requests};
 use super::replace::{CONNECT_NODES_STEP, listed_cosigner, read_copied_list};
 use super::{describe_list, read_arguments, read_pending_identity};
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::common::running::request_change;
 use crate::cli::common::values::now;
 use crate::cli::provision::{next_steps, write_joining};
 use crate::cli::run::leader::member;
-use crate::cli::{Failure, print};
 use crate::home::{
     Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
     without_ended_whole_keys,
@@ -74,7 +75,7 @@ pub(in crate::cli) struct RemoveArgs {
     members: Vec<MemberId>,
 }
 
-pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
+pub(super) fn add(home: &Home, args: &AddArgs) -> Result<Outcome, Failure> {
     let mut requests = parse_join_requests(&read_arguments(&args.lines)?)?;
     // Sort the join requests, so that every cosigner assigns the same member IDs.
     requests.sort_by_key(JoinRequest::sort_key);
@@ -89,18 +90,18 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
          run `cosigner member join` on each new cosigner."
             .to_owned(),
     ]);
-    print(&(apply_change(home, &MemberChange::Add(joining.collect()))? + &steps))
+    apply_change(home, &MemberChange::Add(joining.collect()), &steps)
 }
 
 /// Changes the member list, through the cosigner if it is running. Returns a description of the new
 /// list.
-fn apply_change(home: &Home, change: &MemberChange) -> Result<String, Failure> {
+fn apply_change(home: &Home, change: &MemberChange, steps: &str) -> Result<Outcome, Failure> {
     let known = known_members(home)?
         .ok_or_else(|| Failure::usage("this is a standalone signer, so it has no member list"))?;
 
     // Reject an invalid change before locking the home directory or contacting the cosigner.
     let list = without_ended_whole_keys(home, &home.cluster()?);
-    change.apply(&list, &known.certificates, known.me).map_err(Failure::usage)?;
+    let next = change.apply(&list, &known.certificates, known.me).map_err(Failure::usage)?;
 
     match home.lock() {
         Ok(lock) => change_member_list(home, &lock, change)?,
@@ -110,10 +111,15 @@ fn apply_change(home: &Home, change: &MemberChange) -> Result<String, Failure> {
         Err(error) => return Err(Failure::refused(error)),
     }
 
-    describe_list(&home.cluster()?, Some(known.me))
+    let list = describe_list(&home.cluster()?, Some(known.me))?;
+    Outcome::from_changed(next.is_some()).report(&(list + steps))
 }
 
-pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
+pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<Outcome, Failure> {
+    if let Some(own) = super::own_entry(home) {
+        return Outcome::Unchanged.report(&describe_list(&home.cluster()?, Some(own.id))?);
+    }
+
     let list = read_copied_list(home)?;
     let identity = read_pending_identity(home)?.ok_or_else(|| {
         Failure::usage(
@@ -139,13 +145,13 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
         ),
         CONNECT_NODES_STEP.to_owned(),
     ]);
-    print(&(describe_list(&list, Some(me))? + &steps))
+    Outcome::Changed.report(&(describe_list(&list, Some(me))? + &steps))
 }
 
-pub(super) fn remove(home: &Home, args: &RemoveArgs) -> Result<(), Failure> {
+pub(super) fn remove(home: &Home, args: &RemoveArgs) -> Result<Outcome, Failure> {
     let leaving = args.members.clone();
     let step = "Run the same command on the next remaining cosigner. Stop and disable each \
                 removed cosigner, and destroy its home directory."
         .to_owned();
-    print(&(apply_change(home, &MemberChange::Remove(leaving))? + &next_steps(&[step])))
+    apply_change(home, &MemberChange::Remove(leaving), &next_steps(&[step]))
 }

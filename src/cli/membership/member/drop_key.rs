@@ -1,8 +1,9 @@
 //! `member drop-key`: removes the key of a retired chain from the member list.
 
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::state::confirm;
-use crate::cli::{Failure, print};
 use crate::config::render_cluster;
 use crate::fs::replace;
 use crate::home::{Home, list_without_key};
@@ -29,7 +30,15 @@ pub(in crate::cli) struct Args {
     chain: ChainId,
 }
 
-pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<Outcome, Failure> {
+    // The watermark shows that the chain ID is not a typing error.
+    let watermarks = crate::watermark::list(&home.watermarks()).unwrap_or_default();
+    let was_known = watermarks.iter().flatten().any(|stored| stored.chain == *chain);
+    if was_known && !home.cluster()?.keys().contains_key(chain) {
+        return Outcome::Unchanged
+            .report(&format!("The member list has no key for chain {chain}.\n"));
+    }
+
     let _lock = home.lock().map_err(Failure::refused)?;
     let next = list_without_key(home, home.cluster()?, chain).map_err(Failure::usage)?;
 
@@ -43,7 +52,7 @@ pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<(), Failure> {
 
     let path = home.cluster_toml();
     replace(&path, render_cluster(&next).as_bytes()).map_err(Failure::could_not("write", &path))?;
-    print(&format!(
+    Outcome::Changed.report(&format!(
         "Removed the key of chain {chain} from the member list. Start this cosigner, then repeat \
          on the next cosigner.\n"
     ))

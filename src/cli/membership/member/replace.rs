@@ -1,11 +1,12 @@
 //! `member replace`: sets up this machine to replace a lost cosigner that has no backup.
 
 use super::{create_pending_identity, read_pending_identity};
+use crate::cli::Failure;
+use crate::cli::Outcome;
 use crate::cli::common::values::now;
 use crate::cli::provision::{Cosigner, check_absent, cosigners, next_steps, write_joining};
 use crate::cli::run::leader::member;
 use crate::cli::state::confirm;
-use crate::cli::{Failure, print};
 use crate::config::HostPort;
 use crate::home::Home;
 use crate::types::{Cluster, MemberId, name_members};
@@ -38,7 +39,7 @@ pub(in crate::cli) struct Args {
     member: MemberId,
 }
 
-pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let root = home.root().display();
     let me = args.member;
     let cluster = read_copied_list(home)?;
@@ -76,7 +77,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             .to_owned(),
         CONNECT_NODES_STEP.to_owned(),
     ]);
-    print(&format!("This machine is now cosigner {me}.\n{steps}"))
+    Outcome::Changed.report(&format!("This machine is now cosigner {me}.\n{steps}"))
 }
 
 /// The operator's last step after a new cosigner has received its share.

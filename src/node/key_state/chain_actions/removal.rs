@@ -4,20 +4,24 @@
 //! either the operators' approvals, or that the key is *handed over*: deactivated for another
 //! signer's use.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::info;
 
-use super::{ChainActions, RemoveHere};
+use super::{APPLY_TIMEOUT, ChainActions, RemoveHere};
 use crate::call::CallError;
 use crate::config::{ConfigError, Overrides, without_chain};
 use crate::fs::replace;
 use crate::home::Home;
 use crate::node::control::{Reload, RemoveChain};
+use crate::node::runtime::peer_calls;
 use crate::types::{ChainId, MemberId};
 use crate::watermark::KeyState;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ChainActions {
     /// Returns each holder with the error that kept it from removing the chain, if any.
@@ -25,9 +29,18 @@ impl ChainActions {
         &self,
         RemoveChain(chain): RemoveChain,
     ) -> Result<Vec<(MemberId, Option<String>)>, CallError> {
-        let holders = self.snapshot(&chain).await?.holders;
-        let call = RemoveHere(chain.clone());
-        let mut results: Vec<_> = self.peers.ask_each(holders, &call).collect().await;
+        let call = RemoveHere(chain);
+        // A peer may be restarting, because the same command on another cosigner was faster.
+        let started = Instant::now();
+        let ask = async |member| loop {
+            match self.peers.ask(member, &call).await {
+                Err(CallError::NoAnswer(..)) if started.elapsed() < APPLY_TIMEOUT => {
+                    sleep(RETRY_INTERVAL).await;
+                }
+                result => break (member, result),
+            }
+        };
+        let mut results = join_all(self.peers.others().into_iter().map(ask)).await;
 
         // Remove the chain here last, because the reload ends this process.
         results.push((self.me, self.remove_here(call).await));
@@ -50,6 +63,15 @@ impl ChainActions {
     async fn remove(&self, chain: &ChainId) -> Result<(), CallError> {
         // This lock also keeps two removals from editing the file at the same time.
         let _applying = self.applying.lock().await;
+        let home = self.home.clone();
+        let settings = spawn_blocking(move || home.settings(&Overrides::default())).await?;
+        let is_configured =
+            !settings.is_ok_and(|settings| settings.chains.iter().all(|known| known.id != *chain));
+        let is_served = peer_calls::status(&self.events).await?.snapshot.chains.contains_key(chain);
+        if !is_configured && (!is_served || self.reloader.is_pending()) {
+            return Ok(());
+        }
+
         let record = self.snapshot(chain).await?.record;
         let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
         let is_approved = self.approvals().take_removal(chain, Instant::now());

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -58,12 +57,6 @@ impl ReloadPeers {
         Arc::clone(&self.list.borrow())
     }
 
-    /// The peer with the lowest ID among the peers that are about to restart.
-    async fn first_in_turn(&self) -> Option<MemberId> {
-        let replies = self.peers.ask_all(self.peers.others(), &WantsTurn).await;
-        replies.into_iter().find_map(|(member, wants_turn)| wants_turn.then_some(member))
-    }
-
     /// Waits until a peer serves every chain for which it has a share. Returns a message for the
     /// operator, unless the peer needed no restart.
     async fn wait_until_serving(&self, member: MemberId) -> Option<String> {
@@ -93,7 +86,7 @@ impl ReloadPeers {
 
 impl Reloader {
     pub(in crate::node) async fn wants_turn(&self, _: WantsTurn) -> Result<bool, CallError> {
-        Ok(self.wants_turn.load(Ordering::SeqCst))
+        Ok(self.turn.is_wanted())
     }
 
     pub(in crate::node) async fn serve(&self, _: Serve) -> Result<Serving, CallError> {
@@ -115,9 +108,6 @@ impl Reloader {
 
     /// Returns the reason why this cosigner must not restart now. If there is none, the cosigner
     /// holds the turn until its process ends.
-    ///
-    /// It announces that it wants the turn before it asks its peers. So if two cosigners ask at the
-    /// same time, at least one learns of the other, and the one with the higher ID yields.
     pub(super) async fn restart_obstacle(
         &self,
         source: &impl ClusterHealth,
@@ -125,22 +115,14 @@ impl Reloader {
     ) -> Option<String> {
         let members = self.members.as_ref()?;
 
-        self.wants_turn.store(true, Ordering::SeqCst);
-        if let Some(other) = members.first_in_turn().await {
-            if other < members.peers.me {
-                self.give_up_turn();
-            }
+        if let Err(other) = self.turn.take(&members.peers, &WantsTurn).await {
             return Some(format!("cosigner {other} is restarting first"));
         }
 
         // Check the quorum only now, because a peer that had the turn may just have gone offline.
         let remaining_keys = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
         let obstacle = restart_obstacle(remaining_keys, &source.snapshot_with_findings().await?)?;
-        self.give_up_turn();
+        self.turn.give_up();
         Some(obstacle)
-    }
-
-    pub(super) fn give_up_turn(&self) {
-        self.wants_turn.store(false, Ordering::SeqCst);
     }
 }

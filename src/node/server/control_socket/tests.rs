@@ -45,7 +45,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     let peers = PeerCaller { me, channels: None, events: events.clone() };
     let checker = ChainChecker::start(std::iter::empty(), &peers);
     let begins = BeginKeeper::start(home, [].iter(), &checker, &peers);
-    let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker));
+    let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker, None));
     let keepers = Keepers {
         certificates: Some(certificates),
         ..Keepers::standalone(begins, checker, actions, reloader)

@@ -1,0 +1,220 @@
+//! Checks a state, passes its approval to the running cosigner, and waits for the activation.
+
+use std::time::Duration;
+
+use super::search::{Options, check_chain};
+use super::warn_of_unresponsive;
+use crate::call::CallError;
+use crate::cli::chains::chain::unpause::AGREEMENT_TIMEOUT;
+use crate::cli::common::approval::confirm;
+use crate::cli::common::rpc::ChainRpc;
+use crate::cli::common::running::{ask, ask_with_hint, request_failure};
+use crate::cli::common::script::wait_for;
+use crate::cli::{Failure, Outcome, note, print};
+use crate::config::Overrides;
+use crate::custody::{Action, HolderReport, HolderReports, HolderState, LastSigned};
+use crate::home::Home;
+use crate::node::control::{
+    Activation, ActivationProgress, ApproveActivation, CutoverRpc, ListProposals, ReportChain,
+    WatchCutover, ask_cosigner,
+};
+use crate::types::{ChainId, MemberId, PublicKey, name_members};
+use crate::watermark::{is_floor, peek};
+
+pub(super) const ALREADY_ACTIVE: &str = "the key is already active on this cosigner\n";
+
+/// The advice to print if the running cosigner does not reply.
+const NO_REPLY_ADVICE: &str = "The approval may still have been recorded, so run this command \
+    again. Do not start the old signer unless `cosigner approve --withdraw` says that you may";
+
+pub(super) struct Cutover<'a> {
+    pub(super) home: &'a Home,
+    pub(super) chain: &'a ChainId,
+    pub(super) key: &'a PublicKey,
+    pub(super) rpc: Option<ChainRpc>,
+    /// Each operator reads a height from the chain, so they may have to agree on the highest.
+    pub(super) is_from_chain: bool,
+}
+
+fn is_active(report: &HolderReport) -> bool {
+    report.state == HolderState::Active
+}
+
+fn has_active_quorum(holders: &HolderReports) -> bool {
+    holders.members(is_active).len() >= holders.threshold.into()
+}
+
+impl Cutover<'_> {
+    /// Refuses a state that the chain contradicts. Returns the RPC to keep checking.
+    pub(super) fn check(
+        &self,
+        last: &LastSigned,
+        options: Options,
+    ) -> Result<Option<CutoverRpc>, Failure> {
+        // After the cutover, the later votes on the chain are the cluster's own.
+        let is_over = || {
+            self.is_active_above(last)
+                || self.holders().is_ok_and(|holders| {
+                    has_active_quorum(&holders) && holders.highest() >= Some(last.hrs)
+                })
+        };
+        if self.rpc.is_some() && is_over() {
+            return Ok(None);
+        }
+        check_chain(self.rpc.as_ref(), last.hrs, options)
+            .or_else(|failure| if is_over() { Ok(None) } else { Err(failure) })
+    }
+
+    pub(super) fn confirm(&self, last: &LastSigned, yes: bool) -> Result<(), Failure> {
+        if self.is_active_above(last) {
+            return Ok(());
+        }
+        warn_of_ceiling(self.home, self.chain, self.key);
+        confirm(self.home, &Action::Activate(self.chain.clone(), last.clone()), yes)
+    }
+
+    /// A higher height that another operator has read from the chain.
+    pub(super) fn higher_floor(&self, last: &LastSigned) -> Option<LastSigned> {
+        let pending = self.is_from_chain.then(|| ask(self.home, &ListProposals).ok())??;
+        pending.into_iter().find_map(|pending| match pending.action {
+            Action::Activate(chain, other) if chain == *self.chain => {
+                Some(other).filter(|other| is_floor(other.hrs) && other.hrs > last.hrs)
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) fn approve(
+        &self,
+        mut last: LastSigned,
+        rpc_to_watch: Option<CutoverRpc>,
+    ) -> Result<Outcome, Failure> {
+        let chain = self.chain;
+        let progress = match self.submit(&last, rpc_to_watch) {
+            Ok(Activation::InProgress(progress)) => progress,
+            Ok(Activation::Unneeded(_)) => return Outcome::Unchanged.report(ALREADY_ACTIVE),
+            Err(failure) => {
+                let higher = self.higher_floor(&last).ok_or(failure)?;
+                let rpc_to_watch = self.check(&higher, Options::default())?;
+                return self.approve(higher, rpc_to_watch);
+            }
+        };
+        if progress.is_late() {
+            let outcome = Outcome::from_changed(progress.is_raised);
+            return report_late_state(progress).map(|()| outcome);
+        }
+
+        let ActivationProgress { by, needed, unresponsive, .. } = progress;
+        let missing = usize::from(needed).saturating_sub(by.len());
+        let is_imminent = missing == 0 || self.is_from_chain;
+        let outcome =
+            wait_for(if is_imminent { AGREEMENT_TIMEOUT } else { Duration::ZERO }, || {
+                if let Some(higher) = self.higher_floor(&last) {
+                    self.submit(&higher, self.check(&higher, Options::default())?)?;
+                    last = higher;
+                }
+                self.is_complete()
+            })?;
+
+        warn_of_unresponsive(&unresponsive);
+        let subject = format!("the key of chain {chain}");
+        outcome.report(&match missing {
+            _ if outcome != Outcome::Pending => {
+                format!("approved, and {subject} is active. Start the node if it is not running\n")
+            }
+            0 => format!(
+                "approved, and {subject} is being activated. Start the node if it is not running\n"
+            ),
+            1 => format!(
+                "approved. To activate {subject}, run `cosigner approve` on one more cosigner\n"
+            ),
+            more => format!(
+                "approved. To activate {subject}, run `cosigner approve` on {more} more cosigners\n"
+            ),
+        })
+    }
+
+    fn submit(&self, last: &LastSigned, rpc: Option<CutoverRpc>) -> Result<Activation, Failure> {
+        keep_watching(self.home, self.chain, rpc)?;
+        ask_with_hint(
+            self.home,
+            &ApproveActivation(self.chain.clone(), last.clone()),
+            NO_REPLY_ADVICE,
+        )
+    }
+
+    /// Whether the key is active here and on a threshold. Fails if the approval is gone.
+    fn is_complete(&self) -> Result<bool, Failure> {
+        let holders = self.holders().map_err(|failure| Failure::failed(failure.message))?;
+        let me =
+            self.home.settings(&Overrides::default())?.node.map_or(MemberId::FIRST, |node| node.id);
+        if holders.members(|report| !is_active(report) && !report.may_begin).contains(&me) {
+            return Err(Failure::refused(
+                "the approval was withdrawn or lost before the key became active. The cosigner \
+                 withdraws it if the old signer votes again. See its log",
+            ));
+        }
+        Ok(holders.members(is_active).contains(&me) && has_active_quorum(&holders))
+    }
+
+    fn is_active_above(&self, last: &LastSigned) -> bool {
+        let stored = peek(&self.home.watermarks(), self.chain, &self.key.id());
+        stored.is_ok_and(|file| {
+            file.record.state().is_active() && file.record.hrs() >= Some(last.hrs)
+        })
+    }
+
+    fn holders(&self) -> Result<HolderReports, Failure> {
+        Ok(ask(self.home, &ReportChain(self.chain.clone()))?.holders)
+    }
+}
+
+/// Asks the running cosigner to keep checking the chain for later votes until the key is active.
+fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
+    let expects_watch = rpc.is_some();
+    match ask_cosigner(home, &WatchCutover(chain.clone(), rpc)) {
+        Err(error @ CallError::NoAnswer(..)) => {
+            return Err(request_failure(home, error, NO_REPLY_ADVICE));
+        }
+        Err(error) if expects_watch => note(format_args!(
+            "WARNING: the running cosigner will not keep checking the chain for later votes: {error}"
+        )),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Activating a key does not remove a ceiling that was set before its handover.
+fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
+    let stored = peek(&home.watermarks(), chain, &key.id());
+    if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
+        note(format_args!(
+            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
+             denied. To remove it, run `cosigner resume --chain-id {chain}` once the key is active"
+        ));
+    }
+}
+
+/// Reports a state that was submitted after the key had been activated from an earlier one. Fails
+/// as long as a peer may still have the earlier watermark.
+fn report_late_state(progress: ActivationProgress) -> Result<(), Failure> {
+    let ActivationProgress { chain, last, unresponsive, mut below, .. } = progress;
+    print(&format!(
+        "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
+         anything before {}\n",
+        last.hrs
+    ))?;
+
+    // `below` lists the active peers whose watermark does not cover this state. An unresponsive
+    // peer may be one of them.
+    below.extend(unresponsive);
+    below.sort_unstable();
+    if below.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "{} can still double-sign at heights that the old signer has signed. Stop the node, then \
+         run `cosigner begin` with this state there too",
+        name_members(&below)
+    )))
+}

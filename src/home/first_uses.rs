@@ -1,0 +1,43 @@
+//! Stores when `begin` and `resume` were first used without a state, in `state/first-use-*.json`.
+//! `custody::repeat` has the rule.
+
+use std::io;
+use std::path::PathBuf;
+
+use super::Home;
+use crate::custody::{FirstUse, Form};
+use crate::fs::{read_text, replace_private};
+use crate::types::{ChainId, KeyId};
+use crate::watermark::file_name;
+
+fn path(home: &Home, chain: &ChainId, key: &KeyId, form: Form) -> PathBuf {
+    let form = match form {
+        Form::BeginFromChain => "begin",
+        Form::Resume => "resume",
+        Form::ResumeNoOtherSigner => "unpause",
+    };
+    home.state().join(format!("first-use-{form}-{}", file_name(chain, key))).with_extension("json")
+}
+
+/// A file that cannot be read counts as a use long ago, for another stop.
+pub fn read_first_uses(home: &Home, chain: &ChainId, key: &KeyId) -> Vec<FirstUse> {
+    let read = |form| match read_text(&path(home, chain, key, form)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        text => {
+            let stored = text.ok().and_then(|text| serde_json::from_str(&text).ok());
+            Some(stored.unwrap_or(FirstUse { form, stop: None, at_unix_ms: 0 }))
+        }
+    };
+    Form::ALL.into_iter().filter_map(read).collect()
+}
+
+/// Does nothing if the form has been used before.
+pub fn write_first_use(
+    home: &Home,
+    chain: &ChainId,
+    key: &KeyId,
+    first: &FirstUse,
+) -> io::Result<()> {
+    let path = path(home, chain, key, first.form);
+    if path.exists() { Ok(()) } else { replace_private(&path, &serde_json::to_vec(first)?) }
+}

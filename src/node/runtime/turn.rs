@@ -1,0 +1,42 @@
+//! Lets one cosigner at a time do something, such as restarting. This affects only liveness.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::peer_calls::{PeerCall, PeerCaller};
+use crate::types::MemberId;
+
+#[derive(Default)]
+pub(in crate::node) struct Turn {
+    is_wanted: AtomicBool,
+}
+
+impl Turn {
+    /// The answer to the peers' question.
+    pub(in crate::node) fn is_wanted(&self) -> bool {
+        self.is_wanted.load(Ordering::SeqCst)
+    }
+
+    /// Takes the turn until [`Self::give_up`], or returns the peer that goes first.
+    ///
+    /// A cosigner announces that it wants the turn before it asks its peers. So if two ask at the
+    /// same time, at least one learns of the other, and the one with the higher ID yields.
+    pub(in crate::node) async fn take(
+        &self,
+        peers: &PeerCaller,
+        question: &impl PeerCall<Reply = bool>,
+    ) -> Result<(), MemberId> {
+        self.is_wanted.store(true, Ordering::SeqCst);
+        let replies = peers.ask_all(peers.others(), question).await;
+        let Some((first, _)) = replies.into_iter().find(|(_, wants_turn)| *wants_turn) else {
+            return Ok(());
+        };
+        if first < peers.me {
+            self.give_up();
+        }
+        Err(first)
+    }
+
+    pub(in crate::node) fn give_up(&self) {
+        self.is_wanted.store(false, Ordering::SeqCst);
+    }
+}

@@ -43,8 +43,8 @@ pub use rewrite::remove_spare;
 #[doc(hidden)]
 pub use share_file::fuzz_share_content;
 pub use share_file::{
-    MAX_SHARE_FILE_BYTES, MIN_PASSPHRASE_CHARS, ShareContent, ShareFileError, ShareHead,
-    check_passphrase, open_share, read_head, seal_share,
+    MAX_SHARE_FILE_BYTES, MAX_SHARES_PER_FILE, MIN_PASSPHRASE_CHARS, ShareContent, ShareFileError,
+    ShareHead, check_passphrase, open_share, read_head, seal_share,
 };
 pub use stored_keys::{KeysCipher, StoredKeys};
 

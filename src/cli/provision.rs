@@ -4,6 +4,7 @@
 //! Either all home directories are written or none is. Existing files are never replaced.
 
 mod flags;
+mod key_list;
 mod members;
 mod out;
 mod owner;
@@ -13,6 +14,7 @@ mod write;
 use std::fmt::Write as _;
 
 pub(in crate::cli) use flags::{ChainArgs, NewKey};
+pub(in crate::cli) use key_list::read_key_list;
 pub(in crate::cli) use members::{
     Cosigner, already_set_up, check_absent, check_out, cosigners, has_homes, home_of,
 };

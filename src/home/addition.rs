@@ -42,6 +42,11 @@ pub enum AdditionError {
     )]
     NoWatermark(ChainId),
     #[error(
+        "this cosigner has had the key of chain {0} before, and has lost its watermark. Add the key \
+         with --state-later, and activate it with `cosigner begin`"
+    )]
+    LostWatermark(ChainId),
+    #[error(
         "adding chain {0} would make cosigner.toml invalid: {1}. Nothing was changed. Fix the file \
          and try again. If it has the line `validator = []`, remove that line"
     )]
@@ -106,6 +111,12 @@ impl KeyAddition<'_> {
         match (stored, initial) {
             (Ok(Stored { record, .. }), initial) => self.plan_change(&record, &initial, now),
             (Err(_), InitialWatermark::Unknown) => Err(AdditionError::NoWatermark(chain.clone())),
+            // I2: a share file may be older than what the lost watermark covered.
+            (Err(_), InitialWatermark::Agreed(first))
+                if generation.is_some() && !first.is_staged() =>
+            {
+                Err(AdditionError::LostWatermark(chain.clone()))
+            }
             (Err(missing), InitialWatermark::Initial(_)) if was_served => {
                 Err(unusable(missing).into())
             }

@@ -1,12 +1,12 @@
-//! The passphrase-protected file that carries a share to a cosigner's machine.
+//! The passphrase-protected file that carries shares to a cosigner's machine.
 //!
 //! | what | bytes |
 //! |---|---|
-//! | `cosigner share 1`, newline | 17 |
+//! | `cosigner share 1` (one share) or `cosigner share 2` (several), newline | 17 |
 //! | member | 2 |
 //! | hash of the members | 32 |
 //! | version of the member list | 8 |
-//! | length of the chain id, chain id | 1 + up to 50 |
+//! | length of the first chain ID, that chain ID | 1 + up to 50 |
 //! | salt | 16 |
 //! | nonce | 12 |
 //! | encrypted content and its tag | all but the last 32 |
@@ -27,7 +27,10 @@ use zeroize::Zeroizing;
 use crate::types::{ChainId, MemberId, Reader, SetupHash, strip_bom};
 
 const MAGIC: &[u8] = b"cosigner share ";
-const VERSION: &[u8] = b"1\n";
+/// Every release reads this version, so a single share is still written in it.
+const ONE_SHARE: &[u8] = b"1\n";
+/// The contents follow each other. Only the first has the member list.
+const SEVERAL_SHARES: &[u8] = b"2\n";
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
@@ -39,6 +42,9 @@ const LANES: u32 = 4;
 
 /// An attacker who has the file can guess passphrases offline, without limit.
 pub const MIN_PASSPHRASE_CHARS: usize = 8;
+
+/// How many shares one file may hold.
+pub const MAX_SHARES_PER_FILE: usize = 100;
 
 pub const MAX_SHARE_FILE_BYTES: usize = 1 << 20;
 
@@ -103,7 +109,7 @@ pub fn check_passphrase(passphrase: &str) -> Result<(), ShareFileError> {
 
 pub fn seal_share(
     head: &ShareHead,
-    content: &ShareContent,
+    contents: &[ShareContent],
     passphrase: &str,
 ) -> Result<Vec<u8>, ShareFileError> {
     check_passphrase(passphrase)?;
@@ -113,8 +119,9 @@ pub fn seal_share(
     getrandom::fill(&mut salt).map_err(ShareFileError::Randomness)?;
     getrandom::fill(&mut nonce).map_err(ShareFileError::Randomness)?;
 
-    let mut file = encode_header(head, &salt, &nonce)?;
-    let mut sealed = content.encode()?;
+    let version = if contents.len() == 1 { ONE_SHARE } else { SEVERAL_SHARES };
+    let mut file = encode_header(version, head, &salt, &nonce)?;
+    let mut sealed = encode(contents)?;
     let cipher = cipher(passphrase, &salt)?;
     cipher
         .encrypt_in_place(&Nonce::from(nonce), &file, &mut *sealed)
@@ -136,7 +143,7 @@ pub fn read_head(file: &[u8]) -> Result<ShareHead, ShareFileError> {
 pub fn open_share(
     file: &[u8],
     passphrase: &str,
-) -> Result<(ShareHead, ShareContent), ShareFileError> {
+) -> Result<(ShareHead, Vec<ShareContent>), ShareFileError> {
     let parts = parse(file)?;
     let content = match unseal(&parts, passphrase) {
         // Some files were encrypted with a passphrase that included the byte-order mark of the
@@ -147,8 +154,9 @@ pub fn open_share(
         unsealed => unsealed,
     }?;
 
-    let content = ShareContent::decode(&content).ok_or(ShareFileError::Damaged)?;
-    Ok((parts.head, content))
+    let is_valid = |all: &Vec<ShareContent>| (all.len() == 1) == (parts.version == ONE_SHARE);
+    let contents = decode(&content).filter(is_valid).ok_or(ShareFileError::Damaged)?;
+    Ok((parts.head, contents))
 }
 
 fn unseal(parts: &Parts<'_>, passphrase: &str) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
@@ -161,6 +169,7 @@ fn unseal(parts: &Parts<'_>, passphrase: &str) -> Result<Zeroizing<Vec<u8>>, Sha
 }
 
 struct Parts<'f> {
+    version: &'f [u8],
     head: ShareHead,
     salt: [u8; SALT_BYTES],
     nonce: [u8; NONCE_BYTES],
@@ -170,12 +179,13 @@ struct Parts<'f> {
 }
 
 fn encode_header(
+    version: &[u8],
     head: &ShareHead,
     salt: &[u8; SALT_BYTES],
     nonce: &[u8; NONCE_BYTES],
 ) -> Result<Vec<u8>, ShareFileError> {
     let chain = head.chain.as_str().as_bytes();
-    let mut header = [MAGIC, VERSION].concat();
+    let mut header = [MAGIC, version].concat();
     header.extend(head.member.get().to_be_bytes());
     header.extend(head.members.0);
     header.extend(head.serial.to_be_bytes());
@@ -188,12 +198,14 @@ fn encode_header(
 
 fn parse(file: &[u8]) -> Result<Parts<'_>, ShareFileError> {
     let rest = strip_bom(file).strip_prefix(MAGIC).ok_or(ShareFileError::NotAShareFile)?;
-    if strip_bom(file).len() < file.len() || rest.starts_with(b"1\r") {
+    if strip_bom(file).len() < file.len() || rest.starts_with(b"1\r") || rest.starts_with(b"2\r") {
         return Err(ShareFileError::AsText);
     }
 
     // Check the version first, because another version may have a different checksum.
-    rest.strip_prefix(VERSION).ok_or(ShareFileError::Version)?;
+    if !rest.starts_with(ONE_SHARE) && !rest.starts_with(SEVERAL_SHARES) {
+        return Err(ShareFileError::Version);
+    }
 
     let (body, checksum) =
         file.split_last_chunk::<CHECKSUM_BYTES>().ok_or(ShareFileError::Damaged)?;
@@ -204,7 +216,8 @@ fn parse(file: &[u8]) -> Result<Parts<'_>, ShareFileError> {
 }
 
 fn split_body(body: &[u8]) -> Option<Parts<'_>> {
-    let mut rest = Reader(body.strip_prefix(MAGIC)?.strip_prefix(VERSION)?);
+    let mut rest = Reader(body.strip_prefix(MAGIC)?);
+    let version = rest.slice(ONE_SHARE.len())?;
     let member = rest.member()?;
     let members = SetupHash(rest.take()?);
     let serial = u64::from_be_bytes(rest.take()?);
@@ -216,7 +229,14 @@ fn split_body(body: &[u8]) -> Option<Parts<'_>> {
 
     let header = body.get(..body.len().checked_sub(rest.0.len())?)?;
     let head = ShareHead { member, members, serial, chain };
-    (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, header, sealed: rest.0 })
+    (rest.0.len() > TAG_BYTES).then_some(Parts {
+        version,
+        head,
+        salt,
+        nonce,
+        header,
+        sealed: rest.0,
+    })
 }
 
 pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
@@ -238,23 +258,11 @@ pub(super) fn stretch_passphrase(
 }
 
 impl ShareContent {
-    fn encode(&self) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
-        let parts = [self.floor.as_slice(), self.list.as_bytes(), self.settings.as_bytes()];
-        let length: usize = parts.iter().map(|part| part.len().saturating_add(4)).sum();
-
-        // Preallocate, including the tag: reallocation would leave unwiped copies of the share.
-        let mut bytes = Zeroizing::new(Vec::with_capacity(32 + length + TAG_BYTES));
-        bytes.extend(self.share.iter());
-        for part in parts {
-            let length = u32::try_from(part.len()).map_err(|_| ShareFileError::TooLong)?;
-            bytes.extend(length.to_be_bytes());
-            bytes.extend(part);
-        }
-        Ok(bytes)
+    fn parts(&self) -> [&[u8]; 3] {
+        [self.floor.as_slice(), self.list.as_bytes(), self.settings.as_bytes()]
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut rest = Reader(bytes);
+    fn read(rest: &mut Reader<'_>) -> Option<Self> {
         let share = Zeroizing::new(rest.take()?);
         let mut part = || {
             let length = u32::from_be_bytes(rest.take()?);
@@ -264,8 +272,38 @@ impl ShareContent {
         let floor = part()?;
         let list = String::from_utf8(part()?).ok()?;
         let settings = String::from_utf8(part()?).ok()?;
-        rest.0.is_empty().then_some(Self { share, floor, list, settings })
+        Some(Self { share, floor, list, settings })
     }
+}
+
+fn encode(contents: &[ShareContent]) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
+    let parts = contents.iter().flat_map(ShareContent::parts);
+    let length: usize = parts.map(|part| part.len().saturating_add(4)).sum();
+
+    // Preallocate, including the tag: reallocation would leave unwiped copies of the shares.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(32 * contents.len() + length + TAG_BYTES));
+    for content in contents {
+        bytes.extend(content.share.iter());
+        for part in content.parts() {
+            let length = u32::try_from(part.len()).map_err(|_| ShareFileError::TooLong)?;
+            bytes.extend(length.to_be_bytes());
+            bytes.extend(part);
+        }
+    }
+    Ok(bytes)
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<ShareContent>> {
+    let mut rest = Reader(bytes);
+    // Preallocated for the same reason.
+    let mut contents = Vec::with_capacity(MAX_SHARES_PER_FILE);
+    while contents.len() < MAX_SHARES_PER_FILE {
+        contents.push(ShareContent::read(&mut rest)?);
+        if rest.0.is_empty() {
+            return Some(contents);
+        }
+    }
+    None
 }
 
 /// The entry point through which tests/fuzz reaches the decrypted content. Any accepted input must
@@ -273,8 +311,8 @@ impl ShareContent {
 #[cfg(fuzzing)]
 #[allow(clippy::unwrap_used)]
 pub fn fuzz_share_content(bytes: &[u8]) {
-    if let Some(content) = ShareContent::decode(bytes) {
-        assert_eq!(content.encode().unwrap().as_slice(), bytes);
+    if let Some(content) = decode(bytes) {
+        assert_eq!(encode(&content).unwrap().as_slice(), bytes);
     }
 }
 
@@ -311,33 +349,43 @@ mod tests {
 
     #[test]
     fn share_file_round_trips() {
-        let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
+        let file = seal_share(&head(), &[content()], PASSPHRASE).unwrap();
         assert_eq!(read_head(&file).unwrap(), head());
         assert!(
             !file.windows(32).any(|window| window == [9; 32]),
             "the share stands there in clear"
         );
 
-        let (opened, found) = open_share(&file, PASSPHRASE).unwrap();
+        let (opened, mut found) = open_share(&file, PASSPHRASE).unwrap();
         assert_eq!(opened, head());
-        let ShareContent { share, floor, list, settings } = found;
+        let ShareContent { share, floor, list, settings } = found.remove(0);
         let expected = content();
         assert_eq!((share, floor), (expected.share, expected.floor));
         assert_eq!((list, settings), (expected.list, expected.settings));
 
-        let again = seal_share(&head(), &content(), PASSPHRASE).unwrap();
+        let again = seal_share(&head(), &[content()], PASSPHRASE).unwrap();
         assert_ne!(file, again, "salt and nonce are drawn anew");
     }
 
     #[test]
+    fn only_a_file_with_several_shares_has_the_later_version() {
+        for (count, version) in [(1, b'1'), (3, b'2')] {
+            let contents: Vec<_> = (0..count).map(|_| content()).collect();
+            let file = seal_share(&head(), &contents, PASSPHRASE).unwrap();
+            assert_eq!(file[MAGIC.len()], version);
+            assert_eq!(open_share(&file, PASSPHRASE).unwrap().1.len(), count);
+        }
+    }
+
+    #[test]
     fn share_file_sealed_with_a_bom_in_the_passphrase_opens_without_it() {
-        let file = seal_share(&head(), &content(), &format!("\u{feff}{PASSPHRASE}")).unwrap();
+        let file = seal_share(&head(), &[content()], &format!("\u{feff}{PASSPHRASE}")).unwrap();
         assert_eq!(open_share(&file, PASSPHRASE).unwrap().0, head());
     }
 
     #[test]
     fn share_file_errors_distinguish_passphrase_damage_and_format() {
-        let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
+        let file = seal_share(&head(), &[content()], PASSPHRASE).unwrap();
         let refused = open_share(&file, "correct house").err();
         assert!(matches!(refused, Some(ShareFileError::Passphrase)), "{refused:?}");
 
@@ -355,14 +403,14 @@ mod tests {
 
         assert!(matches!(read_head(b"{}"), Err(ShareFileError::NotAShareFile)));
         let mut later = file;
-        later[15] = b'2';
+        later[15] = b'3';
         assert!(matches!(read_head(&later), Err(ShareFileError::Version)));
     }
 
     /// An attacker can fix the checksum, but not the authentication tag.
     #[test]
     fn share_file_header_is_authenticated() {
-        let file = seal_share(&head(), &content(), PASSPHRASE).unwrap();
+        let file = seal_share(&head(), &[content()], PASSPHRASE).unwrap();
         for at in [18, 30, 58, 62] {
             let mut changed = file.clone();
             changed[at] ^= 1;
@@ -375,7 +423,7 @@ mod tests {
 
     #[test]
     fn share_file_refuses_a_short_passphrase() {
-        let refused = seal_share(&head(), &content(), "seven77").err();
+        let refused = seal_share(&head(), &[content()], "seven77").err();
         assert!(matches!(refused, Some(ShareFileError::Short(7))), "{refused:?}");
     }
 }

@@ -15,7 +15,7 @@ pub use replies::*;
 pub use requests::*;
 pub(super) use socket_path::ShortSocketPath;
 
-/// The maximum request size, including the newline.
-pub(super) const MAX_REQUEST_BYTES: usize = 4096;
+/// The maximum request size, including the newline. It must fit the shards of one share file.
+pub(super) const MAX_REQUEST_BYTES: usize = 256 << 10;
 /// How long the cosigner may take for a request. A change of leader takes a second or two.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

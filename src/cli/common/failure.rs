@@ -107,7 +107,9 @@ impl From<AdditionError> for Failure {
             AdditionError::Home(error) => error.into(),
             AdditionError::Keystore(error) => error.into(),
             AdditionError::NoWatermark(_) | AdditionError::Settings(..) => Self::usage(error),
-            AdditionError::Dropped(_) | AdditionError::Transition(_) => Self::refused(error),
+            AdditionError::Dropped(_)
+            | AdditionError::LostWatermark(_)
+            | AdditionError::Transition(_) => Self::refused(error),
         }
     }
 }

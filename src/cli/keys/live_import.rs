@@ -1,4 +1,4 @@
-//! Adds a chain to a running cosigner, for `share import` and `init --join`.
+//! Adds chains to a running cosigner, for `share import` and `init --join`.
 //!
 //! Each operator submits a [`Shard`]: either this member's piece of a key that was split elsewhere,
 //! or only the public key if the key stays whole. After the last submission, the members reshare
@@ -21,7 +21,7 @@ use crate::config::Overrides;
 use crate::custody::{ImportExtras, LastSigned, SigningHistory};
 use crate::home::{Home, HomeError, KnownMembers, known_members, settings_with_chain};
 use crate::node::Shard;
-use crate::node::control::CreatedShares;
+use crate::node::control::{CreatedShares, ImportShards};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
@@ -72,26 +72,28 @@ impl<'h> RunningMember<'h> {
         Ok(known_members(home)?.map(|known| Self { home, known }))
     }
 
-    /// Sends the shard to the running cosigner. Also returns a description of the shares, if this
-    /// import was the last one.
+    /// Checks all keys, and then sends their shards to the running cosigner. Also returns a
+    /// description of the shares, if this import was the last one.
     pub(in crate::cli) fn submit(
         &self,
-        key: &NewChainKey<'_>,
-        shard: Shard,
+        imports: Vec<(NewChainKey<'_>, Shard)>,
     ) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
-        self.check_settings(key)?;
-        self.check_not_above_watermark(key)?;
+        let (keys, shards): (Vec<_>, Vec<_>) = imports.into_iter().unzip();
+        self.check_settings(&keys)?;
+        keys.iter().try_for_each(|key| self.check_not_above_watermark(key))?;
 
-        // The initial watermark records the old signer's last signature.
-        let last =
-            key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
-        let shard = match key.tables {
-            Some(tables) => shard.with_extras(ImportExtras { tables: tables.to_owned(), last }),
-            None => shard,
+        let with_extras = |(shard, key): (Shard, &NewChainKey<'_>)| {
+            let Some(tables) = key.tables else { return shard };
+            // The initial watermark records the old signer's last signature.
+            let last =
+                key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
+            shard.with_extras(ImportExtras { tables: tables.to_owned(), last })
         };
+        let request = ImportShards(shards.into_iter().zip(&keys).map(with_extras).collect());
 
-        let is_staged = key.first.is_some_and(Record::is_staged);
-        let failure_advice = if is_staged && !self.may_sign(key) {
+        let is_staged =
+            |key: &NewChainKey<'_>| key.first.is_some_and(Record::is_staged) && !self.may_sign(key);
+        let failure_advice = if keys.iter().all(is_staged) {
             "The cosigners will not sign with this key before `cosigner begin`, unless an \
                  earlier run provided its state. Fix the problem, then run the same command again"
         } else {
@@ -99,11 +101,16 @@ impl<'h> RunningMember<'h> {
                  stopped. Fix the problem, then run the same command again"
         };
 
-        let (mut outcome, created) = run_share_request(self.home, &shard, failure_advice)?;
-        if outcome == Outcome::Pending {
-            outcome = wait_for(Duration::ZERO, || Ok(self.is_served_by_all(key.chain)))?;
+        // Earlier releases know only the request for one shard.
+        let (mut outcome, created) = match request.0.as_slice() {
+            [shard] => run_share_request(self.home, shard, failure_advice)?,
+            _ => run_share_request(self.home, &request, failure_advice)?,
+        };
+        if created.len() < keys.len() {
+            let is_done = || Ok(keys.iter().all(|key| self.is_served_by_all(key.chain)));
+            outcome = wait_for(Duration::ZERO, is_done)?;
         }
-        if outcome != Outcome::Pending && is_staged && !self.may_sign(key) {
+        if outcome != Outcome::Pending && keys.iter().any(is_staged) {
             note(format_args!(
                 "the key is staged. When you are ready for the cutover, stop the old signer \
                  permanently and run `cosigner begin`"
@@ -122,14 +129,31 @@ impl<'h> RunningMember<'h> {
         stored.is_ok_and(|file| !file.record.is_staged())
     }
 
-    /// Checks that the cosigner will still be able to start once the chain is added.
-    fn check_settings(&self, key: &NewChainKey<'_>) -> Result<(), Failure> {
-        let chain = key.chain;
+    /// Checks that the cosigner will still be able to start once the chains are added.
+    fn check_settings(&self, keys: &[NewChainKey<'_>]) -> Result<(), Failure> {
         let settings = self.home.settings(&Overrides::default())?;
         let serves = |id: &ChainId| settings.chains.iter().any(|served| served.id == *id);
-        check_unused(self.home.root(), &self.known.cluster, serves, chain, key.public_key)?;
+        let mut tables = String::new();
+        for (index, NewChainKey { chain, public_key, tables: own_tables, .. }) in
+            keys.iter().enumerate()
+        {
+            check_unused(self.home.root(), &self.known.cluster, serves, chain, public_key)?;
+            if let Some(other) =
+                keys.iter().take(index).find(|other| other.public_key == *public_key)
+            {
+                return Err(Failure::refused(format!(
+                    "chains {} and {chain} have the same key, but each chain needs its own. Nothing \
+                     was imported",
+                    other.chain
+                )));
+            }
 
-        settings_with_chain(self.home, chain, key.tables.unwrap_or_default(), None)?;
+            // The tables of two new chains can also conflict with each other.
+            if !serves(chain) {
+                tables.push_str(own_tables.unwrap_or_default());
+                settings_with_chain(self.home, chain, &tables, None)?;
+            }
+        }
         Ok(())
     }
 

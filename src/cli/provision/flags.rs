@@ -29,29 +29,29 @@ pub(in crate::cli) struct ChainArgs {
     /// Start from this priv_validator_state.json, copied after the old signer's last signature.
     /// Nothing that conflicts with its blocks or votes is signed
     #[arg(long, value_name = "FILE", group = "floor")]
-    state_file: Option<PathBuf>,
+    pub(super) state_file: Option<PathBuf>,
     /// Sign nothing at or below this height, in any round. If another signer has used the key,
     /// choose a height that the chain has not reached
     #[arg(long, value_name = "H", group = "floor", value_parser = parse_height)]
-    state_height: Option<Height>,
+    pub(super) state_height: Option<Height>,
     /// Declare that this key has never signed anything for this chain, anywhere
     #[arg(long, group = "floor")]
-    never_signed: bool,
+    pub(super) never_signed: bool,
     /// Stage the key while the old signer keeps running. The cosigner does not sign or connect to
     /// the node until you activate the key with `cosigner begin`
     #[arg(long, group = "floor")]
-    state_later: bool,
+    pub(super) state_later: bool,
     /// Set the chain's bech32 prefix, without valcons [default: the known network's prefix,
     /// otherwise cosmos]
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
-    bech32_prefix: Option<Bech32Prefix>,
+    pub(super) bech32_prefix: Option<Bech32Prefix>,
     /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@ip:port; may be
     /// repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,
     // Not a flattened `NewChainRpc`: clap would then never fill the `Option<ChainArgs>` of `init`.
     #[arg(long, value_name = "URL", value_parser = UrlParser, help = NEW_CHAIN_HELP)]
-    rpc: Vec<RpcUrl>,
+    pub(super) rpc: Vec<RpcUrl>,
 }
 
 /// A chain's key with its initial settings and watermark, ready to be written to home directories.

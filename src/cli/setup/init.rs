@@ -270,7 +270,7 @@ fn join_running(
         Shard::whole(chain, running.known.me, public_key, SigningHistory::from_record(&key.record));
     let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
 
-    let outcome = running.submit(&new, shard)?.0;
+    let outcome = running.submit(vec![(new, shard)])?.0;
     let next_step = if outcome == Outcome::Pending {
         "Run the same command on the other cosigners. Until all have run it, this cosigner holds \
          the new chain only in memory.\n"

@@ -10,7 +10,7 @@ mod report;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Read as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
 use getrandom::SysRng;
@@ -25,6 +25,7 @@ use crate::cli::common::files::check_directory;
 use crate::cli::common::network::keep_key_file_step;
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::share::PassphraseArgs;
+use crate::cli::provision::read_key_list;
 use crate::cli::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
 use crate::cli::provision::{already_set_up, has_homes};
 use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
@@ -63,14 +64,32 @@ Examples:
   cosigner split-key --key-file priv_validator_key.json --chain-id osmosis-1 --threshold 2 \\
       --join home-1 home-2 home-3 --never-signed
 
+  cosigner split-key --keys keys.toml --threshold 2 --members cluster.toml
+
+keys.toml has one table for each key. A key is staged, unless its table has never_signed = true:
+  [[chain]]
+  id = \"osmosis-1\"
+  key_file = \"osmosis_key.json\"
+  validators = [\"tcp://10.0.0.4:26659\"]
+  rpc = [\"http://10.0.0.4:26657\"]
+  bech32_prefix = \"osmo\"
+
 A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
 threshold must be more than half: with 2-of-4, two separate pairs could sign different blocks.")]
 pub(in crate::cli) struct Args {
     /// Read the key from this priv_validator_key.json or tmkms softsign key file
-    #[arg(long, value_name = "FILE")]
-    key_file: PathBuf,
+    #[arg(long, value_name = "FILE", required_unless_present = "keys")]
+    key_file: Option<PathBuf>,
     #[command(flatten)]
-    chain: ChainArgs,
+    chain: Option<ChainArgs>,
+    /// With --members, split all keys that this file lists, in place of the flags for one key
+    #[arg(
+        long,
+        value_name = "KEYS_TOML",
+        group = "floor",
+        conflicts_with_all = ["key_file", "chain_id", "bech32_prefix", "validators", "rpc", "cosigners", "join"]
+    )]
+    keys: Option<PathBuf>,
     /// Require T cosigners for a signature; must be more than half
     #[arg(long, value_name = "T")]
     threshold: u16,
@@ -99,16 +118,30 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) fn run(args: &Args) -> Result<Outcome, Failure> {
-    args.chain.check()?;
     check_directory(&args.out)?;
-    match &args.members {
-        Some(list) => Outcome::Changed.report(&members::run(args, list)?),
-        None if args.join.is_empty() => new_homes(args),
-        None => join(args),
+    let listed = args.keys.as_deref().map(read_key_list).transpose()?.unwrap_or_default();
+    let from_flags = args.chain.as_ref().zip(args.key_file.as_ref());
+    let sources = listed.iter().map(|(chain, file)| (chain, file)).chain(from_flags);
+    let sources: Vec<KeyInput<'_>> =
+        sources.map(|(chain, file)| KeyInput { chain, file }).collect();
+    sources.iter().try_for_each(|source| source.chain.check())?;
+
+    match (&args.members, sources.as_slice()) {
+        (Some(list), sources) => members::run(args, sources, list),
+        (None, &[source]) if args.join.is_empty() => new_homes(args, source),
+        (None, &[source]) => join(args, source),
+        (None, _) => Err(Failure::usage("--keys needs --members")),
     }
 }
 
-fn new_homes(args: &Args) -> Result<Outcome, Failure> {
+/// A key file, and the options of its chain.
+#[derive(Clone, Copy)]
+struct KeyInput<'a> {
+    chain: &'a ChainArgs,
+    file: &'a Path,
+}
+
+fn new_homes(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
     let n = args.cosigners.len();
     let threshold = checked_threshold(args, n, &format!("with {n} cosigner(s)"))?;
@@ -122,7 +155,7 @@ fn new_homes(args: &Args) -> Result<Outcome, Failure> {
 
     let shared_machine_risk = "an attacker who compromises it gets both shares";
     let cosigners = cosigners(&args.cosigners, shared_machine_risk, &mut warnings)?;
-    let opened = read_key(args, &mut warnings);
+    let opened = read_key(source, &mut warnings);
     if let Ok((key, _)) = &opened
         && has_homes(&args.out, &cosigners, |home| key.is_served_by(home, Some(threshold)))
     {
@@ -167,9 +200,9 @@ fn split_and_test(
 }
 
 /// Runs `split-key --join`, which adds a chain to all home directories of a stopped cluster.
-fn join(args: &Args) -> Result<Outcome, Failure> {
+fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
-    let (key, seed) = read_key(args, &mut warnings)?;
+    let (key, seed) = read_key(source, &mut warnings)?;
     let homes = LockedHome::lock_all(&args.join)?;
     let members: BTreeSet<MemberId> =
         homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
@@ -188,7 +221,7 @@ fn join(args: &Args) -> Result<Outcome, Failure> {
         Some(_) => "It must not have signed anything above the state that you provided.",
         None => "It must not have signed anything for this chain.",
     };
-    let validators = match args.chain.validators.as_slice() {
+    let validators = match source.chain.validators.as_slice() {
         [] => "Add a [[validator]] table to each cosigner.toml, as the comment in that file shows.",
         _ => "The [[validator]] tables are at the end of each cosigner.toml.",
     };
@@ -200,7 +233,7 @@ fn join(args: &Args) -> Result<Outcome, Failure> {
             "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
             begin_step(&key)
         ),
-        keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
+        keep_key_file_step(&source.chain.chain_id).unwrap_or_else(|| {
             "Keep one copy of the key file offline. Delete it from the node and from this machine."
                 .to_owned()
         }),
@@ -226,13 +259,13 @@ fn checked_threshold(args: &Args, n: usize, among: &str) -> Result<Threshold, Fa
 }
 
 fn read_key<'a>(
-    args: &'a Args,
+    source: KeyInput<'a>,
     warnings: &mut Vec<String>,
 ) -> Result<(NewKey<'a>, Zeroizing<[u8; 32]>), Failure> {
-    let shown = args.key_file.display();
+    let shown = source.file.display();
     let failed =
         |error: io::Error| Failure::usage(format!("cannot read --key-file {shown}: {error}"));
-    let file = fs::File::open(&args.key_file).map_err(failed)?;
+    let file = fs::File::open(source.file).map_err(failed)?;
     if let Some(mode) = exposed(&file).map_err(failed)? {
         warnings.push(format!(
             "{shown} has permissions {mode:04o}, so other users of this machine may have read the \
@@ -248,5 +281,5 @@ fn read_key<'a>(
 
     let KeyFile { seed, public_key } = KeyFile::parse(&content)
         .map_err(|error| Failure::usage(format!("--key-file {shown}: {error}")))?;
-    Ok((args.chain.new_key(public_key, KeySource::Threshold)?, seed))
+    Ok((source.chain.new_key(public_key, KeySource::Threshold)?, seed))
 }

@@ -165,6 +165,11 @@ call!(GenerateKey: "new_key" => ShareProgress);
 // Imports this cosigner's shard. If it is the last one, all cosigners get shares of the key.
 call!(Shard: "adopt_shard" => ShareProgress);
 
+/// Like [`Shard`], for several keys, after which the cosigners restart only once.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ImportShards(pub Vec<Shard>);
+call!(ImportShards: "adopt_shards" => ShareProgress);
+
 /// Reshare keys with all cosigners.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

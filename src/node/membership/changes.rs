@@ -43,7 +43,7 @@ use crate::protocol::Certificates;
 use crate::signing::Start;
 use crate::types::{Cluster, ClusterKey, MemberId};
 use crate::validator::Control;
-use crate::watermark::{KeyState, peek};
+use crate::watermark::peek;
 pub(in crate::node) use calls::{Leave, Moved, ShowProgress};
 pub(in crate::node) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
@@ -96,7 +96,7 @@ pub fn check_change(
     let list = list_for(home, joining.is_some())?;
     change.check(&list, &roster_of(&list, certificates)).map_err(CallError::rejected)?;
     if change.machines.iter().any(|machine| machine.role != Role::Renews) {
-        check_no_staged_or_suspended_key(home, &list)?;
+        check_no_suspended_key(home, &list)?;
     }
 
     let extended_list = joining
@@ -138,21 +138,18 @@ pub fn check_change(
     Ok(())
 }
 
-/// Refuses while a key is staged or suspended (inactive until `cosigner begin` or `resume`),
-/// because a new machine would treat its chain as removed.
-fn check_no_staged_or_suspended_key(home: &Home, list: &Cluster) -> Result<(), CallError> {
-    list.keys().values().try_for_each(|ClusterKey { chain, public_key, .. }| {
-        let stored = peek(&home.watermarks(), chain, &public_key.id());
-        let command = match stored.map(|stored| stored.record.state()) {
-            Ok(KeyState::Staged) => "begin",
-            Ok(KeyState::Suspended(_)) => "resume",
-            _ => return Ok(()),
-        };
-        Err(CallError::Rejected(format!(
-            "chain {chain} is waiting for `cosigner {command}`. No machine can join until that is \
-             done"
-        )))
-    })
+/// Refuses while a key is suspended, because a new machine would treat its chain as removed.
+fn check_no_suspended_key(home: &Home, list: &Cluster) -> Result<(), CallError> {
+    let is_suspended = |key: &&ClusterKey| {
+        let stored = peek(&home.watermarks(), &key.chain, &key.public_key.id());
+        stored.is_ok_and(|stored| stored.record.suspended_at().is_some())
+    };
+    match list.keys().values().find(is_suspended) {
+        Some(ClusterKey { chain, .. }) => Err(CallError::Rejected(format!(
+            "chain {chain} is waiting for `cosigner resume`. No machine can join until that is done"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the addition of the change's joining machines, or `None` if no machine joins.

@@ -27,9 +27,10 @@ use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::node::control::{
     AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, Caller, CertificateChange,
-    Drain, DrainProgress, GenerateKey, LeaderAddress, Leadership, ListProposals, MAX_REQUEST_BYTES,
-    REQUEST_TIMEOUT, Reload, RemoveChain, ReportChain, Reshare, Resume, ShareProgress,
-    ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, WatchCutover, Withdraw,
+    Drain, DrainProgress, GenerateKey, ImportShards, LeaderAddress, Leadership, ListProposals,
+    MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Reload, RemoveChain, ReportChain, Reshare, Resume,
+    ShareProgress, ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, WatchCutover,
+    Withdraw,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
@@ -231,13 +232,8 @@ impl ControlHandler {
         match call.tag(&TAG_GROUPS).as_str() {
             GenerateKey::TAG => self.make_shares::<GenerateKey>(call.parse()?, stream).await,
             Reshare::TAG => self.make_shares::<Reshare>(call.parse()?, stream).await,
-            Shard::TAG => {
-                let shard: Shard = call.parse()?;
-                if let Some(service) = &self.node.service {
-                    service.check_not_service_key(shard.public_key())?;
-                }
-                self.make_shares(shard, stream).await
-            }
+            Shard::TAG => self.import(vec![call.parse()?], stream).await,
+            ImportShards::TAG => self.import(call.parse::<ImportShards>()?.0, stream).await,
 
             TransferLeadership::TAG => reply(call, |call| self.transfer_leadership(call)).await,
             Drain::TAG => {
@@ -289,6 +285,19 @@ impl ControlHandler {
             }
             _ => Err(CallError::Unsupported),
         }
+    }
+
+    async fn import(
+        &self,
+        shards: Vec<Shard>,
+        stream: &mut UnixStream,
+    ) -> Result<SecretJson, CallError> {
+        if let Some(service) = &self.node.service {
+            shards
+                .iter()
+                .try_for_each(|shard| service.check_not_service_key(shard.public_key()))?;
+        }
+        self.make_shares(ImportShards(shards), stream).await
     }
 
     /// Runs a request that creates shares, and writes its progress to `stream`.

@@ -14,7 +14,7 @@ use crate::call::{Call, CallError};
 use crate::config::rpc_line;
 use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
-use crate::node::control::{CreatedShares, GenerateKey, Reshare, ShareProgress};
+use crate::node::control::{CreatedShares, GenerateKey, ImportShards, Reshare, ShareProgress};
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
 use crate::node::runtime::turn::Turn;
@@ -161,31 +161,54 @@ impl ShareRequest for GenerateKey {
     }
 }
 
-impl ShareRequest for Shard {
+impl ShareRequest for ImportShards {
     async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
-        info!(order = "import a shard", chain = %self.chain(), "new shares requested");
         let report_step = step_reporter(replies);
-        let past = self.past();
-        let is_repeat = |own: &Record| past.is_none_or(|past| past.is_repeated_by(own));
-        let is_same = |key: &ClusterKey| key.public_key.as_bytes() == self.public_key();
-        let served = served_key(maker, self.chain()).await.filter(is_same);
-        let adoption = match (maker.adopt(self, &report_step).await, served) {
-            (
-                Ok(Adoption::Waiting(_))
-                | Err(CustodyError::Members(_) | CustodyError::NotStaged(_)),
-                Some(key),
-            ) if maker.vault().record(&key).await?.is_some_and(|own| is_repeat(&own)) => {
-                Adoption::Done(key)
+        let is_single_chain = self.0.len() == 1;
+        let mut errors = Vec::new();
+
+        // One key's failure does not hold back the others.
+        for shard in self.0 {
+            let chain = shard.chain().clone();
+            info!(order = "import a shard", %chain, "new shares requested");
+            let prefix = if is_single_chain { String::new() } else { format!("chain {chain}: ") };
+            let report_step = |what| report_step(format!("{prefix}{what}"));
+
+            match import(maker, shard, &report_step).await {
+                Ok(Adoption::Done(key)) => report_key(replies, &key),
+                Ok(Adoption::Waiting(missing)) => {
+                    report_step(CustodyError::Members(missing).to_string())
+                }
+                Err(error) => {
+                    if !is_single_chain {
+                        report_step("failed".to_owned());
+                    }
+                    errors.push(format!("{prefix}{error}"));
+                }
             }
-            (adoption, _) => adoption?,
-        };
-        match adoption {
-            Adoption::Done(key) => report_key(replies, &key),
-            Adoption::Waiting(missing) => missing
-                .iter()
-                .for_each(|(member, reason)| report_step(format!("cosigner {member} {reason}"))),
         }
-        Ok(())
+        if errors.is_empty() { Ok(()) } else { Err(CallError::Failed(errors.join("\n"))) }
+    }
+}
+
+async fn import(
+    maker: &ShareMaker,
+    shard: Shard,
+    report_step: &(impl Fn(String) + Send + Sync),
+) -> Result<Adoption, CustodyError> {
+    let past = shard.past();
+    let is_repeat = |own: &Record| past.is_none_or(|past| past.is_repeated_by(own));
+    let is_same = |key: &ClusterKey| key.public_key.as_bytes() == shard.public_key();
+    let served = served_key(maker, shard.chain()).await.filter(is_same);
+
+    match (maker.adopt(shard, report_step).await, served) {
+        (
+            Ok(Adoption::Waiting(_)) | Err(CustodyError::Members(_) | CustodyError::NotStaged(_)),
+            Some(key),
+        ) if maker.vault().record(&key).await?.is_some_and(|own| is_repeat(&own)) => {
+            Ok(Adoption::Done(key))
+        }
+        (adoption, _) => adoption,
     }
 }
 

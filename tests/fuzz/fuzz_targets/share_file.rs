@@ -31,7 +31,7 @@ static SEALED: LazyLock<Vec<u8>> = LazyLock::new(|| {
         list: "version = 1\n".to_owned(),
         settings: "[[chain]]\n".to_owned(),
     };
-    seal_share(&head(), &content, PASSPHRASE).unwrap()
+    seal_share(&head(), &[content], PASSPHRASE).unwrap()
 });
 
 fn with_checksum(file: &[u8]) -> Vec<u8> {
@@ -77,7 +77,7 @@ fn open(file: &[u8]) {
     match open_share(file, PASSPHRASE) {
         Ok((opened, content)) => {
             assert_eq!(file, *SEALED, "a changed file that opens");
-            assert_eq!((opened, *content.share), (head(), [9; 32]));
+            assert_eq!((opened, *content[0].share), (head(), [9; 32]));
         }
         Err(ShareFileError::Derive(error)) => panic!("{error}"),
         Err(_) => assert_ne!(file, *SEALED, "a sealed file that does not open"),

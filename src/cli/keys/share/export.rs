@@ -138,13 +138,16 @@ fn export_encrypted(
     };
     let is_current = |file: &[u8]| {
         open_share(file, &passphrase).is_ok_and(|(found, stored)| {
-            (&found, &stored.share, &stored.settings) == (&head, &content.share, &content.settings)
+            found == head
+                && stored.iter().all(|stored| {
+                    stored.share == content.share && stored.settings == content.settings
+                })
         })
     };
     if output.is_written(MAX_SHARE_FILE_BYTES, is_current)? {
         return Outcome::Unchanged.report(&format!("{} already has this share.\n", out.display()));
     }
-    let file = seal_share(&head, &content, &passphrase)
+    let file = seal_share(&head, &[content], &passphrase)
         .map_err(|error| share_file_failure(out, &error))?;
     output.write(&file)?;
 

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use crate::cli::Outcome;
-use crate::cli::address::describe;
-use crate::cli::common::files::read_text;
+use crate::cli::address::{chain_id, describe};
+use crate::cli::common::files::{files_in, read_text};
 use crate::cli::common::values::now;
 use crate::cli::keys::keygen::next_steps;
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
@@ -19,7 +19,7 @@ use crate::config::{NewChain, default_prefix};
 use crate::custody::SigningHistory;
 use crate::home::Home;
 use crate::key_share::KeyShare;
-use crate::keystore::HeldShare;
+use crate::keystore::{HeldShare, MAX_SHARES_PER_FILE};
 use crate::node::Shard;
 use crate::rpc::RpcUrls;
 use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
@@ -51,8 +51,9 @@ const AMINO_PREFIX: [u8; 5] = [0x16, 0x24, 0xde, 0x64, 32];
 
 /// The arguments of `share import --from horcrux`.
 pub(super) struct Import<'a> {
-    pub(super) file: &'a Path,
-    pub(super) chain: &'a ChainId,
+    /// A shard, or a directory of shards.
+    pub(super) path: &'a Path,
+    pub(super) chain: Option<&'a ChainId>,
     pub(super) threshold: u16,
     pub(super) state_files: &'a [PathBuf],
     /// The record from `--state-height` or `--state-later`, which replaces the state files.
@@ -62,56 +63,94 @@ pub(super) struct Import<'a> {
 
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<Outcome, Failure> {
-        network::check_supported(self.chain)?;
-        let (member, public_key, share) = read_shard(self.file)?;
-        network::warn_of_algorithm(self.chain, public_key.algorithm());
+        let mut keys = Vec::new();
+        let mut shards = Vec::new();
+        for (chain, file) in self.files()? {
+            network::check_supported(&chain)?;
+            let (member, public_key, share) = read_shard(&file)?;
+            network::warn_of_algorithm(&chain, public_key.algorithm());
 
-        let chain = self.chain;
-        let initial_watermark = self.initial_record(home, &public_key)?;
-        let shard = Shard::new(
-            chain,
-            member,
-            self.threshold,
-            &public_key,
-            &share,
-            initial_watermark.as_ref().map(SigningHistory::from_record),
-        );
+            let first = self.initial_record(home, &chain, &public_key)?;
+            let past = first.as_ref().map(SigningHistory::from_record);
+            shards.push(Shard::new(&chain, member, self.threshold, &public_key, &share, past));
+            let with_rpc = |urls| NewChain { rpc: Some(urls), ..NewChain::split(&chain) }.render();
+            let tables = self.rpc.clone().map(with_rpc);
+            keys.push((chain, public_key, first, tables));
+        }
 
-        let running = RunningMember::from_home(home)?;
-        let running = running.ok_or_else(|| {
+        let running = RunningMember::from_home(home)?.ok_or_else(|| {
             Failure::failed(
                 "no cosigner of a cluster is running with this home directory. Start the \
                  cosigner, then import the shard",
             )
         })?;
 
-        let tables = self
-            .rpc
-            .clone()
-            .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
-        let tables = tables.as_ref().map(|tables| tables.as_str());
-        let new = NewChainKey {
-            chain,
-            public_key: &public_key,
-            first: initial_watermark.as_ref(),
-            tables,
+        let mut text = String::new();
+        let mut new_keys = Vec::new();
+        for (chain, public_key, first, tables) in &keys {
+            text += &describe(public_key, &default_prefix(chain));
+            text += &network::required_setting_lines(chain);
+            let tables = tables.as_ref().map(|tables| tables.as_str());
+            new_keys.push(NewChainKey { chain, public_key, first: first.as_ref(), tables });
+        }
+        let chains: Vec<&str> = keys.iter().map(|(chain, ..)| chain.as_str()).collect();
+        text += &next_steps(&chains.join(", "));
+        text += "After the cutover, destroy the Horcrux shards and their backups. A threshold of \
+                 them can still reconstruct the key.\n";
+        report_import(running.submit(new_keys.into_iter().zip(shards).collect())?, &text)
+    }
+
+    /// The shard file of each chain.
+    fn files(&self) -> Result<Vec<(ChainId, PathBuf)>, Failure> {
+        let shown = self.path.display();
+        let all = match (files_in(self.path), self.chain) {
+            (Ok(all), _) => all,
+            (Err(_), Some(chain)) => return Ok(vec![(chain.clone(), self.path.to_owned())]),
+            (Err(error), None) => {
+                return Err(Failure::usage(format!(
+                    "{shown}: pass a directory of shards, or one shard with --chain-id ({error})"
+                )));
+            }
         };
-        let next_steps = format!(
-            "{}{}After the cutover, destroy the Horcrux shards and their backups. A threshold of \
-             them can still reconstruct the key.\n",
-            describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
-            next_steps(chain.as_str())
-        );
-        report_import(running.submit(&new, shard)?, &next_steps)
+
+        let mut shards = Vec::new();
+        for file in all {
+            let name = file.file_name().and_then(|name| name.to_str()?.strip_suffix("_shard.json"));
+            let Some(name) = name else { continue };
+            let chain = chain_id(name)
+                .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+            if self.chain.is_none_or(|selected| *selected == chain) {
+                shards.push((chain, file));
+            }
+        }
+
+        if !(1..=MAX_SHARES_PER_FILE).contains(&shards.len()) {
+            return Err(Failure::usage(format!(
+                "{shown}: expected 1 to {MAX_SHARES_PER_FILE} files named CHAIN_shard.json, found {}",
+                shards.len()
+            )));
+        }
+        let is_staged = self.watermark_from_flags.as_ref().is_some_and(Record::is_staged);
+        if self.chain.is_none() && (!is_staged || self.rpc.is_some()) {
+            return Err(Failure::usage(
+                "a state or an RPC belongs to one chain. Select it with --chain-id, or import the \
+                 whole directory with only --state-later",
+            ));
+        }
+        Ok(shards)
     }
 
     /// Returns the initial watermark, which covers everything that Horcrux may have signed. Returns
     /// `None` if no record was given and the state files show no signature.
-    fn initial_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
+    fn initial_record(
+        &self,
+        home: &Home,
+        chain: &ChainId,
+        key: &PublicKey,
+    ) -> Result<Option<Record>, Failure> {
         let hint = "To continue without the files, use `--state-height H` with a height a few \
                          blocks above the chain's latest block";
-        let read =
-            |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, self.chain, key, hint);
+        let read = |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, chain, key, hint);
         let marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
         Ok(self

@@ -9,6 +9,8 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use cosigner_core::added_key::was_used;
+
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, share_file_failure};
 use crate::cli::Outcome;
@@ -16,7 +18,7 @@ use crate::cli::address::chain_id;
 use crate::cli::common::files;
 use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
-use crate::cli::keys::add_chain::{Addition, LockedHome, already_added, write_all};
+use crate::cli::keys::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
@@ -24,14 +26,14 @@ use crate::config::{parse_cluster, with_required_settings, with_rpc};
 use crate::custody::SigningHistory;
 use crate::home::{Home, InitialWatermark, KnownMembers};
 use crate::key_share::KeyShare;
-use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, read_head};
+use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareHead, open_share, read_head};
 use crate::node::Shard;
-use crate::types::{ChainId, Cluster, ClusterKey, Height, KeyId, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, Height, MemberId};
 use crate::watermark::{Record, Stored, peek};
 
-/// Import this cosigner's share from `split-key --members`, Horcrux or `share export`
+/// Import this cosigner's shares from `split-key --members`, Horcrux or `share export`
 ///
-/// Run this on every cosigner with its own file, as the user that runs the cosigner. All cosigners
+/// Run this on every cosigner with its own file, which may hold many keys. All cosigners
 /// must be online. After the last import, the cluster reshares the key, so the files no longer
 /// match the active shares. It also adds the chain and its nodes to each configuration. The
 /// cosigners restart one at a time, and other chains keep signing.
@@ -45,10 +47,12 @@ Examples:
   cosigner share import --home /var/lib/cosigner cosigner-1.share
   cosigner share import cosigner-1.share --passphrase-file /run/passphrase
   cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 --state-later
+  cosigner share import --from horcrux /root/.horcrux --threshold 2 --state-later
 
 Delete the files once all cosigners have imported their shares.")]
 pub(in crate::cli) struct Args {
-    /// The share file (cosigner-N.share for cosigner N)
+    /// The share file (cosigner-N.share for cosigner N). With `--from`, a shard or a directory of
+    /// shards
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Sign only above this height, which the chain must not have reached yet. Required for a file
@@ -57,9 +61,9 @@ pub(in crate::cli) struct Args {
     state_height: Option<Height>,
     /// Import another signer's shard. Unless you use --state-later, first stop and disable that
     /// signer on all machines
-    #[arg(long, value_name = "PROGRAM", requires_all = ["chain_id", "threshold", "floor"])]
+    #[arg(long, value_name = "PROGRAM", requires_all = ["threshold", "floor"])]
     from: Option<Program>,
-    /// With `--from`, the chain that the key signs for
+    /// With `--from`, the chain that the key signs for [default: all shards in the directory]
     #[arg(long, value_name = "CHAIN", requires = "from", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// With `--from`, the threshold of the shards
@@ -81,17 +85,14 @@ pub(in crate::cli) struct Args {
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let watermark_from_flags = args.state_height.map(|height| Record::floor(height, now()));
-    // clap ensures that `--from` comes with `--chain-id` and `--threshold`.
-    if let (Some(Program::Horcrux), Some(chain), Some(threshold)) =
-        (args.from, &args.chain_id, args.threshold)
-    {
+    // clap ensures that `--from` comes with `--threshold`.
+    if let (Some(Program::Horcrux), Some(threshold)) = (args.from, args.threshold) {
         let watermark_from_flags =
             watermark_from_flags.or_else(|| args.state_later.then(|| Record::staged(now())));
-        let file = &args.file;
         let state_files = &args.state_files;
         return horcrux::Import {
-            file,
-            chain,
+            path: &args.file,
+            chain: args.chain_id.as_ref(),
             threshold,
             state_files,
             watermark_from_flags,
@@ -101,18 +102,23 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     }
 
     match RunningMember::from_home(home)? {
-        Some(running) => import_while_running(&running, args, watermark_from_flags),
-        None => import_while_stopped(home, args, watermark_from_flags),
+        Some(running) => import_while_running(home, &running, args, watermark_from_flags.as_ref()),
+        None => import_while_stopped(home, args, watermark_from_flags.as_ref()),
     }
 }
 
 /// The decrypted and validated contents of a share file.
 struct OpenedShareFile {
     head: ShareHead,
-    content: ShareContent,
     list: Cluster,
+    list_text: String,
+    shares: Vec<OpenedShare>,
+}
+
+struct OpenedShare {
     key: ClusterKey,
     share: KeyShare,
+    settings: String,
     /// The initial watermark. Files from `share export` have none.
     initial_watermark: Option<Record>,
 }
@@ -130,7 +136,7 @@ fn open(
     // prompt.
     check(&read_head(&file).map_err(refused)?)?;
     let passphrase = args.passphrase.read_existing()?;
-    let (head, mut content) = open_share(&file, &passphrase).map_err(refused)?;
+    let (head, contents) = open_share(&file, &passphrase).map_err(refused)?;
     check(&head)?;
 
     let inconsistent = |problem| {
@@ -140,142 +146,210 @@ fn open(
             args.file.display()
         ))
     };
-    let list = parse_cluster(&content.list, &args.file)?;
+    let list_text = contents.first().map(|first| first.list.clone()).unwrap_or_default();
+    let list = parse_cluster(&list_text, &args.file)?;
     if list.members_hash() != head.members || list.serial() != head.serial {
         return Err(inconsistent("its member list does not match its header"));
     }
-    let key = list.keys().get(&head.chain).cloned();
-    let key = key.ok_or_else(|| inconsistent("its member list does not include its chain"))?;
-    let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
-        .map_err(|_| inconsistent("its share is invalid"))?;
-    let initial_watermark = parse_watermark(&head, &key.public_key.id(), &content.floor)
-        .ok_or_else(|| inconsistent("its watermark does not match its chain and key"))?;
-
-    if let (Some(watermark_from_flags), Some(in_file)) = (
-        watermark_from_flags.and_then(Record::hrs),
-        initial_watermark.as_ref().and_then(Record::hrs),
-    ) && in_file > watermark_from_flags
-    {
-        return Err(Failure::refused(format!(
-            "--state-height is below the watermark in {} ({watermark_from_flags} is below {in_file}). Use a \
-             height that the chain has not reached",
+    if contents.len() > 1 && (watermark_from_flags.is_some() || args.rpc.urls()?.is_some()) {
+        return Err(Failure::usage(format!(
+            "{} has several keys, so --state-height and --rpc do not apply",
             args.file.display()
         )));
     }
 
-    network::warn_of_limits(&head.chain);
-    // A file from `share export` carries a cosigner's settings. Leave those unchanged, because they
-    // must match the settings of the other cosigners.
-    if initial_watermark.is_some() {
-        content.settings = with_required_settings(&content.settings, &head.chain);
+    let mut shares = Vec::with_capacity(contents.len());
+    for content in &contents {
+        // The header names the first chain, and each further one is named by its watermark.
+        let stored = Stored::from_bytes(&content.floor);
+        let chain = stored
+            .as_ref()
+            .filter(|_| !shares.is_empty())
+            .map_or(&head.chain, |stored| &stored.chain);
+        let key = list.keys().get(chain).cloned();
+        let key = key.ok_or_else(|| inconsistent("its member list does not include its chain"))?;
+        let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
+            .map_err(|_| inconsistent("its share is invalid"))?;
+
+        let is_for_key =
+            |stored: &Stored| stored.chain == key.chain && stored.key == key.public_key.id();
+        let initial_watermark = stored.filter(is_for_key).map(|stored| stored.record);
+        if initial_watermark.is_none() && (!content.floor.is_empty() || contents.len() > 1) {
+            return Err(inconsistent("its watermark does not match its chain and key"));
+        }
+        check_not_below_file(&args.file, watermark_from_flags, initial_watermark.as_ref())?;
+
+        network::warn_of_limits(&key.chain);
+        // A file from `share export` carries a cosigner's settings. Leave those unchanged, because
+        // they must match the settings of the other cosigners.
+        let mut settings = content.settings.clone();
+        if initial_watermark.is_some() {
+            settings = with_required_settings(&settings, &key.chain);
+        }
+        if let Some(urls) = args.rpc.urls()? {
+            settings = with_rpc(&settings, &key.chain, &urls);
+        }
+        shares.push(OpenedShare { key, share, settings, initial_watermark });
     }
-    if let Some(urls) = args.rpc.urls()? {
-        content.settings = with_rpc(&content.settings, &head.chain, &urls);
+    Ok(OpenedShareFile { head, list, list_text, shares })
+}
+
+fn check_not_below_file(
+    file: &Path,
+    given: Option<&Record>,
+    in_file: Option<&Record>,
+) -> Result<(), Failure> {
+    match given.and_then(Record::hrs).zip(in_file.and_then(Record::hrs)) {
+        Some((given, in_file)) if in_file > given => Err(Failure::refused(format!(
+            "--state-height is below the watermark in {} ({given} is below {in_file}). Use a height \
+             that the chain has not reached",
+            file.display()
+        ))),
+        _ => Ok(()),
     }
-    Ok(OpenedShareFile { head, content, list, key, share, initial_watermark })
 }
 
 fn import_while_running(
+    home: &Home,
     running: &RunningMember<'_>,
     args: &Args,
-    watermark_from_flags: Option<Record>,
+    watermark_from_flags: Option<&Record>,
 ) -> Result<Outcome, Failure> {
     let KnownMembers { me, cluster, .. } = &running.known;
     let file = args.file.display();
-    let OpenedShareFile { head, content, key, share, initial_watermark, .. } =
-        open(args, watermark_from_flags.as_ref(), |head| {
-            check_member(cluster, *me, head, &args.file)
-        })?;
+    let check = |head: &ShareHead| check_member(cluster, *me, head, &args.file);
+    let OpenedShareFile { head, shares, .. } = open(args, watermark_from_flags, check)?;
 
-    let chain = &head.chain;
-    let existing_key = cluster.keys().get(&head.chain);
-    let changes_threshold = existing_key.is_some_and(|existing_key| {
-        existing_key.public_key == key.public_key && existing_key.threshold != key.threshold
-    });
-    // A running cosigner cannot import a file from `share export`, which has no watermark, or a new
-    // split of an existing key with a different threshold.
-    let (Some(initial_watermark), Some(threshold), false) =
-        (initial_watermark, key.threshold, changes_threshold)
-    else {
-        return Err(Failure::refused(format!(
-            "{file} is for a key that the cluster already has. Stop this cosigner, then import the \
-             file"
-        )));
-    };
+    let mut imports = Vec::new();
+    for OpenedShare { key, share, settings, initial_watermark } in &shares {
+        let ClusterKey { chain, public_key, .. } = key;
+        let existing_key = cluster.keys().get(chain);
+        // A reshare may have changed the threshold since this file was imported.
+        let is_new_split = existing_key.is_some_and(|existing| {
+            existing.public_key == *public_key
+                && existing.threshold != key.threshold
+                && head.serial > cluster.serial()
+        });
+        // A running cosigner cannot import a file from `share export`, which has no watermark, or a
+        // new split of an existing key with a different threshold.
+        let (Some(in_file), Some(threshold), false) =
+            (initial_watermark, key.threshold, is_new_split)
+        else {
+            return Err(Failure::refused(format!(
+                "{file} is for a key that the cluster already has. Stop this cosigner, then import \
+                 the file"
+            )));
+        };
 
-    // I2: a file this old may predate a period in which the cluster served the chain and then
-    // removed it. Its watermark would then be stale.
-    if existing_key.is_none() && head.serial <= cluster.serial() {
-        return Err(Failure::refused(format!(
-            "{file} was created for membership version {}, but this home directory has version \
-             {}. Create the file again from the current cluster.toml",
-            head.serial,
-            cluster.serial()
-        )));
+        // I2: the state in a file this old may predate the time in which the cluster served the chain.
+        let first = watermark_from_flags.unwrap_or(in_file);
+        let was_dropped = existing_key.is_none()
+            && peek(&home.watermarks(), chain, &public_key.id())
+                .is_ok_and(|stored| was_used(&stored));
+        if was_dropped && !first.is_staged() && head.serial <= cluster.serial() {
+            return Err(Failure::refused(format!(
+                "{file} is older than this cosigner's member list, and the cluster has had the key of \
+                 chain {chain} before. Create the file again from the current cluster.toml"
+            )));
+        }
+
+        let past = Some(SigningHistory::from_record(first));
+        let shard = Shard::new(chain, *me, threshold.t(), public_key, share, past);
+        imports.push((
+            NewChainKey { chain, public_key, first: Some(first), tables: Some(settings) },
+            shard,
+        ));
     }
 
-    let initial_watermark = watermark_from_flags.unwrap_or(initial_watermark);
-    let public_key = &key.public_key;
-    let shard = Shard::new(
-        chain,
-        *me,
-        threshold.t(),
-        public_key,
-        &share,
-        Some(SigningHistory::from_record(&initial_watermark)),
-    );
-    let new = NewChainKey {
-        chain,
-        public_key,
-        first: Some(&initial_watermark),
-        tables: Some(&content.settings),
-    };
     let next_steps =
         "Now delete all copies of the share files, and run `cosigner backup` on each cosigner.\n";
-    report_import(running.submit(&new, shard)?, next_steps)
+    report_import(running.submit(imports)?, next_steps)
 }
 
 fn import_while_stopped(
     home: &Home,
     args: &Args,
-    watermark_from_flags: Option<Record>,
+    watermark_from_flags: Option<&Record>,
 ) -> Result<Outcome, Failure> {
     let locked = LockedHome::lock(home.root())?;
-    let check = |head: &ShareHead| {
-        check_member(&locked.list, locked.me, head, &args.file)?;
-        if locked.serves(&head.chain) {
-            Err(already_added(locked.root(), &head.chain))
-        } else {
-            Ok(())
-        }
-    };
-    let OpenedShareFile { head, content, list, key, share, initial_watermark } =
-        open(args, watermark_from_flags.as_ref(), check)?;
+    let check = |head: &ShareHead| check_member(&locked.list, locked.me, head, &args.file);
+    let mut file = open(args, watermark_from_flags, check)?;
 
-    // A single cosigner must not activate a staged key by itself.
-    if watermark_from_flags.is_some() && initial_watermark.as_ref().is_some_and(Record::is_staged) {
-        return Err(Failure::usage(
-            "this key is staged, so leave out --state-height. Pass the height to `cosigner begin` \
-             instead",
-        ));
+    // Check all shares before the first write.
+    for share in file.shares.iter().filter(|share| locked.serves(&share.key.chain)) {
+        let ClusterKey { chain, public_key, .. } = &share.key;
+        let first = watermark_from_flags.or(share.initial_watermark.as_ref());
+        let is_repeated = |stored: Stored| {
+            first.is_none_or(|first| {
+                SigningHistory::from_record(first).is_repeated_by(&stored.record)
+            })
+        };
+        // A file with a newer list is a new split of the key.
+        if file.head.serial > locked.list.serial()
+            || !peek(&home.watermarks(), chain, &public_key.id()).is_ok_and(is_repeated)
+        {
+            return Err(already_added(locked.root(), chain));
+        }
+    }
+    file.shares.retain(|share| !locked.serves(&share.key.chain));
+    for share in &file.shares {
+        plan(&locked, &file, share, watermark_from_flags)?;
+    }
+    drop(locked);
+    if file.shares.is_empty() {
+        return report_import((Outcome::Unchanged, Vec::new()), "");
     }
 
-    let floor = watermark_from_flags
-        .map(InitialWatermark::Given)
-        .or(initial_watermark.map(InitialWatermark::Initial))
-        .unwrap_or(InitialWatermark::Unknown);
-    let change = locked.plan(Addition {
-        chain: &head.chain,
-        list: &list,
-        list_text: &content.list,
-        settings: &content.settings,
+    // Each addition builds on the files that the previous one has written.
+    let mut text = String::new();
+    for share in &file.shares {
+        write_all(&[plan(&LockedHome::lock(home.root())?, &file, share, watermark_from_flags)?])?;
+        let ClusterKey { chain, public_key, .. } = &share.key;
+        let watermark =
+            describe_hrs(peek(&home.watermarks(), chain, &public_key.id())?.record.hrs());
+        text += &format!(
+            "Added chain {chain} with the share of cosigner {}: {watermark}\n",
+            file.head.member
+        );
+    }
+    Outcome::Changed.report(&format!(
+        "{text}Next:  cosigner config check --home {}\n\
+         Then start the cosigner, and delete the share file once it is running.\n\
+         If other cosigners do not have the chain yet, stop each in turn and import its share.\n",
+        home.root().display()
+    ))
+}
+
+fn plan<'h>(
+    locked: &'h LockedHome,
+    file: &OpenedShareFile,
+    OpenedShare { key, share, settings, initial_watermark }: &OpenedShare,
+    watermark_from_flags: Option<&Record>,
+) -> Result<Change<'h>, Failure> {
+    let floor = match (watermark_from_flags, initial_watermark) {
+        // A single cosigner must not activate a staged key by itself.
+        (Some(_), Some(in_file)) if in_file.is_staged() => {
+            return Err(Failure::usage(
+                "this key is staged, so leave out --state-height. Pass the height to `cosigner \
+                 begin` instead",
+            ));
+        }
+        (Some(given), _) => InitialWatermark::Given(given.clone()),
+        (None, Some(in_file)) => InitialWatermark::Initial(in_file.clone()),
+        (None, None) => InitialWatermark::Unknown,
+    };
+
+    let share =
+        KeyShare::from_bytes(share.algorithm(), &share.to_bytes()).map_err(Failure::refused)?;
+    let OpenedShareFile { list, list_text, .. } = file;
+    locked.plan(Addition {
+        chain: &key.chain,
+        list,
+        list_text,
+        settings,
         share: Some(share),
         floor,
-    })?;
-    write_all(&[change])?;
-
-    let watermark = peek(&home.watermarks(), &head.chain, &key.public_key.id())?.record.hrs();
-    Outcome::Changed.report(&report(home, &head, &describe_hrs(watermark)))
+    })
 }
 
 /// Checks that the file is meant for this cosigner and this cluster.
@@ -302,16 +376,6 @@ fn check_member(
     Ok(())
 }
 
-/// Parses the watermark of a share file. Returns `Some(None)` if the file has none, and `None` if
-/// it is invalid or belongs to another chain or key.
-fn parse_watermark(head: &ShareHead, key: &KeyId, bytes: &[u8]) -> Option<Option<Record>> {
-    if bytes.is_empty() {
-        return Some(None);
-    }
-    let stored = Stored::from_bytes(bytes)?;
-    (stored.chain == head.chain && stored.key == *key).then_some(Some(stored.record))
-}
-
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let file = files::open(path).map_err(Failure::could_not("read", path))?;
     let mut content = Vec::new();
@@ -319,15 +383,4 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let limit = u64::try_from(MAX_SHARE_FILE_BYTES).unwrap_or(u64::MAX).saturating_add(1);
     file.take(limit).read_to_end(&mut content).map_err(Failure::could_not("read", path))?;
     Ok(content)
-}
-
-fn report(home: &Home, head: &ShareHead, watermark: &str) -> String {
-    let ShareHead { member, chain, .. } = head;
-    format!(
-        "Added chain {chain} with the share of cosigner {member}: {watermark}\n\
-         Next:  cosigner config check --home {home}\n\
-         Then start the cosigner, and delete the share file once it is running.\n\
-         If other cosigners do not have the chain yet, stop each in turn and import its share.\n",
-        home = home.root().display()
-    )
 }

@@ -30,9 +30,9 @@ use crate::node::{Welcome, ask_for_welcomes};
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, name_members};
 
-/// How often the members are polled. Each member logs a machine that it refuses.
 type Welcomes = BTreeMap<MemberId, Welcome>;
 
+/// How often the members are polled. Each member logs a machine that it refuses.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often the command prints why members have not answered.

@@ -123,7 +123,7 @@ async fn control_socket_rejects_invalid_requests_and_tolerates_idle_clients() {
         "\"leader_transfer\"\n",
         "{\"leader_transfer\":{\"to\":2,\"by\":1}}\n",
         "{\"leader_transfer\":{\"to\":99}}\n",
-        "x".repeat(4096).as_str(),
+        "x".repeat(MAX_REQUEST_BYTES).as_str(),
     ] {
         let mut stream = connect(&home).await;
         let mut reply = String::new();

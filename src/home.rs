@@ -5,6 +5,7 @@ mod addition;
 mod approval;
 mod certificates;
 mod directory;
+mod dropped_chains;
 mod first_uses;
 mod history_files;
 mod incarnation_store;
@@ -25,6 +26,7 @@ pub use certificates::{
     render_certificates, use_next_certificate, write_certificates,
 };
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
+pub use dropped_chains::dropped_chain_warnings;
 pub use first_uses::{read_first_uses, write_first_use};
 pub use history_files::{read_histories, write_history};
 pub use incarnation_store::{

@@ -12,7 +12,7 @@ use crate::cli::{common::network, common::variables};
 use crate::config::{KeySource, Settings};
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
-    check_without_lock, load,
+    check_without_lock, dropped_chain_warnings, load,
 };
 use crate::node::NodeError;
 use crate::privval::Version;
@@ -50,7 +50,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         Err(LoadError::Home(HomeError::InUse { .. })) => {
             let settings = home.settings(&overrides)?;
             check_without_lock(home, &settings)?;
-            warn_of_settings(&settings);
+            warn_of_settings(home, &settings);
             return crate::cli::print(&summary_while_running(home));
         }
         other => other?,
@@ -58,7 +58,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     check_disk_of(&loaded)?;
     crate::cli::warn(&variables::unknown_variable_warnings(&loaded.settings));
-    warn_of_settings(&loaded.settings);
+    warn_of_settings(home, &loaded.settings);
 
     if let Some(node) = &loaded.settings.node {
         try_listen("[node] listen", node.listen)?;
@@ -83,7 +83,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 }
 
-fn warn_of_settings(settings: &Settings) {
+fn warn_of_settings(home: &Home, settings: &Settings) {
+    crate::cli::warn(&dropped_chain_warnings(home, settings));
     let addresses = settings.validators.iter().filter_map(|validator| {
         Some(format!("the node address {} {}", validator.address, validator.address.warning()?))
     });

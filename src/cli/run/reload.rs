@@ -4,10 +4,13 @@ use std::time::{Duration, Instant};
 
 use crate::call::CallError;
 use crate::cli::Outcome;
+use crate::cli::common::prompt::is_confirmed;
 use crate::cli::common::running::{across_restarts, request_failure};
-use crate::cli::common::script::keeps_waiting;
+use crate::cli::common::script::{is_interactive, keeps_waiting};
+use crate::cli::warn;
 use crate::cli::{Failure, note, replace_control_chars};
-use crate::home::Home;
+use crate::config::Overrides;
+use crate::home::{Home, dropped_chain_warnings};
 use crate::node::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
 
 /// How long the command waits. This is less than the 90 s that `systemctl reload` allows.
@@ -24,6 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A reload also rereads the addresses in cluster.toml, and identity.json, certificate.key and the
 /// `[service]` certificate. SIGHUP and `systemctl reload cosigner` trigger the same reload.
 ///
+/// A chain that is missing from the file is handed over. The command names it, and asks first on a
+/// terminal.
+///
 /// To avoid missed votes, a cosigner waits until the others can sign without it. Cosigners that are
 /// reloaded at the same time take turns.
 #[derive(Debug, clap::Args)]
@@ -33,7 +39,7 @@ Examples:
   cosigner reload --force                     do not wait for the other cosigners
 
 Exit codes: 0 applied; 1 not applied yet, or the cosigner is not running; 2 rejected, and the \
-previous configuration is still active.")]
+previous configuration is still active; 3 you answered no.")]
 pub(in crate::cli) struct Args {
     /// Restart even if the other cosigners cannot sign in the meantime
     #[arg(long)]
@@ -41,6 +47,17 @@ pub(in crate::cli) struct Args {
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
+    // The cosigner reports invalid settings itself.
+    let settings = home.settings(&Overrides::default());
+    let dropped =
+        settings.map(|settings| dropped_chain_warnings(home, &settings)).unwrap_or_default();
+    warn(&dropped);
+    if !dropped.is_empty() && is_interactive() && !is_confirmed("Stop signing for these chains?")? {
+        return Err(Failure::refused(
+            "nothing was reloaded. Restore cosigner.toml before the next start",
+        ));
+    }
+
     let changed = reload(home, if args.force { Reload::Forced } else { Reload::Asked })?;
     Outcome::from_changed(changed).report(if changed {
         "applied\n"

@@ -142,6 +142,7 @@ impl Reloader {
             }
             Ok(Some(changes)) => {
                 info!(changed = %changes.names(), "reload: this cosigner will restart");
+                changes.warnings.iter().for_each(|warning| warn!("reload: {warning}"));
                 let what = format!("changed: {}", changes.names());
                 let chains =
                     if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };

@@ -10,7 +10,7 @@ use super::origin::{Origin, SettingsText, check_binary};
 use super::stamps::{FileStamps, stamps};
 use crate::call::CallError;
 use crate::config::{KeysSecret, Overrides, Settings, without_chain};
-use crate::home::{Home, check_without_lock, read_keys_secret};
+use crate::home::{Home, check_without_lock, dropped_chain_warnings, read_keys_secret};
 use crate::node::listen;
 use crate::service::Identity;
 use crate::types::{ChainId, Cluster};
@@ -29,6 +29,8 @@ pub(super) struct Changes {
     /// The chains that are served after the reload.
     pub(super) chains: BTreeSet<ChainId>,
     names: Vec<String>,
+    /// One for each chain that the reload hands over.
+    pub(super) warnings: Vec<String>,
 }
 
 impl Changes {
@@ -97,8 +99,9 @@ impl ActiveConfig {
         check_keys(home, &current, (&next, &next_text), failing_keys)
             .map_err(CallError::Rejected)?;
 
+        let warnings = dropped_chain_warnings(home, &next);
         let chains = next.chains.into_iter().map(|chain| chain.id).collect();
-        Ok(Some(Changes { text: next_text, chains, names }))
+        Ok(Some(Changes { text: next_text, chains, names, warnings }))
     }
 }
 

@@ -4,6 +4,7 @@ use zeroize::Zeroizing;
 
 use crate::cli::Failure;
 use crate::cli::Outcome;
+use crate::cli::keys::share::passphrase::warn_of_lookalikes;
 use crate::config::{KeysSecret, NodeSettings, Overrides};
 use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use crate::keystore::{SecretKind, StoredKeys, remove_spare};
@@ -109,6 +110,9 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<Outco
 
     let secret = read_new_secret(source)?;
     let is_passphrase = args.passphrase || *source == KeysSecret::Prompt;
+    if is_passphrase && let Ok(passphrase) = str::from_utf8(&secret) {
+        warn_of_lookalikes(passphrase);
+    }
     let kind = if is_passphrase { SecretKind::Passphrase } else { SecretKind::Random };
     keystore.rewrite(Some((&secret, kind)))?;
 

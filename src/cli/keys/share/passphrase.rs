@@ -3,6 +3,7 @@
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use unicode_normalization::is_nfc;
 use zeroize::Zeroizing;
 
 use crate::access::exposed;
@@ -37,6 +38,7 @@ impl PassphraseArgs {
         };
 
         check_passphrase(&passphrase).map_err(Failure::usage)?;
+        warn_of_lookalikes(&passphrase);
         Ok(passphrase)
     }
 
@@ -46,6 +48,21 @@ impl PassphraseArgs {
             Some(path) => read_passphrase_file(path),
             None => prompt_passphrase("Passphrase for the file: "),
         }
+    }
+}
+
+/// Warns of a new passphrase that an operator would later type with other bytes. The bytes are never
+/// changed, because existing files and earlier releases use them as they are.
+pub(in crate::cli) fn warn_of_lookalikes(passphrase: &str) {
+    let problems = [
+        (passphrase.trim() != passphrase, "starts or ends with whitespace"),
+        (!is_nfc(passphrase), "is not in Unicode NFC, as when an accent is a separate character"),
+    ];
+    for (_, problem) in problems.iter().filter(|(applies, _)| *applies) {
+        crate::cli::note(format_args!(
+            "warning: the passphrase {problem}. It is used exactly as given, so one that only looks \
+             the same will not work"
+        ));
     }
 }
 

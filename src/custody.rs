@@ -46,7 +46,7 @@ pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
-pub use repeat::{FirstUse, Form, RepeatError, check_repeat, is_spent};
+pub use repeat::{FirstUse, Form, RepeatError, StopProgress, check_repeat, is_spent};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 

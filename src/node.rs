@@ -11,8 +11,8 @@
 //!
 //! The parts are layered, and each uses only those before it: `runtime` (threads), `control` (the
 //! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`,
-//! `proposals`, `status`, `server`, and `start`, which puts them together. `tests/project/layers.rs` checks the
-//! order.
+//! `keepers`, `status`, `server`, and `start`, which puts them together. `tests/project/layers.rs`
+//! checks the order.
 
 mod chain_check;
 mod chains;
@@ -24,7 +24,6 @@ mod key_state;
 mod lifecycle;
 mod listen;
 mod membership;
-mod proposals;
 mod runtime;
 mod server;
 mod service;

@@ -42,16 +42,24 @@ pub struct BeginReply {
     has_begun: bool,
     /// The last signature that it knows of.
     last_known: Option<Hrs>,
+    /// When it last handed the key over or activated it. Earlier releases do not report this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    handover_epoch: Option<u64>,
 }
 
 impl BeginReply {
+    /// The reply as earlier releases can read it.
+    pub fn without_epoch(self) -> Self {
+        Self { handover_epoch: None, ..self }
+    }
+
     /// The decoded watermark, if the peer is signing.
     fn stored(&self) -> Option<Stored> {
         Stored::from_bytes(&self.signs.as_ref()?.0)
     }
 
     fn is_activated_after(&self, own: &Record) -> bool {
-        self.stored().is_some_and(|peer| peer.record.epochs().handover > own.epochs().handover)
+        self.signs.is_some() && self.handover_epoch > Some(own.epochs().handover.0)
     }
 }
 
@@ -183,6 +191,7 @@ impl BeginReplies {
         let handed_over = own.filter(|own| own.state() == KeyState::HandedOver);
         let stale = self.members(|reply| {
             reply.last_known >= Some(last.hrs)
+                && reply.handover_epoch.is_some()
                 && handed_over.is_some_and(|own| !reply.is_activated_after(own))
         });
         self.supporters(last).iter().filter(|member| !stale.contains(member)).count()
@@ -370,6 +379,7 @@ impl ApprovedStates {
         let last_known = last_known(Some(&own));
         let signs = is_ready_to_sign && has_begun;
         let approved = self.0.get(chain).filter(|approval| signs || !approval.is_used);
+        let handover_epoch = Some(own.epochs().handover.0);
         let stored = Stored { chain: chain.clone(), key, seq: 0, record: own };
 
         BeginReply {
@@ -377,6 +387,7 @@ impl ApprovedStates {
             signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes),
             has_begun,
             last_known,
+            handover_epoch,
         }
     }
 
@@ -441,6 +452,7 @@ mod tests {
     fn replies<const N: usize>(approved: [LastSigned; N]) -> BeginReplies {
         let reply = |(id, last)| {
             let response = BeginReply {
+                handover_epoch: None,
                 approved: Some(last),
                 signs: None,
                 has_begun: false,

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::{Mutex, PoisonError};
 
 use super::Home;
 use crate::custody::{FirstUse, Form};
@@ -31,13 +32,20 @@ pub fn read_first_uses(home: &Home, chain: &ChainId, key: &KeyId) -> Vec<FirstUs
     Form::ALL.into_iter().filter_map(read).collect()
 }
 
-/// Does nothing if the form has been used before.
+/// Does nothing, and returns `false`, if the form has been used before.
 pub fn write_first_use(
     home: &Home,
     chain: &ChainId,
     key: &KeyId,
     first: &FirstUse,
-) -> io::Result<()> {
+) -> io::Result<bool> {
+    // A command on all cosigners at once arrives here several times.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
+
     let path = path(home, chain, key, first.form);
-    if path.exists() { Ok(()) } else { replace_private(&path, &serde_json::to_vec(first)?) }
+    if path.exists() {
+        return Ok(false);
+    }
+    replace_private(&path, &serde_json::to_vec(first)?).map(|()| true)
 }

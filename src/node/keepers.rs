@@ -2,6 +2,8 @@
 //!
 //! Each *keeper* owns one kind of change, and handles the operator's commands for it.
 
+mod proposals;
+
 use std::sync::Arc;
 
 use crate::node::chain_check::ChainChecker;

@@ -117,6 +117,15 @@ mod rollback {
     pub mod recovery_state;
 }
 
+/// The contract for scripts (`docs/scripts.md`).
+mod scripts {
+    pub mod at_once;
+    pub mod files;
+    pub mod many_keys;
+    pub mod one_home;
+    pub mod repeats;
+}
+
 /// Signing, failover and conflicting requests.
 mod signing {
     pub mod beside;

@@ -20,7 +20,6 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "key_state",
             "membership",
             "keepers",
-            "proposals",
             "status",
             "server",
             "signals",

@@ -40,6 +40,8 @@ struct Conditions {
     suspension: BTreeMap<String, Enforcement>,
     /// Resuming after a planned stop.
     planned_stop: BTreeMap<String, Enforcement>,
+    /// Repeating `begin` or `resume` after a later stop.
+    repeat: BTreeMap<String, Enforcement>,
     outside: Vec<UnmodelledGuards>,
 }
 
@@ -79,6 +81,7 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.unexplained,
         &list.suspension,
         &list.planned_stop,
+        &list.repeat,
     ];
     for (condition, enforcement) in models.into_iter().flatten() {
         match enforcement {

@@ -114,12 +114,18 @@ impl World {
         let Some(mut height) = is_careless.then_some(STALE_HEIGHT).or(agreed) else { return };
 
         let mut approve = |height| {
-            process.approved.approve(chain(), last_signed_at(height), own.record.as_ref(), &replies)
+            process.approved.approve(
+                chain(),
+                last_signed_at(height),
+                own.record.as_ref(),
+                &replies,
+                own.threshold.unwrap().t(),
+            )
         };
         let mut approved = approve(height);
         // The refusal asks for a height that the chain has not reached. The manual allows that only
         // after the old signer has stopped.
-        if matches!(approved, Err(StaleStateError::Signed(_)))
+        if matches!(approved, Err(StaleStateError::Signed(_) | StaleStateError::OwnExport))
             && self.old_signer.last_height.is_some()
         {
             (height, self.old_signer.raised_height) = (above_chain, Some(above_chain));
@@ -170,7 +176,7 @@ impl World {
             .then_some(reply)
     }
 
-    /// Mirrors `BeginKeeper::answer`.
+    /// Mirrors `BeginKeeper::own_reply`.
     fn own_reply(&self, pid: Pid) -> Option<BeginReply> {
         let own = self.current_chain(pid)?;
         let approved = &self.processes[&pid].approved;
@@ -181,7 +187,12 @@ impl World {
     fn begin_or_follow(&mut self, pid: Pid, own: &ChainSnapshot, replies: &BeginReplies) {
         let peer_records = replies.records(chain(), &self.initial_key.key.id);
         let needed = own.threshold.unwrap().t();
-        let input = match self.processes[&pid].approved.agreed(chain(), replies, needed) {
+        let input = match self.processes[&pid].approved.agreed(
+            chain(),
+            own.record.as_ref(),
+            replies,
+            needed,
+        ) {
             Some(last) => Input::Begin(chain().clone(), last, peer_records),
             None => Input::Follow(chain().clone(), peer_records),
         };

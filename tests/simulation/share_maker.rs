@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use cosigner::call::CallError;
 use cosigner::custody::{Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault};
 use cosigner::key_share::KeyShare;
 use cosigner::signing::{Input, Snapshot};
@@ -49,14 +50,14 @@ pub fn share_maker(
 }
 
 impl Peers for OtherMembers {
-    async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
+    async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, CallError> {
         let pid = self.pid;
         let call = call.clone();
         self.handle.ask(move |world, promise| world.call(pid, to, call, promise)).await
     }
 }
 
-type ReplyPromise = Promise<Result<CallReply, String>>;
+type ReplyPromise = Promise<Result<CallReply, CallError>>;
 
 impl World {
     /// The working link from a process to a member, and that member's side of it.
@@ -81,13 +82,13 @@ impl World {
 
     fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: ReplyPromise) {
         let Some((conn, side)) = self.link_to(pid, to) else {
-            return self.resolve_after(MS, promise, Err("cannot be reached".to_owned()));
+            return self.resolve_after(MS, promise, Err(CallError::failed("cannot be reached")));
         };
 
         let process = &self.processes[&pid];
         let from = process.member;
         let snapshot = process.engine.snapshot();
-        let timed_out = Err("has not answered in time".to_owned());
+        let timed_out = Err(CallError::failed("has not answered in time"));
         self.resolve_after(CALL_TIMEOUT, promise.clone(), timed_out);
 
         self.send_out_of_band(conn, side, move |world| {
@@ -124,7 +125,7 @@ impl World {
 }
 
 impl Vault for HomeVault {
-    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, String> {
+    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
         let is_proven = self.status().await.recovery.is_none();
         let has_chain_loaded = self.has_chain_loaded;
         self.with_home(move |home| {
@@ -143,7 +144,7 @@ impl Vault for HomeVault {
         .await
     }
 
-    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, String> {
+    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
         let no_share = || "has no share of this key".to_owned();
         self.with_home(move |home| home.keys.share(&public.0).ok_or_else(no_share)).await
     }
@@ -153,7 +154,7 @@ impl Vault for HomeVault {
         key: ClusterKey,
         share: KeyShare,
         _: cosigner::custody::SigningHistory,
-    ) -> Result<Generation, String> {
+    ) -> Result<Generation, CallError> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }
 
@@ -162,15 +163,19 @@ impl Vault for HomeVault {
         key: ClusterKey,
         generation: Generation,
         serial: u64,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, CallError> {
         self.change(move |home| home.keys.activate(key, generation, serial)).await.map(|()| None)
     }
 
-    async fn forget(&self, _: &ChainId, generation: Generation) -> Result<Option<String>, String> {
+    async fn forget(
+        &self,
+        _: &ChainId,
+        generation: Generation,
+    ) -> Result<Option<String>, CallError> {
         self.change(move |home| home.keys.forget_previous(generation)).await.map(|()| None)
     }
 
-    async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
+    async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
         let stored = if self.has_chain_loaded {
             Some(self.wait_for_watermark(0).await?)
         } else {
@@ -184,7 +189,7 @@ impl Vault for HomeVault {
         _: &ChainId,
         records: Vec<Bytes>,
         min_generation: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), CallError> {
         let reported: Vec<Stored> =
             records.iter().filter_map(|stored| Stored::from_bytes(&stored.0)).collect();
         let own = self.with_home(|home| Ok(home.watermark())).await?;
@@ -194,7 +199,7 @@ impl Vault for HomeVault {
         records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
         let known = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
         if reported.iter().any(|stored| is_too_far_ahead(&stored.record, known, now)) {
-            return Err("was told of a height that is too far above its own".to_owned());
+            return Err(CallError::failed("was told of a height that is too far above its own"));
         }
 
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
@@ -208,7 +213,7 @@ impl Vault for HomeVault {
         self.wait_for_watermark(min_generation).await.map(drop)
     }
 
-    async fn settle(&self, _: &ChainId) -> Result<(), String> {
+    async fn settle(&self, _: &ChainId) -> Result<(), CallError> {
         self.change(|home| {
             home.keys.unsettled = None;
             Ok(())
@@ -238,14 +243,14 @@ impl HomeVault {
     async fn with_home<T: Send + 'static>(
         &self,
         action: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, CallError> {
         let pid = self.pid;
         self.handle
             .with(move |world| {
                 let home = world.seats[world.processes[&pid].seat].home;
                 let result = action(&mut world.homes[home]);
                 world.check_disk(home);
-                result
+                result.map_err(CallError::Failed)
             })
             .await
     }
@@ -254,7 +259,7 @@ impl HomeVault {
     async fn change<T: Send + 'static>(
         &self,
         change: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> Result<T, CallError> {
         let pid = self.pid;
         let count = move |world: &mut World| {
             let home = world.seats[world.processes[&pid].seat].home;
@@ -289,7 +294,7 @@ impl HomeVault {
     }
 
     /// Waits until everything that the engine has agreed to is durable in the watermark file.
-    async fn wait_for_watermark(&self, min_generation: u32) -> Result<Stored, String> {
+    async fn wait_for_watermark(&self, min_generation: u32) -> Result<Stored, CallError> {
         let promised = self.status().await.chains.remove(chain());
         let (highest, ceiling) =
             promised.map_or((None, None), |snapshot| (snapshot.watermark, snapshot.ceiling));
@@ -306,6 +311,6 @@ impl HomeVault {
             }
             self.handle.sleep(5 * MS).await;
         }
-        Err("has not written its watermark in time".to_owned())
+        Err(CallError::failed("has not written its watermark in time"))
     }
 }

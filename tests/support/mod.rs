@@ -40,6 +40,7 @@ pub mod relay;
 pub mod rig;
 pub mod rng;
 pub mod rpc;
+pub mod script;
 pub mod second_chain;
 pub mod secret;
 pub mod service;

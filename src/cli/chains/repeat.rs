@@ -1,15 +1,22 @@
 //! Applies `custody::repeat` to a `begin` or `resume` that names no state.
 
-use super::chain::proposal::{POLL_INTERVAL, reports};
+use std::time::Duration;
+
+use super::chain::proposal::reports;
 use crate::cli::Failure;
 use crate::cli::common::approval::ask_operator;
 use crate::cli::common::rpc::{ChainRpc, run_requests};
-use crate::cli::common::script::is_interactive;
+use crate::cli::common::running::ask;
+use crate::cli::common::script::{is_interactive, is_overdue};
 use crate::cli::common::values::{now, parse_height};
-use crate::custody::{FirstUse, Form, RepeatError, check_repeat};
-use crate::home::{Home, write_first_use};
+use crate::custody::{FirstUse, Form, HolderReports, RepeatError, StopProgress, check_repeat};
+use crate::home::Home;
+use crate::node::control::{RecordFirstUse, ReportChain};
 use crate::types::{ChainId, Height, KeyId, PublicKey};
-use crate::watermark::{KeyState, peek};
+use crate::watermark::peek;
+
+/// How often a waiting command looks at the other cosigners.
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct RepeatArgs {
@@ -24,7 +31,8 @@ pub(in crate::cli) struct Occasion<'a> {
     home: &'a Home,
     chain: &'a ChainId,
     key: KeyId,
-    /// `None` if the command names a state.
+    /// The reports when the command started. `None` if it names a state.
+    start: Option<(Form, HolderReports)>,
     first_use: Option<FirstUse>,
 }
 
@@ -36,7 +44,7 @@ impl RepeatArgs {
         (chain, key): (&'a ChainId, &PublicKey),
         form: Option<Form>,
     ) -> Result<Occasion<'a>, Failure> {
-        let mut occasion = Occasion { home, chain, key: key.id(), first_use: None };
+        let mut occasion = Occasion { home, chain, key: key.id(), start: None, first_use: None };
         let Some(form) = form else {
             let needless = Failure::usage("--stopped-at applies only without a state or height");
             return if self.stopped_at.is_some() { Err(needless) } else { Ok(occasion) };
@@ -55,42 +63,72 @@ impl RepeatArgs {
             Err(error @ RepeatError::TooFewAnswers) => return Err(Failure::failed(refusal(error))),
             Err(error) => return Err(Failure::refused(refusal(error))),
         }
-        Ok(occasion)
+        Ok(Occasion { start: Some((form, holders)), ..occasion })
     }
 }
 
 impl Occasion<'_> {
     /// Call this before the command takes effect, and also if its goal already holds.
     pub(in crate::cli) fn record(&self) -> Result<(), Failure> {
-        let Some(first_use) = &self.first_use else { return Ok(()) };
-        write_first_use(self.home, self.chain, &self.key, first_use)
-            .map_err(Failure::could_not("write to", &self.home.state()))
+        let Some(first_use) = self.first_use else { return Ok(()) };
+        ask(self.home, &RecordFirstUse(self.chain.clone(), first_use)).map(drop)
     }
 
-    /// Waits for blocks without the validator's vote. Returns `None` if the key starts signing here
-    /// meanwhile, because the same command on other cosigners was faster.
+    /// Waits for blocks without the validator's vote. Returns `None` if the same command on other
+    /// cosigners was faster, and fails if another stop has begun meanwhile.
     pub(in crate::cli) fn wait_until_unused(
         &self,
         rpc: &ChainRpc,
     ) -> Result<Option<Height>, Failure> {
-        let is_signing = || {
+        let is_active = || {
             let stored = peek(&self.home.watermarks(), self.chain, &self.key);
-            stored.is_ok_and(|stored| stored.record.state() == KeyState::Active)
+            stored.is_ok_and(|stored| stored.record.state().is_active())
         };
-        let was_signing = is_signing();
-        let has_started = || !was_signing && is_signing();
-        let until_started = async {
-            while !has_started() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+        let was_active = is_active();
+        let progress = async || match self.progress().await? {
+            StopProgress::Same if !was_active && is_active() => Ok(StopProgress::Lifted),
+            progress => Ok::<_, Failure>(progress),
         };
 
-        let height = run_requests(async {
-            tokio::select! {
-                height = rpc.wait_until_unused() => height.map(Some),
-                () = until_started => Ok(None),
+        let until_overtaken = async {
+            while !is_overdue() {
+                match progress().await {
+                    // The cosigner may be restarting.
+                    Ok(StopProgress::Same) | Err(_) => tokio::time::sleep(WATCH_INTERVAL).await,
+                    Ok(progress) => return Ok((None, progress)),
+                }
             }
-        });
-        if has_started() { self.record().map(|()| None) } else { height }
+            Err(Failure::failed(
+                "--wait has passed before the chain showed that no other signer is voting. Nothing \
+                 was changed",
+            ))
+        };
+        let (height, progress) = run_requests(async {
+            tokio::select! {
+                height = rpc.wait_until_unused() => Ok((Some(height?), progress().await?)),
+                overtaken = until_overtaken => overtaken,
+            }
+        })?;
+
+        match progress {
+            StopProgress::Same => Ok(height),
+            StopProgress::TakenBack(signed) if !is_active() => {
+                Height::new(signed).map(Some).map_err(Failure::failed)
+            }
+            StopProgress::Lifted | StopProgress::TakenBack(_) => self.record().map(|()| None),
+            StopProgress::Replaced(stop) => Err(Failure::refused(format!(
+                "chain {} is now {stop}, which it was not when this command started. Nothing was \
+                 changed",
+                self.chain
+            ))),
+        }
+    }
+
+    async fn progress(&self) -> Result<StopProgress, Failure> {
+        let Some((form, before)) = &self.start else { return Ok(StopProgress::Same) };
+        let (home, chain) = (self.home.clone(), self.chain.clone());
+        let now = tokio::task::spawn_blocking(move || ask(&home, &ReportChain(chain)));
+        let now = now.await.map_err(Failure::failed)??.holders;
+        Ok(StopProgress::between(before, &now, *form))
     }
 }

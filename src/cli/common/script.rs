@@ -163,6 +163,11 @@ pub(in crate::cli) fn keeps_waiting(by_default: bool) -> bool {
     options().deadline.map_or(by_default && !is_json(), |deadline| Instant::now() < deadline)
 }
 
+/// Whether the time of `--wait` has passed.
+pub(in crate::cli) fn is_overdue() -> bool {
+    options().deadline.is_some_and(|deadline| Instant::now() >= deadline)
+}
+
 /// Polls until `is_done`, for as long as `--wait` allows and at least for `minimum`. A runtime
 /// failure counts as not done, because a cosigner may be restarting.
 pub(in crate::cli) fn wait_for(

@@ -2,7 +2,9 @@
 
 use crate::cli::Failure;
 use crate::cli::Outcome;
+use crate::cli::chains::chain::proposal::POLL_INTERVAL;
 use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
+use crate::cli::common::script::keeps_waiting;
 use crate::config::Overrides;
 use crate::home::Home;
 use crate::node::control::{LeaderAddress, Leadership, TransferLeadership};
@@ -79,8 +81,7 @@ fn describe_leader(status: &Status) -> Result<String, Failure> {
 }
 
 fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Failure> {
-    let me = home.settings(&Overrides::default())?.node.map(|node| node.id.get());
-    if me.is_none() {
+    if home.settings(&Overrides::default())?.node.is_none() {
         return Err(Failure::usage(
             "this is a standalone signer, so there is no leadership to transfer",
         ));
@@ -88,7 +89,17 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Fail
 
     let to = to.map(MemberId::get);
     let hint = "Run `cosigner leader` to see the current leader";
-    let reply = ask_with_hint(home, &TransferLeadership { to }, hint)?;
+    let request = || ask_with_hint(home, &TransferLeadership { to }, hint);
+    let is_for_the_leader = |reply: &Leadership| {
+        matches!(reply, Leadership::NotLeader { leader, .. }
+            if leader.as_ref().is_none_or(|leader| to.is_some_and(|to| to != leader.member)))
+    };
+    let mut reply = request()?;
+    while is_for_the_leader(&reply) && keeps_waiting(false) {
+        std::thread::sleep(POLL_INTERVAL);
+        reply = request()?;
+    }
+
     match reply {
         Leadership::NotLeader { leader: Some(LeaderAddress { member, .. }), .. }
             if to.is_none_or(|to| to == member) =>
@@ -98,9 +109,7 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Fail
                 format!("cosigner {member} is the leader, so there is nothing to transfer"),
             ))
         }
-        Leadership::Leads { member, .. } if to == Some(member) && to == me => {
-            Ok((Outcome::Unchanged, outcome(reply, to)?))
-        }
+        Leadership::Leads { was_leader: true, .. } => Ok((Outcome::Unchanged, outcome(reply, to)?)),
         reply => Ok((Outcome::Changed, outcome(reply, to)?)),
     }
 }
@@ -115,7 +124,7 @@ fn no_leader(me: u16) -> Failure {
 
 fn outcome(reply: Leadership, to: Option<u16>) -> Result<String, Failure> {
     match reply {
-        Leadership::Leads { member, term } => {
+        Leadership::Leads { member, term, .. } => {
             let message = format!("cosigner {member} is now the leader (term {term})");
             Ok(match to.filter(|to| *to != member) {
                 Some(to) => {
@@ -147,7 +156,7 @@ mod tests {
 
     #[test]
     fn leader_transfer_reports_the_new_leader_even_if_not_the_target() {
-        let leads = || Leadership::Leads { member: 2, term: 7 };
+        let leads = || Leadership::Leads { member: 2, term: 7, was_leader: false };
         assert_eq!(outcome(leads(), None).unwrap(), "cosigner 2 is now the leader (term 7)");
         assert_eq!(outcome(leads(), Some(2)).unwrap(), "cosigner 2 is now the leader (term 7)");
         let other = outcome(leads(), Some(3)).unwrap();

@@ -124,7 +124,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             if past == Some(SigningHistory::Staged) && !is_covered(SigningHistory::Staged).await? {
                 return Err(CustodyError::NotStaged(chain));
             }
-            if past != Some(SigningHistory::Staged) {
+            if !matches!(past, Some(SigningHistory::Staged | SigningHistory::Nothing)) {
                 progress(EARLIER_STATE_WARNING.to_owned());
             }
             return Ok(key.clone());

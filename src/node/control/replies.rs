@@ -21,6 +21,9 @@ pub enum Leadership {
     Leads {
         member: u16,
         term: u64,
+        /// It was the leader before the request, too.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        was_leader: bool,
     },
     NotLeader {
         me: u16,

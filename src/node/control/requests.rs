@@ -10,6 +10,7 @@ use super::replies::{
     ShareProgress, Withdrawal,
 };
 use crate::call::call;
+use crate::custody::FirstUse;
 use crate::custody::{ChainProposal, Change, LastSigned, Pending, Shard};
 use crate::home::MemberChange;
 use crate::protocol::Certificates;
@@ -136,6 +137,10 @@ call!(Resume: "resume" => KeyReports: "keys");
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReportChain(pub ChainId);
 call!(ReportChain: "chain.report" => ChainReports: "chain.reports");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RecordFirstUse(pub ChainId, pub FirstUse);
+call!(RecordFirstUse: "record_first_use" => Changed: "recorded");
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ApproveAction(pub ChainProposal);

@@ -61,6 +61,11 @@ const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(in crate::node) struct HasBegun(ChainId);
 peer_call!(HasBegun: "has_begun" => BeginReply, PEER_TIMEOUT);
 
+/// Like [`HasBegun`], but the reply includes the epoch, which earlier releases would reject.
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct HasBegunSince(ChainId);
+peer_call!(HasBegunSince: "has_begun_since" => BeginReply, PEER_TIMEOUT);
+
 pub(in crate::node) struct BeginKeeper {
     me: MemberId,
     keys: BTreeMap<ChainId, KeyId>,
@@ -293,6 +298,13 @@ impl BeginKeeper {
         &self,
         HasBegun(chain): HasBegun,
     ) -> Result<BeginReply, CallError> {
+        self.has_begun_since(HasBegunSince(chain)).await.map(BeginReply::without_epoch)
+    }
+
+    pub(in crate::node) async fn has_begun_since(
+        &self,
+        HasBegunSince(chain): HasBegunSince,
+    ) -> Result<BeginReply, CallError> {
         self.own_reply(&chain).await.ok_or(CallError::NotReady)
     }
 
@@ -522,6 +534,16 @@ impl BeginKeeper {
     /// Asks the other holders of the chain's key for their progress. Omits holders that do not
     /// answer.
     async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
-        BeginReplies(self.peers.ask_all(own.holders.clone(), &HasBegun(chain.clone())).await)
+        let ask = async |member: MemberId| {
+            let reply = match self.peers.ask(member, &HasBegunSince(chain.clone())).await {
+                Err(CallError::Unsupported) => {
+                    self.peers.ask(member, &HasBegun(chain.clone())).await
+                }
+                reply => reply,
+            };
+            Some((member, reply.ok()?))
+        };
+        let others: Vec<_> = own.holders.iter().copied().filter(|id| *id != self.me).collect();
+        BeginReplies(join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect())
     }
 }

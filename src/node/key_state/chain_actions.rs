@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::call::CallError;
+use crate::custody::FirstUse;
 use crate::custody::{
     Action, Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, Pending,
 };
@@ -59,6 +60,10 @@ peer_call!(ApplyProposal: "apply_proposal" => bool, APPLY_TIMEOUT);
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct RemoveHere(ChainId);
 peer_call!(RemoveHere: "remove_chain" => Result<(), String>, APPLY_TIMEOUT);
+
+#[derive(Serialize, Deserialize)]
+pub(in crate::node) struct StoreFirstUse(ChainId, FirstUse);
+peer_call!(StoreFirstUse: "store_first_use" => bool, REPORT_TIMEOUT);
 
 pub(in crate::node) struct ChainActions {
     me: MemberId,

@@ -67,6 +67,7 @@ pub(in crate::node) struct Reloader {
     turn: Arc<Turn>,
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
+    is_restarting: watch::Sender<bool>,
 }
 
 impl Reloader {
@@ -80,6 +81,7 @@ impl Reloader {
             members,
             turn: Arc::default(),
             failing_keys: watch::Sender::default(),
+            is_restarting: watch::Sender::default(),
         }
     }
 
@@ -101,6 +103,11 @@ impl Reloader {
 
     pub(in crate::node) fn is_pending(&self) -> bool {
         matches!(*self.state.borrow(), State::Pending { .. })
+    }
+
+    /// Whether this process is shutting down in order to restart.
+    pub(in crate::node) fn is_restarting(&self) -> bool {
+        *self.is_restarting.borrow()
     }
 
     pub(in crate::node) fn pending(&self) -> Option<PendingAction> {
@@ -190,7 +197,10 @@ impl Reloader {
 
             // The files may have changed again during the wait.
             let state = match self.changes().await {
-                Ok(Some(changes)) => return changes.text,
+                Ok(Some(changes)) => {
+                    self.is_restarting.send_replace(true);
+                    return changes.text;
+                }
                 Ok(None) => State::Applied,
                 Err(error) => refused(&error),
             };

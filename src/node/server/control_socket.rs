@@ -28,9 +28,9 @@ use crate::home::{Home, MemberChange};
 use crate::node::control::{
     AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, Caller, CertificateChange,
     Drain, DrainProgress, GenerateKey, ImportShards, LeaderAddress, Leadership, ListProposals,
-    MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Reload, RemoveChain, ReportChain, Reshare, Resume,
-    ShareProgress, ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, WatchCutover,
-    Withdraw,
+    MAX_REQUEST_BYTES, REQUEST_TIMEOUT, RecordFirstUse, Reload, RemoveChain, ReportChain, Reshare,
+    Resume, ShareProgress, ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership,
+    WatchCutover, Withdraw,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
@@ -170,9 +170,12 @@ async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler)
         }
     };
 
-    let reply = reply.unwrap_or_else(|error| {
-        SecretJson::encode(&Channel::ControlSocket.encode_error(error), b"\n")
-    });
+    let reply = match reply {
+        Ok(reply) => reply,
+        // The shutdown may be the cause. Without a reply, the command asks the next process.
+        Err(CallError::Failed(_)) if handler.keepers.reloader.is_restarting() => return,
+        Err(error) => SecretJson::encode(&Channel::ControlSocket.encode_error(error), b"\n"),
+    };
     send(&mut stream, &reply).await;
 }
 
@@ -189,7 +192,7 @@ async fn reply<C: Call, F: Future<Output = Result<C::Reply, CallError>>>(
     request: Incoming<'_>,
     answer: impl FnOnce(C) -> F,
 ) -> Result<SecretJson, CallError> {
-    Ok(to_line::<C>(&answer(request.parse()?).await))
+    Ok(to_line::<C>(&Ok(answer(request.parse()?).await?)))
 }
 
 /// A component that only the members of a cluster have.
@@ -261,10 +264,10 @@ impl ControlHandler {
             ApproveAction::TAG => {
                 let ApproveAction(proposal) = call.parse()?;
                 actions.approve(&proposal).await?;
-                Ok(to_line::<ApproveAction>(
-                    &actions.full_reports(proposal.chain, raft, chains).await,
-                ))
+                let reports = actions.full_reports(proposal.chain, raft, chains).await?;
+                Ok(to_line::<ApproveAction>(&Ok(reports)))
             }
+            RecordFirstUse::TAG => reply(call, |call| actions.record_first_use(call)).await,
             RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
 
             CertificateChange::TAG => {
@@ -317,7 +320,8 @@ impl ControlHandler {
                 biased;
                 Some(progress) = queue.recv() => send(stream, &to_line::<R>(&Ok(progress))).await,
                 ended = &mut task => {
-                    return Ok(to_line::<R>(&ended?.map(|()| ShareProgress::Finished)));
+                    ended??;
+                    return Ok(to_line::<R>(&Ok(ShareProgress::Finished)));
                 }
             }
         }
@@ -367,12 +371,17 @@ impl ControlHandler {
             )
         })?;
 
+        let previous = raft.leadership().borrow().leader;
         match timeout(REQUEST_TIMEOUT, raft.transfer_leadership(to)).await {
             Ok(Ok(leader)) => {
                 // The receiver is gone if this cosigner is stopping.
                 let _ = self.node.events.send(Event::Input(Input::HoldLeader(leader)));
                 let term = raft.leadership().borrow().term;
-                Ok(Leadership::Leads { member: leader.get(), term })
+                Ok(Leadership::Leads {
+                    member: leader.get(),
+                    term,
+                    was_leader: previous == Some(leader),
+                })
             }
             Ok(Err(RaftError::NotLeader { leader })) => {
                 let with_address = |member: MemberId| {

@@ -11,9 +11,9 @@ use crate::node::chain_check::ChainChecker;
 use crate::node::chain_check::calls::{
     Examine, ResumeKey, ShowSightings, Testify, TestifyStep, Vouch,
 };
-use crate::node::key_state::activation::{BeginKeeper, HasBegun};
+use crate::node::key_state::activation::{BeginKeeper, HasBegun, HasBegunSince};
 use crate::node::key_state::chain_actions::{
-    ApplyProposal, ChainActions, OpenProposals, RemoveHere, ReportKey,
+    ApplyProposal, ChainActions, OpenProposals, RemoveHere, ReportKey, StoreFirstUse,
 };
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
 use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
@@ -84,8 +84,10 @@ impl CallDispatcher {
 
         match call.tag(&[]).as_str() {
             HasBegun::TAG => reply(call, |call| begins.has_begun(call)).await,
+            HasBegunSince::TAG => reply(call, |call| begins.has_begun_since(call)).await,
 
             ReportKey::TAG => reply(call, |call| actions.report_key(call)).await,
+            StoreFirstUse::TAG => reply(call, |call| actions.store_first_use(call)).await,
             OpenProposals::TAG => reply(call, |call| actions.open_proposals(call)).await,
             ApplyProposal::TAG => reply(call, |call| actions.apply_proposal(call)).await,
             RemoveHere::TAG => reply(call, |call| actions.remove_here(call)).await,

@@ -13,6 +13,7 @@
 //! an approval may instead *follow*: it activates the key because enough peers are signing.
 
 mod cases;
+mod newcomer;
 mod state;
 mod steps;
 
@@ -41,6 +42,8 @@ pub enum Condition {
     LostWaits,
     /// A cosigner that receives a share of a staged key keeps it staged.
     JoinsWaiting,
+    /// A new machine takes over the holders' inactive state, in its state recovery and its reshare.
+    NewcomerWaits,
 }
 
 /// A fault that happens once, to one cosigner.
@@ -54,6 +57,11 @@ pub enum Fault {
     Joins,
     /// A new machine takes its place.
     Replaced,
+    /// It dies permanently. A new machine starts without a state, runs state recovery, and later
+    /// gets its share in a reshare. Operators approve and activate in between.
+    ReplacedInSteps,
+    /// A new machine joins in the same steps, and the threshold rises by one.
+    JoinsInSteps,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -24,6 +24,7 @@ mod properties;
 mod protocol;
 mod recovery;
 mod removal;
+mod repeat;
 mod search;
 mod small;
 mod state;
@@ -42,6 +43,7 @@ use guards::{Expected, MutationCase, guards};
 use planned_stop::PlannedStop;
 use properties::NOT_STUCK;
 use removal::Removal;
+use repeat::Repeat;
 use search::{Limits, Outcome, Summary, search};
 use small::{Cases as _, Runner};
 use suspension::Suspension;
@@ -69,6 +71,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   unexplained   Keeping a vote that too few cosigners have answered for
   suspension    Suspending and resuming a key while disks are restored
   planned-stop  Resuming after a planned stop while other cosigners are offline
+  repeat        Repeating a `begin` or `resume` command after a later stop
 
 Options:
   --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
@@ -96,6 +99,7 @@ Additional properties:
   unexplained      A cosigner does not sign on after a foreign vote, and own votes never stop it
   suspension       A restored disk neither loses a suspension nor brings one back
   planned-stop     The cosigner resumes once the peers that it has named have answered
+  repeat           A repeated command never lifts a later stop, and a fresh command always does
 
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
 a condition does not have the expected result. conditions.toml maps each condition to the code.
@@ -181,6 +185,7 @@ fn main() -> ExitCode {
                 Unexplained::check(runner);
                 Suspension::check(runner);
                 PlannedStop::check(runner);
+                Repeat::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),
@@ -195,6 +200,7 @@ fn main() -> ExitCode {
         "unexplained" => run_small_models(&arguments, Unexplained::run),
         "suspension" => run_small_models(&arguments, Suspension::run),
         "planned-stop" => run_small_models(&arguments, PlannedStop::run),
+        "repeat" => run_small_models(&arguments, Repeat::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -217,6 +223,7 @@ fn main() -> ExitCode {
         list::is_complete("unexplained", Unexplained::conditions()),
         list::is_complete("suspension", Suspension::conditions()),
         list::is_complete("planned-stop", PlannedStop::conditions()),
+        list::is_complete("repeat", Repeat::conditions()),
     ];
 
     let succeeded = passed && count > 0 && !are_listed.contains(&false);

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use crate::support::cli::run;
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command};
+use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::second_chain::SecondChain;
+use crate::support::staged::{has_staged_key, wait_recovered};
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
 use crate::support::{double_sign_oracle, wait};
@@ -268,4 +269,49 @@ fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);
     signs(&mut mock_node, 1);
+}
+
+/// Each cosigner's commands come from its own binary.
+#[test]
+#[ignore = "needs the program of 2e82c07; step: upgrade"]
+fn cluster_with_one_older_cosigner_cuts_over_pauses_and_reshares() {
+    let released = Program::Released.path();
+    let mut node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).made_by(&released).with_state_recovery().state_later();
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
+    node.verify_with(cluster.public_key());
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_as(3, &released);
+    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
+
+    let run_on = |id: usize, line: &str| {
+        let program = if id == 3 { Program::Released } else { Program::Present };
+        let mut command = command_of(&program.path());
+        let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
+        let output = output.unwrap();
+        assert!(output.status.success(), "cosigner {id}: {line}: {output:?}");
+    };
+    let count_ceilings = || {
+        let has_ceiling =
+            |id: &usize| run(cluster.home(*id), &["state", "show"], "").1.contains("ceiling");
+        cluster.ids().into_iter().filter(has_ceiling).count()
+    };
+
+    [3, 1].into_iter().for_each(|id| run_on(id, "begin --state-height 9"));
+    signs(&mut node, 10);
+    wait::until(TIMEOUT, || cluster.log(2), || !has_staged_key(cluster.home(2)));
+
+    for (height, order) in [(11, [3, 1]), (12, [2, 3])] {
+        order.into_iter().for_each(|id| run_on(id, "chain pause"));
+        assert_eq!(count_ceilings(), 3);
+        order.into_iter().for_each(|id| run_on(id, "resume --no-other-signer"));
+        assert_eq!(count_ceilings(), 0);
+        run_on(order[0], "reshare");
+        signs(&mut node, height);
+    }
+
+    thread::scope(|scope| {
+        [1, 2].map(|id| drop(scope.spawn(move || run_on(id, "chain pause --wait 30"))))
+    });
+    assert_eq!(count_ceilings(), 3);
 }

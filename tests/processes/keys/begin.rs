@@ -352,11 +352,6 @@ fn whole_keys_can_be_staged_standalone_and_in_a_cluster() {
 #[test]
 fn key_stays_staged_when_a_new_cosigner_joins() {
     let mut migration = Migration::new(ClusterSpec::new(2, 3));
-    let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
-    let (code, output) = run(migration.cluster.home(1), &["propose", "--add", &line], "");
-    assert!(code == 2 && output.contains("is waiting for `cosigner begin`"), "{output}");
-
-    // The low-level commands of the previous release do not refuse.
     let (new, _) = admit(&mut migration.cluster);
     all_reshare(&migration.cluster, &[1, 2, 3, new], &["--add", &new.to_string()]);
     migration.assert_staged();

@@ -16,6 +16,7 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{leave, reload};
 use crate::support::mock_node::MockNode;
+use crate::support::script::twice;
 use crate::support::second_chain::{SECOND, SecondChain};
 use crate::support::service::file_key;
 use crate::support::staged::{has_staged_key, wait_recovered};
@@ -105,6 +106,23 @@ fn old_share_files_cannot_restore_a_removed_chain() {
     cluster.wait_ready(1);
     let (code, output) = second.import(&cluster, 1);
     assert!(code == 3 && output.contains("Create the file again"), "{output}");
+
+    // Without the watermarks, only the old shares show that the key has signed.
+    let key = key::public_of(&second.directory.join("second.json")).id();
+    let watermark = cosigner::watermark::file_name(&ChainId::new(SECOND).unwrap(), &key);
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    for id in [2, 3] {
+        twice(cluster.home(id), &format!("member drop-key {SECOND}"), SECOND);
+    }
+    for id in cluster.ids() {
+        fs::remove_file(cluster.home(id).join("state/watermarks").join(&watermark)).unwrap();
+        cluster.reboot(id);
+        cluster.start(id);
+    }
+    cluster.wait_all_ready();
+    cluster.wait_peers_connected();
+    let [.., (code, output)] = [1, 2, 3].map(|id| second.import(&cluster, id));
+    assert!(code == 1 && output.contains("has lost its watermark"), "{output}");
 }
 
 /// If one cosigner has imported its share while stopped, the others must do the same.

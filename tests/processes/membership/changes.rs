@@ -16,6 +16,9 @@ use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, reload, wait_linked};
+use crate::support::script::{at_once, script, write_private};
+use crate::support::second_chain::{SECOND, SecondChain};
+use crate::support::staged::has_staged_key;
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::{disk, ports, wait};
 
@@ -189,6 +192,46 @@ fn removing_a_member_without_a_share_needs_all_approvals() {
     run_ok(cluster.home(3), &["approve"], "y");
     wait_change_complete(&cluster, &[1, 2, 3]);
     assert!([1, 2, 3].iter().all(|id| !member_list(&cluster, *id).contains("member 4")));
+}
+
+#[test]
+fn replacement_receives_a_staged_key_as_staged() {
+    let (mut cluster, mut first) = started(ClusterSpec::new(2, 3));
+    let mut second = SecondChain::new(&cluster);
+    second.split(&cluster, &["--state-later"]);
+    second.import_all(&cluster);
+    cluster.kill(3);
+    cluster.reboot(3);
+    fs::remove_dir_all(cluster.home(3)).unwrap();
+
+    let new = JoinProcess::spawn(&cluster, cluster.home(3));
+    let request = write_private(cluster.directory(), "request", &new.request);
+    let replace = format!("propose --replace 3={request} --number {}", new.code.replace(' ', ""));
+    let reports = at_once(&cluster, &replace);
+    assert!(reports.iter().all(|report| report.is(0, "pending", Some(true))), "{reports:#?}");
+    new.start(&mut cluster, 3);
+    wait_change_complete(&cluster, &[1, 2, 3]);
+    assert!(script(cluster.home(1), &replace).is(0, "done", Some(false)));
+
+    // The new cosigner and one approval would be a threshold, if the new cosigner were active.
+    let has_node = || {
+        let log = cluster.log(3);
+        let nodes_added = log.split_once(r#""changed":"[[validator]]""#);
+        nodes_added.is_some_and(|(_, since)| since.contains("reload: applied"))
+    };
+    wait::until(CHANGE_TIMEOUT, || cluster.log(3), has_node);
+    let begin = format!("begin --chain-id {SECOND} --state-height 50");
+    assert!(script(cluster.home(1), &format!("{begin} --wait 2")).is(1, "pending", Some(true)));
+    assert!(has_staged_key(cluster.home(3)));
+    assert!(second.mock_node.ask_public_key(Duration::from_millis(100)).is_none());
+
+    assert!(script(cluster.home(3), &format!("{begin} --wait 30")).is(0, "done", Some(true)));
+    let settings = fs::read_to_string(cluster.home(3).join("cosigner.toml")).unwrap();
+    assert!(settings.contains(&second.mock_node.address()), "{settings}");
+    cluster.kill(2);
+    second.refuses(50);
+    signs(&mut second.mock_node, 51);
+    signs(&mut first, 2);
 }
 
 #[test]

@@ -94,7 +94,14 @@ impl Cutover<'_> {
             Ok(Activation::InProgress(progress)) => progress,
             Ok(Activation::Unneeded(_)) => return Outcome::Unchanged.report(ALREADY_ACTIVE),
             Err(failure) => {
-                let higher = self.higher_floor(&last).ok_or(failure)?;
+                let Some(higher) = self.higher_floor(&last) else {
+                    let has_followed = self.is_from_chain && self.is_active_above(&last);
+                    return if has_followed {
+                        Outcome::Changed.report(ALREADY_ACTIVE)
+                    } else {
+                        Err(failure)
+                    };
+                };
                 let rpc_to_watch = self.check(&higher, Options::default())?;
                 return self.approve(higher, rpc_to_watch);
             }
@@ -109,8 +116,10 @@ impl Cutover<'_> {
         let is_imminent = missing == 0 || self.is_from_chain;
         let outcome =
             wait_for(if is_imminent { AGREEMENT_TIMEOUT } else { Duration::ZERO }, || {
-                if let Some(higher) = self.higher_floor(&last) {
-                    self.submit(&higher, self.check(&higher, Options::default())?)?;
+                // If a still higher height arrives meanwhile, the next round submits that one.
+                if let Some(higher) = self.higher_floor(&last)
+                    && self.submit(&higher, self.check(&higher, Options::default())?).is_ok()
+                {
                     last = higher;
                 }
                 self.is_complete()

@@ -7,7 +7,7 @@
 //! To *hand over* a key is to record durably that this cosigner no longer signs with it.
 
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::proposal::{
     APPLY_TIMEOUT, Approved, LastSignature, POLL_INTERVAL, confirm_own, reports,
@@ -19,14 +19,17 @@ use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::files::Output;
 use crate::cli::common::rpc::ChainRpc;
-use crate::cli::common::values::is_valid_signature;
+use crate::cli::common::script::is_json;
+use crate::cli::common::values::{is_valid_signature, now};
 use crate::cli::state::{describe_hrs, has_state};
 use crate::cli::{Failure, note};
-use crate::custody::{ChainAction, ExportError, HolderReports, HolderState};
+use crate::custody::{ChainAction, ExportError, HolderReport, HolderReports, HolderState};
 use crate::home::Home;
 use crate::privval::VoteEncoding;
 use crate::types::{ChainId, Hrs, PublicKey};
 use crate::watermark::to_cometbft_state;
+
+const SIMULTANEOUS_EXPORT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Stop signing for a chain and export its final state for the next signer
 ///
@@ -48,7 +51,7 @@ pub(in crate::cli) struct Args {
     /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Write to this new file (permissions 0600) instead of standard output
+    /// Write to this new file (permissions 0600) instead of standard output (-)
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Also remove the chain from all cosigners, as `cosigner chain remove` does
@@ -67,6 +70,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let earlier =
         holders.final_state().ok().map(|hrs| state_file(&chain, &key, hrs, &last_signed).1);
     let is_written = has_state(&out, earlier.as_ref())?;
+
+    if !is_written && (!is_configured(home, &chain)? || (is_json() && earlier.is_some())) {
+        check_just_handed_over(&chain, &holders)?;
+    }
 
     // No new approval is needed if an earlier run has completed the handover.
     if earlier.is_none() {
@@ -94,27 +101,46 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     if !is_written {
         out.write(text.as_bytes())?;
     }
-    let removes = args.remove && is_configured(home, &chain)?;
-    let outcome =
-        Outcome::from_changed(earlier.is_none() || removes || matches!(out, Output::New(_)));
     note(format_args!("chain {chain} is handed over on all cosigners, at {}.", describe_hrs(hrs)));
 
-    if !args.remove {
+    // The state file is valid even if the removal fails, so a failure is only a warning.
+    if args.remove && (!is_written || is_configured(home, &chain)?) {
+        match remove_on_all(home, &chain) {
+            Ok(removed) => note(format_args!("{}", removed.trim_end())),
+            Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
+        }
+    }
+
+    // A script installs the state on a change, so only a newly written state counts as one.
+    if is_written {
+        note(format_args!("The file already has this state. Never copy it over a later one."));
+        return Ok(Outcome::Unchanged);
+    }
+    if args.remove {
+        note(format_args!("The next signer may start now, with this state file."));
+    } else {
         note(format_args!(
             "The next signer may start now, with this state file. If it is a remote signer, first \
              run `cosigner chain remove --chain-id {chain}`. Until then, these cosigners compete \
              with it for the connection to the node."
         ));
-        return Ok(outcome);
     }
+    Ok(Outcome::Changed)
+}
 
-    // The state file is valid even if the removal fails, so a failure is only a warning.
-    match remove_on_all(home, &chain) {
-        Ok(removed) => note(format_args!("{}", removed.trim_end())),
-        Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
+/// A playbook reads no warning, and a removed chain has no RPC that could reveal the next signer's
+/// votes. The state is then given only to commands that ran at the same time as the handover.
+fn check_just_handed_over(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+    let age =
+        |report: &HolderReport| Duration::from_millis(now().0.abs_diff(report.handover_epoch));
+    if holders.reports().any(|report| age(report) < SIMULTANEOUS_EXPORT_WINDOW) {
+        return Ok(());
     }
-    note(format_args!("The next signer may start now, with this state file."));
-    Ok(outcome)
+    Err(Failure::refused(format!(
+        "chain {chain} was already exported, so its state here may be outdated. Use the \
+         state of the signer that ran last. If none has run, use the first export, or run `cosigner \
+         state export` on the stopped cosigners"
+    )))
 }
 
 /// Refuses the export if the chain shows a later vote. Another signer may have used the key since

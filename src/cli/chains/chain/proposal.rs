@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::cli::common::approval::confirm;
 use crate::cli::common::running::ask_across_restarts;
-use crate::cli::common::script::{is_interactive, keeps_waiting};
+use crate::cli::common::script::{is_interactive, is_overdue, keeps_waiting};
 use crate::cli::{Failure, Outcome, note};
 use crate::custody::{
     APPROVAL_TIMEOUT, Action, Bytes, ChainAction, ChainProposal, HolderReports, HolderState,
@@ -76,10 +76,12 @@ impl<'h> Approved<'h> {
     /// Waits for the other approvals if the flags or the action ask for it, and then for the holders.
     /// Unless the outcome is pending, the caller must check [`Self::holders`] for the result.
     pub(super) fn wait(&mut self) -> Result<Outcome, Failure> {
-        let waits_by_default = self.proposal.action == ChainAction::Export;
+        // Exit code 0 tells a script that the next signer may start, so an export always waits.
+        let is_export = self.proposal.action == ChainAction::Export;
+        let gives_up = || if is_export { is_overdue() } else { !keeps_waiting(false) };
         let mut is_announced = false;
         while !self.is_finished()? {
-            if self.agreed_at.is_none() && !keeps_waiting(waits_by_default) {
+            if self.agreed_at.is_none() && gives_up() {
                 return Ok(Outcome::Pending);
             }
             if self.agreed_at.is_none() && !std::mem::replace(&mut is_announced, true) {

@@ -44,6 +44,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         None => chosen_key(home, args.chain_id.as_ref())?.0,
     };
     if !is_configured(home, &chain)? {
+        // The file does not show whether this cosigner or a peer is still serving the chain.
+        if home.cluster_toml().exists() && home.control_socket().exists() {
+            remove_on_all(home, &chain)?;
+        }
         return Outcome::Unchanged
             .report(&format!("chain {chain} is not in this cosigner's settings\n"));
     }

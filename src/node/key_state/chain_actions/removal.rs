@@ -34,7 +34,9 @@ impl ChainActions {
         let started = Instant::now();
         let ask = async |member| loop {
             match self.peers.ask(member, &call).await {
-                Err(CallError::NoAnswer(..)) if started.elapsed() < APPLY_TIMEOUT => {
+                Err(CallError::NoAnswer(..) | CallError::NotReady)
+                    if started.elapsed() < APPLY_TIMEOUT =>
+                {
                     sleep(RETRY_INTERVAL).await;
                 }
                 result => break (member, result),
@@ -44,6 +46,10 @@ impl ChainActions {
 
         // Remove the chain here last, because the reload ends this process.
         results.push((self.me, self.remove_here(call).await));
+        if self.reloader.is_restarting() && !results.iter().all(|(_, result)| *result == Ok(Ok(())))
+        {
+            return Err(peer_calls::stopping());
+        }
         results.sort_by_key(|(member, _)| *member);
         let error = |result: Result<Result<(), String>, CallError>| {
             result.map_or_else(|error| Some(error.to_string()), Result::err)
@@ -55,7 +61,10 @@ impl ChainActions {
         &self,
         RemoveHere(chain): RemoveHere,
     ) -> Result<Result<(), String>, CallError> {
-        Ok(self.remove(&chain).await.map_err(|error| error.to_string()))
+        match self.remove(&chain).await {
+            Err(_) if self.reloader.is_restarting() => Err(CallError::NotReady),
+            result => Ok(result.map_err(|error| error.to_string())),
+        }
     }
 
     /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain

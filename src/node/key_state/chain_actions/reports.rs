@@ -8,11 +8,12 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{ChainActions, REPORT_TIMEOUT, ReportKey};
+use super::{ChainActions, REPORT_TIMEOUT, ReportKey, StoreFirstUse};
 use crate::call::CallError;
 use crate::custody::{HolderReport, HolderReports, Vault as _};
 use crate::fs::sync;
-use crate::home::{SeenVotesFile, read_first_uses};
+use crate::home::{SeenVotesFile, read_first_uses, write_first_use};
+use crate::node::control::{Changed, RecordFirstUse};
 use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::proven_chains;
 use crate::signing::ChainSnapshot;
@@ -82,6 +83,26 @@ impl ChainActions {
         })
     }
 
+    /// Stores a first use here and on all peers that are online. A stop is lifted by a threshold, so
+    /// any later threshold includes one of them.
+    pub(in crate::node) async fn record_first_use(
+        &self,
+        RecordFirstUse(chain, first): RecordFirstUse,
+    ) -> Result<Changed, CallError> {
+        let call = StoreFirstUse(chain, first);
+        self.peers.ask_all(self.peers.others(), &call).await;
+        Ok(Changed { changed: self.store_first_use(call).await? })
+    }
+
+    pub(in crate::node) async fn store_first_use(
+        &self,
+        StoreFirstUse(chain, first): StoreFirstUse,
+    ) -> Result<bool, CallError> {
+        let key = self.activations.key_id(&chain).ok_or(CallError::NotReady)?;
+        let home = self.home.clone();
+        Ok(spawn_blocking(move || write_first_use(&home, &chain, &key, &first)).await??)
+    }
+
     /// The report on a chain that was exported and then removed here, with the holders and their
     /// threshold. The same export may still be collecting the final state on another cosigner.
     async fn exported(&self, chain: &ChainId) -> Option<(HolderReport, Holders)> {
@@ -101,7 +122,8 @@ impl ChainActions {
             sync(&home.watermarks().join(file_name(&name, &id))).ok()?;
             let seen = SeenVotesFile::new(&home, &name, &id).read(Some(&record)).ok()?.highest();
             let is_handed_over = record.state() == KeyState::HandedOver;
-            is_handed_over.then(|| HolderReport { seen, ..report_of(&record, setup) })
+            let first_uses = read_first_uses(&home, &name, &id);
+            is_handed_over.then(|| HolderReport { seen, first_uses, ..report_of(&record, setup) })
         });
         Some((read.await.ok()??, (members, key.threshold.or(majority))))
     }

@@ -16,12 +16,14 @@ const THREE: Begin = Begin {
     fault: None,
     without: None,
 };
+const SHORT: Begin = Begin { highest: CONTESTED, ..THREE };
 const FIVE: Begin = Begin { threshold: 3, members: 5, highest: CONTESTED, restarts: 1, ..THREE };
 const WITH_LIAR: Begin = Begin { threshold: 4, has_malicious: true, ..FIVE };
 
 const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
 const LOST: Case = with_fault("2-of-3, a state is lost", THREE, Fault::Lost);
 const REPLACED: Case = with_fault("2-of-3, one replaced", THREE, Fault::Replaced);
+const DIES: Case = with_fault("2-of-3, one dies, replaced in steps", SHORT, Fault::ReplacedInSteps);
 const LIES: Case = Case { name: "4-of-5, one lies, a restart", protocol: WITH_LIAR };
 const LIES_AND_LOST: Case = with_fault("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost);
 
@@ -38,13 +40,16 @@ impl Cases for Begin {
             RESTARTS,
             with_fault("2-of-3, a disk goes back", THREE, Fault::Older),
             LOST,
-            with_fault("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
+            with_fault("2-of-3, one joins", SHORT, Fault::Joins),
             REPLACED,
+            DIES,
+            with_fault("2-of-3, one joins in steps", SHORT, Fault::JoinsInSteps),
             Case { name: "3-of-5, a restart", protocol: FIVE },
             with_fault("3-of-5, a disk goes back", FIVE, Fault::Older),
             with_fault("3-of-5, a state is lost", FIVE, Fault::Lost),
             with_fault("3-of-5, one joins", FIVE, Fault::Joins),
             with_fault("3-of-5, one replaced", FIVE, Fault::Replaced),
+            with_fault("3-of-5, one dies, replaced in steps", FIVE, Fault::ReplacedInSteps),
             LIES,
             with_fault("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
             LIES_AND_LOST,
@@ -62,6 +67,7 @@ impl Cases for Begin {
             (Condition::FollowsEnough, LIES),
             (Condition::LostWaits, LOST),
             (Condition::JoinsWaiting, REPLACED),
+            (Condition::NewcomerWaits, DIES),
         ]
     }
 

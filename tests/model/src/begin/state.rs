@@ -21,6 +21,16 @@ pub struct Member {
     pub is_state_current: bool,
     /// The cosigner has released a share at the contested height.
     pub has_released: bool,
+    /// The cosigner has joined in steps.
+    pub is_new: bool,
+}
+
+/// A new machine that has no share yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Newcomer {
+    /// A replacement inherits the dead cosigner's operator, and the shares that it has released.
+    pub member: Member,
+    pub is_replacement: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +47,9 @@ pub struct State {
     pub cosigner_restarts_used: u8,
     /// The case's single fault has happened.
     pub fault_injected: bool,
+    pub newcomer: Option<Newcomer>,
+    /// A threshold of approvals has activated the key. Tracked only in cases with a newcomer.
+    pub is_activated: bool,
 }
 
 /// Hashes states alike if they differ only in member IDs.
@@ -50,6 +63,8 @@ impl Hash for State {
             self.old_signer_stopped,
             self.cosigner_restarts_used,
             self.fault_injected,
+            self.newcomer,
+            self.is_activated,
         )
             .hash(hasher);
     }
@@ -65,6 +80,7 @@ impl Member {
             approved: None,
             is_state_current: true,
             has_released: false,
+            is_new: false,
         }
     }
 

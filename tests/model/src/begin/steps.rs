@@ -37,6 +37,14 @@ pub enum Step {
     Lose(usize),
     Recover(usize, Key),
     Join(usize, Key),
+    /// A new machine starts without a state, in place of a dead cosigner if one is given.
+    Arrive(Option<usize>),
+    /// The new machine runs state recovery before it has a share.
+    Learn(Key),
+    /// It merges the holders' records, and gets its share.
+    Receive(Key),
+    /// It merges their records again when the change is over.
+    Settle(usize, Key),
 }
 
 impl Model for Begin {
@@ -53,6 +61,8 @@ impl Model for Begin {
             old_signer_stopped: false,
             cosigner_restarts_used: 0,
             fault_injected: false,
+            newcomer: None,
+            is_activated: false,
         }]
     }
 
@@ -89,10 +99,14 @@ impl Model for Begin {
         if !state.fault_injected {
             self.fault_steps(state, steps);
         }
+        self.newcomer_steps(state, steps);
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
+        // A key that is already active here was imported, and `Begin` only raises its watermark.
+        state.is_activated |= self.has_newcomer()
+            && matches!(step, Step::Begin(index, _) if last.members[index].is_staged());
         state.take(step);
         Some(state)
     }
@@ -100,11 +114,21 @@ impl Model for Begin {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
-                let given = state.members.iter().filter(|member| member.has_released).count();
+                let replaced = state.newcomer.iter().map(|newcomer| &newcomer.member);
+                let given = state
+                    .members
+                    .iter()
+                    .chain(replaced)
+                    .filter(|member| member.has_released)
+                    .count();
                 state.old_signer_height < CONTESTED
                     || given + model.malicious_count() < state.threshold
             }),
             Property::always("enough approve, and too few sign", Self::can_begin),
+            Property::always("a newcomer signs too early", |_, state: &State| {
+                state.is_activated
+                    || !state.members.iter().any(|member| member.is_new && member.signs())
+            }),
         ]
     }
 }
@@ -114,11 +138,12 @@ impl Begin {
         usize::from(self.has_malicious)
     }
 
-    fn size(&self, state: &State) -> usize {
-        state.members.len() + self.malicious_count()
+    pub(super) fn size(&self, state: &State) -> usize {
+        let is_replacing = state.newcomer.is_some_and(|newcomer| newcomer.is_replacement);
+        state.members.len() + self.malicious_count() + usize::from(is_replacing)
     }
 
-    fn threshold_in(&self, state: &State) -> Threshold {
+    pub(super) fn threshold_in(&self, state: &State) -> Threshold {
         threshold(state.threshold, self.size(state))
     }
 
@@ -130,7 +155,8 @@ impl Begin {
 
         // A stale import is tolerated only if every state recovery hears a careful peer.
         let is_outvoted = !self.has_malicious && state.threshold <= self.size(state).div_ceil(2);
-        steps.extend((member.is_careless && is_outvoted).then_some(Step::Import(index)));
+        let may_import = member.is_careless && is_outvoted && !member.is_new;
+        steps.extend(may_import.then_some(Step::Import(index)));
 
         let is_safe_to_approve =
             |height: Height| state.old_signer_stopped && height >= state.old_signer_height;
@@ -215,6 +241,8 @@ impl Begin {
             Some(Fault::Lost) => steps.extend(all.map(Step::Lose)),
             Some(Fault::Joins) => self.join_steps(state, all.end, steps),
             Some(Fault::Replaced) => all.for_each(|index| self.join_steps(state, index, steps)),
+            Some(Fault::ReplacedInSteps) => steps.extend(all.map(Some).map(Step::Arrive)),
+            Some(Fault::JoinsInSteps) => steps.push(Step::Arrive(None)),
         }
     }
 
@@ -244,7 +272,7 @@ impl Begin {
     }
 
     /// Every set of at least `min_reports` reports from these peers and the malicious cosigner.
-    fn possible_reports<'s>(
+    pub(super) fn possible_reports<'s>(
         &self,
         from: impl Iterator<Item = &'s Member>,
         min_reports: usize,
@@ -303,7 +331,7 @@ impl Begin {
 }
 
 impl State {
-    fn others(&self, index: usize) -> impl Iterator<Item = &Member> {
+    pub(super) fn others(&self, index: usize) -> impl Iterator<Item = &Member> {
         self.members
             .iter()
             .enumerate()
@@ -350,6 +378,12 @@ impl State {
                 (member.approved, member.is_state_current) = (None, false);
                 self.fault_injected = true;
             }
+            Step::Arrive(dead) => self.add_newcomer(dead),
+            Step::Learn(record) => {
+                self.newcomer.iter_mut().for_each(|new| new.member.record = Some(record))
+            }
+            Step::Receive(record) => self.admit_newcomer(record),
+            Step::Settle(index, record) => members[index].record = Some(record),
             Step::Join(index, record) => {
                 match members.get_mut(index) {
                     // The operator stays the same. Shares of different generations never combine,
@@ -369,7 +403,7 @@ impl State {
     }
 }
 
-fn push_new(steps: &mut Vec<Step>, step: Step) {
+pub(super) fn push_new(steps: &mut Vec<Step>, step: Step) {
     if !steps.contains(&step) {
         steps.push(step);
     }
@@ -402,6 +436,13 @@ impl fmt::Display for Step {
                 write!(f, "member {index} recovers its state: {record}")
             }
             Self::Join(index, record) => write!(f, "a new machine is member {index}: {record}"),
+            Self::Arrive(Some(index)) => {
+                write!(f, "member {index} dies, later members move up, and a new machine starts")
+            }
+            Self::Arrive(None) => write!(f, "a new machine starts"),
+            Self::Learn(record) => write!(f, "the new machine recovers its state: {record}"),
+            Self::Receive(record) => write!(f, "the new machine gets its share: {record}"),
+            Self::Settle(index, record) => write!(f, "member {index} settles the change: {record}"),
         }
     }
 }

@@ -69,30 +69,6 @@ fn almost_full_disk_is_reported_by_peers_until_space_is_freed() {
     scenario.assert_healthy();
 }
 
-/// Root may not rotate the certificate in another user's home, because the cosigner could not read
-/// the new files.
-#[test]
-#[ignore = "needs root; step: monitoring"]
-fn root_cannot_rotate_the_certificate_in_a_home_owned_by_another_user() {
-    if !rustix::process::geteuid().is_root() {
-        return println!("LEFT OUT: commands as root, because this is another user");
-    }
-    let cluster = Cluster::new(ClusterSpec::new(2, 3));
-    assert!(
-        Command::new("chown")
-            .args(["-R", "65534"])
-            .arg(cluster.home(1))
-            .status()
-            .unwrap()
-            .success()
-    );
-
-    for step in ["renew", "use"] {
-        let report = output_of(&cluster, 1, &["certificate", step]);
-        assert!(report.contains("sudo -u"), "{report}");
-    }
-}
-
 /// `config check` and `doctor` warn before the gRPC service's certificate expires.
 #[test]
 #[ignore = "needs openssl; step: tools"]

@@ -1,0 +1,90 @@
+//! Models a playbook that runs one `begin` or `resume` command line on the cosigners, and later
+//! runs it again. A repetition supplies all approvals, but must not lift a later stop.
+//!
+//! A *stop* is a staged or left-out key, a pause, a suspension or a handover. It is *later* if it
+//! was set after the command succeeded. The command has *succeeded* once it has taken effect on a
+//! threshold of cosigners, or has found and remembered that nothing is stopped.
+//!
+//! The records and their transitions are the product's. The checks of the commands are described
+//! in `commands.rs`.
+//!
+//! These known limits are excluded:
+//!
+//! - Unless the command names a state, a pause at the previous ceiling counts as the same pause.
+//! - The memory of a command's first use is lost with `state/`.
+//! - `resume --no-other-signer` may be reused for ten minutes after its first use.
+//! - `begin` with a state has not succeeded if it has missed every suspended cosigner.
+
+mod cases;
+mod commands;
+mod state;
+mod steps;
+
+use crate::key::Height;
+
+const MEMBERS: usize = 3;
+const THRESHOLD: usize = 2;
+
+/// The height of the first stop.
+const STOPPED_AT: Height = 3;
+
+/// A condition that can be removed from the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// `begin` needs a state strictly above the watermark of a handed-over or left-out key.
+    AboveHandover,
+    /// An equal state needs a threshold of peers that were activated after the handover, not one.
+    EqualByThreshold,
+    /// A peer supports the activation of a handed-over key only if the state is above its own
+    /// watermark, or if it was activated after that handover.
+    NoStaleSupporter,
+    /// `resume --height` removes a ceiling only above the watermarks of the answering holders.
+    AboveWatermark,
+    /// `resume --height` lifts only a suspension below that height.
+    AboveSuspension,
+    /// A command without a state acts only on the stop for which it was first used.
+    SameStop,
+    /// That includes its first use on any answering peer.
+    PeersRemember,
+    /// With `--stopped-at`, it acts only on a stop at that height.
+    NamedStop,
+    /// It identifies the stop from the answers of a threshold of holders.
+    ThresholdAnswers,
+    /// The height of a handover is the highest watermark of the answering holders, except those
+    /// that were activated after it.
+    HandoverOfAll,
+    /// It refuses if the answers show different ceilings, or both a handover and a suspension.
+    OneStop,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verb {
+    Begin,
+    Resume,
+    /// `resume --no-other-signer`, which leaves the watermark as it is.
+    ResumeUnused,
+}
+
+/// What ties a command line to one stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    /// `--state-file`, `--state-height` or `--height`.
+    State(Height),
+    /// The cosigners' memory of its first use.
+    Remembered,
+    /// `--stopped-at`.
+    StoppedAt(Height),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Repeat {
+    verb: Verb,
+    form: Form,
+    without: Option<Condition>,
+}
+
+impl Repeat {
+    fn enforces(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+}

@@ -1,0 +1,187 @@
+//! What `begin` and `resume` check and do on one cosigner.
+//!
+//! `online` lists the cosigners that answer, including the one at `index` that runs the command.
+
+use cosigner_core::watermark::{Event, FileCondition, PeerReport};
+
+use super::state::{Member, State, Stop};
+use super::{Condition, Form, Repeat, THRESHOLD, Verb};
+use crate::key::{Height, Key, height};
+
+impl Repeat {
+    /// Runs the command line. A refused command changes nothing but the memory of its first use.
+    pub(super) fn execute(&self, state: &mut State, index: usize, online: &[usize]) {
+        let above = match self.form {
+            Form::State(above) => above,
+            _ if self.is_for_this_stop(state, index, online) => state.fresh_height(),
+            _ => return,
+        };
+
+        match self.verb {
+            Verb::Begin => self.approve_begin(state, index, online, above),
+            Verb::Resume | Verb::ResumeUnused => self.resume(state, index, online, above),
+        }
+    }
+
+    /// The stop that the command would lift, or `None` if the answers do not identify one.
+    pub(super) fn shown_stop(&self, state: &State, index: usize, online: &[usize]) -> Option<Stop> {
+        if online.len() < THRESHOLD && self.enforces(Condition::ThresholdAnswers) {
+            return None;
+        }
+
+        let stops = state.select(online).map(Member::stop);
+        let suspension = stops.clone().filter(|stop| matches!(stop, Stop::Suspended(_))).max();
+        let (stop, is_ambiguous) = if self.verb == Verb::Begin {
+            let handover = self.shown_handover(state, index, online);
+            let inactive = stops.clone().find(|stop| *stop == Stop::Inactive);
+            (suspension.or(handover).or(inactive), suspension.and(handover).is_some())
+        } else {
+            let pauses = stops.filter(|stop| matches!(stop, Stop::Paused(_)));
+            let lowest = pauses.clone().min();
+            (suspension.or(lowest), suspension.is_none() && pauses.max() != lowest)
+        };
+        (!is_ambiguous || !self.enforces(Condition::OneStop)).then(|| stop.unwrap_or(Stop::None))
+    }
+
+    fn shown_handover(&self, state: &State, index: usize, online: &[usize]) -> Option<Stop> {
+        let own = &state.members[index];
+        if !self.enforces(Condition::HandoverOfAll) {
+            return own.is_handed_over().then(|| own.stop());
+        }
+
+        let handed_over = state.select(online).filter(|member| member.is_handed_over());
+        let epoch = handed_over.map(|member| member.handover_epoch).max()?;
+        let earlier = state.select(online).filter(|member| !member.is_activated_after(epoch));
+        earlier.map(|member| member.key.mark).max().map(Stop::HandedOver)
+    }
+
+    /// The check of a command that names no state.
+    fn is_for_this_stop(&self, state: &mut State, index: usize, online: &[usize]) -> bool {
+        let Some(stop) = self.shown_stop(state, index, online) else { return false };
+
+        // The height of a handover falls when the holder of the highest watermark is activated.
+        let own = state.members[index];
+        let is_partly_lifted = own.is_handed_over()
+            && matches!(stop, Stop::HandedOver(_))
+            && state.select(online).any(|peer| peer.is_activated_after(own.handover_epoch));
+        let is_at =
+            |named| stop.height().is_some_and(|at| at == named || (at < named && is_partly_lifted));
+        if let Form::StoppedAt(named) = self.form {
+            return is_at(named) || !self.enforces(Condition::NamedStop);
+        }
+
+        let is_other = |first: Stop| match (first, stop) {
+            (Stop::HandedOver(named), Stop::HandedOver(_)) => !is_at(named),
+            _ => first != stop,
+        };
+        let asked = if self.enforces(Condition::PeersRemember) { online } else { &[index] };
+        let is_used = state.select(asked).filter_map(|member| member.first_use).any(is_other);
+        if is_used && stop != Stop::None && self.enforces(Condition::SameStop) {
+            return false;
+        }
+
+        state.members[index].first_use.get_or_insert(stop);
+        true
+    }
+
+    fn approve_begin(&self, state: &mut State, index: usize, online: &[usize], last: Height) {
+        let own = state.members[index];
+        if own.key.is_active() {
+            // A late state file raises the watermark, and changes no limit.
+            if matches!(self.form, Form::State(_)) {
+                state.members[index].apply(Event::Raise(height(last), FileCondition::Current));
+                state.members[index].is_reached = true;
+            }
+            return;
+        }
+
+        let is_any_active = state.select(online).any(|peer| peer.key.is_active());
+        let is_stale = own.key.mark > last
+            || state.select(online).any(|member| member.approved > Some(last))
+            || (!is_any_active && state.select(online).any(|peer| peer.key.mark > last));
+
+        let needed = if self.enforces(Condition::EqualByThreshold) { THRESHOLD } else { 1 };
+        let may_be_equal = match own.stop() {
+            _ if !self.enforces(Condition::AboveHandover) => true,
+            Stop::HandedOver(_) => {
+                let is_later = |peer: &&Member| peer.is_activated_after(own.handover_epoch);
+                state.select(online).filter(is_later).count() >= needed
+            }
+            Stop::Inactive => is_any_active,
+            _ => true,
+        };
+
+        if !is_stale && (may_be_equal || !own.covers(last)) {
+            state.members[index].approved = Some(last);
+        }
+    }
+
+    /// Activates the key if enough cosigners have approved the same state or are signing.
+    pub(super) fn activate(&self, state: &mut State, index: usize, online: &[usize]) {
+        let own = state.members[index];
+        let Some(last) = own.approved.filter(|_| self.verb == Verb::Begin) else { return };
+
+        let is_stale = |peer: &Member| {
+            own.is_handed_over()
+                && peer.covers(last)
+                && !peer.is_activated_after(own.handover_epoch)
+                && self.enforces(Condition::NoStaleSupporter)
+        };
+        let supports = |member: &&Member| {
+            (member.key.is_active() || member.approved == Some(last)) && !is_stale(member)
+        };
+        let peers: Vec<usize> = online.iter().copied().filter(|peer| *peer != index).collect();
+        if state.select(&peers).filter(supports).count() + 1 < THRESHOLD
+            || state.select(online).any(|peer| peer.approved > Some(last))
+        {
+            return;
+        }
+
+        let active = state.select(online).filter(|peer| peer.key.is_active());
+        let active: Vec<PeerReport> = active.map(|peer| peer.record().into()).collect();
+        let floor = Key::above(last).record();
+        let own = &mut state.members[index];
+        own.is_reached |=
+            own.apply(Event::Activate { last: floor.mark().unwrap(), active: &active });
+        own.approved = None;
+    }
+
+    fn resume(&self, state: &mut State, index: usize, online: &[usize], above: Height) {
+        let stops = state.select(online).map(Member::stop);
+        let is_paused = stops.clone().any(|stop| matches!(stop, Stop::Paused(_)));
+        let suspension = stops.filter(|stop| matches!(stop, Stop::Suspended(_))).max();
+
+        // One cosigner's request lifts a suspension on all that answer.
+        if let Some(suspended_at) = suspension.and_then(Stop::height) {
+            let is_above = above > suspended_at || !self.enforces(Condition::AboveSuspension);
+            for &peer in online.iter().filter(|_| is_above && self.verb == Verb::Resume) {
+                let peer = &mut state.members[peer];
+                peer.is_reached |= peer.apply(Event::Resume(height(above)));
+            }
+            return;
+        }
+
+        let is_covered = state.select(online).any(|member| member.covers(above));
+        if !is_paused
+            || online.len() < THRESHOLD
+            || (is_covered && self.enforces(Condition::AboveWatermark))
+        {
+            return;
+        }
+
+        state.members[index].approved = Some(above);
+        if state.select(online).filter(|member| member.approved.is_some()).count() < THRESHOLD {
+            return;
+        }
+        for &peer in online {
+            let peer = &mut state.members[peer];
+            peer.approved = None;
+            if peer.key.is_active() {
+                if self.verb == Verb::Resume {
+                    peer.apply(Event::Raise(height(above), FileCondition::Current));
+                }
+                peer.is_reached |= peer.apply(Event::SetCeiling(None));
+            }
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! A repeated `begin` or `resume` never lifts a later pause, suspension or handover, although it runs
+//! on all cosigners. Exit code 2 is a usage error, and 3 a refusal.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
+
+use crate::support::cli::{run, run_ok};
+use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
+use crate::support::rig::Rig;
+use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
+use crate::support::staged::wait_recovered;
+use crate::support::votes::{signs, started};
+use crate::support::wait::{self, TIMEOUT};
+
+/// Runs a command on all cosigners while the chain makes blocks without the validator's vote.
+fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {
+    let cluster = &rig.cluster;
+    thread::scope(|scope| {
+        let commands = scope.spawn(|| at_once(cluster, &format!("{line} --wait 60")));
+        while !commands.is_finished() {
+            rig.chain().letters.push('a');
+            // The block interval.
+            thread::sleep(Duration::from_millis(100));
+        }
+        commands.join().unwrap()
+    })
+}
+
+#[track_caller]
+fn assert_all_exit(reports: &[Report], code: i32) {
+    assert!(reports.iter().all(|report| report.code == code), "{reports:#?}");
+}
+
+/// The height of a block that does not exist yet, and that the cosigners may sign.
+fn next_height(rig: &Rig) -> i64 {
+    let latest = i64::try_from(rig.chain().letters.len()).unwrap();
+    latest.max(rig.watermark()) + 1
+}
+
+fn suspend(rig: &Rig) -> i64 {
+    let height = next_height(rig) + 1;
+    rig.commit(rig.foreign(height, 9));
+    rig.wait_state("suspended");
+    height
+}
+
+fn staged() -> Rig {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3).state_later());
+    rig.start_all();
+    rig.cluster.ids().into_iter().for_each(|id| wait_recovered(&rig.cluster, id));
+    rig
+}
+
+fn export(rig: &Rig) {
+    let out = rig.cluster.directory().join("exported-{}.json");
+    changes_all(&rig.cluster, &format!("chain export --out {}", out.display()));
+}
+
+#[test]
+fn begin_after_the_cutover_does_not_take_own_votes_for_the_old_signers() {
+    let mut rig = staged();
+    let state = r#"{"height":"1","round":0,"step":3}"#;
+    let begin =
+        format!("begin --state-file {}", write_private(rig.cluster.directory(), "old.json", state));
+    changes_all(&rig.cluster, &begin);
+    (2..=4).for_each(|height| rig.sign_and_commit(height));
+    changes_none(&rig.cluster, &begin);
+
+    changes_all(&rig.cluster, "chain pause --at-height 4");
+    changes_none(&rig.cluster, &begin);
+    rig.refuses(5);
+}
+
+#[test]
+fn begin_with_a_height_does_not_lift_a_handover_even_if_nothing_was_signed() {
+    let mut rig = staged();
+    changes_all(&rig.cluster, "begin --state-height 9");
+    export(&rig);
+
+    assert_all_exit(&at_once(&rig.cluster, "begin --state-height 9"), 2);
+    rig.refuses(10);
+    changes_all(&rig.cluster, "begin --state-height 10");
+}
+
+#[test]
+fn begin_from_the_chain_lifts_a_later_handover_only_if_it_is_named() {
+    let rig = staged();
+    assert_all_exit(&with_blocks(&rig, "begin --from-chain"), 0);
+    changes_none(&rig.cluster, "begin --from-chain");
+    export(&rig);
+
+    assert_all_exit(&at_once(&rig.cluster, "begin --from-chain"), 3);
+    let named = format!("begin --from-chain --stopped-at {}", rig.watermark());
+    assert_all_exit(&with_blocks(&rig, &named), 0);
+    rig.wait_state("active");
+}
+
+#[test]
+fn resume_lifts_a_later_suspension_or_pause_only_if_it_is_named() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    suspend(&rig);
+    // Only one cosigner runs the first command.
+    assert_eq!(rig.run_with_blocks(1, &["resume"]).0, 0);
+    rig.sign_and_commit(next_height(&rig));
+
+    let height = suspend(&rig);
+    assert_all_exit(&at_once(&rig.cluster, "resume"), 3);
+    let named = format!("resume --stopped-at {height}");
+    assert_all_exit(&with_blocks(&rig, &named), 0);
+
+    let ceiling = next_height(&rig);
+    rig.sign_and_commit(ceiling);
+    changes_all(&rig.cluster, &format!("chain pause --at-height {ceiling}"));
+    for line in ["resume", &named] {
+        assert_all_exit(&at_once(&rig.cluster, line), 3);
+    }
+    assert_all_exit(&with_blocks(&rig, &format!("resume --stopped-at {ceiling}")), 0);
+}
+
+#[test]
+fn resume_with_a_height_does_not_lift_a_later_pause() {
+    let (cluster, mut node) = started(ClusterSpec::new(2, 3));
+    changes_all(&cluster, "chain pause");
+    changes_all(&cluster, "resume --height 5");
+    changes_all(&cluster, "chain pause");
+
+    assert_all_exit(&at_once(&cluster, "resume --height 5"), 3);
+    changes_all(&cluster, "resume --height 7");
+    signs(&mut node, 8);
+}
+
+#[test]
+fn no_machine_joins_while_a_key_is_suspended() {
+    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    suspend(&rig);
+    let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
+    let (code, output) = run(rig.cluster.home(1), &["propose", "--add", &line], "");
+    assert!(code == 2 && output.contains("is waiting for `cosigner resume`"), "{output}");
+}
+
+#[test]
+fn chain_that_a_reload_drops_is_named_and_returns_only_with_approvals() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    let mut originals = Vec::new();
+    for id in rig.cluster.ids() {
+        edit(&rig.cluster, id, |text| {
+            originals.push(text.clone());
+            cosigner::config::without_chain(&text, &cosigner::types::ChainId::new(CHAIN).unwrap())
+                .unwrap()
+                .to_string()
+        });
+        for command in [&["config", "check"][..], &["reload", "--force"]] {
+            let output = run_ok(rig.cluster.home(id), command, "");
+            assert!(output.contains(&format!("no longer has chain {CHAIN}")), "{output}");
+        }
+    }
+
+    for (id, text) in (1..).zip(originals) {
+        edit(&rig.cluster, id, |_| text);
+        let output = run_ok(rig.cluster.home(id), &["reload", "--force"], "");
+        assert!(!output.contains("no longer has"), "{output}");
+    }
+    let is_answering = || run(rig.cluster.home(1), &["begin", "--state-height", "4"], "").0 == 0;
+    wait::until(TIMEOUT, || rig.cluster.log(1), is_answering);
+    rig.refuses(5);
+
+    assert_all_exit(&with_blocks(&rig, "begin --from-chain"), 0);
+    rig.sign(next_height(&rig));
+}
+
+#[test]
+fn first_use_is_known_without_the_cosigner_that_ran_it() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    suspend(&rig);
+    assert_eq!(rig.run_with_blocks(1, &["resume"]).0, 0);
+    rig.sign_and_commit(next_height(&rig));
+
+    suspend(&rig);
+    rig.cluster.kill(1);
+    assert_all_exit(&at_once(&rig.cluster, "resume"), 3);
+}
+
+#[test]
+fn waiting_resume_ends_with_its_timeout_or_its_suspension() {
+    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    changes_all(&rig.cluster, "chain pause --at-height 900");
+    let above = (suspend(&rig) + 2).to_string();
+    let [first, third] = [1, 3].map(|id| rig.cluster.home(id));
+    assert!(script(third, "resume --wait 1").is(1, "failed", None));
+
+    // The chain makes no blocks, so only the other command can end the wait.
+    let mut waiting = command()
+        .args(["resume", "--wait", "60", "--home"])
+        .arg(third)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap().contains("waiting for 5 new blocks")));
+    run_ok(first, &["resume", "--height", &above], "");
+    assert!(waiting.wait().unwrap().success());
+}
+
+#[test]
+fn last_cosigner_takes_a_chain_back_while_the_others_are_signing() {
+    let mut rig = staged();
+    changes_all(&rig.cluster, "begin --state-height 5");
+    export(&rig);
+    for id in [1, 2] {
+        run_ok(rig.cluster.home(id), &["begin", "--state-height", "6"], "");
+    }
+    rig.sign(7);
+
+    let report = script(rig.cluster.home(3), "begin --from-chain --wait 60");
+    assert!(report.is(0, "done", Some(true)), "{report:#?}");
+    rig.cluster.kill(1);
+    rig.sign(8);
+}

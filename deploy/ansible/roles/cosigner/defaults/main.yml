@@ -1,0 +1,10 @@
+---
+# meta/argument_specs.yml describes these variables.
+cosigner_hosts: "{{ groups['cosigners'] | default([]) }}"
+cosigner_home_source: ""
+cosigner_share_files: []
+cosigner_share_passphrase_file: ""
+cosigner_backup_dir: ""
+cosigner_backup_passphrase_file: ""
+cosigner_timeout: 120
+cosigner_ignored_reason_codes: [ceiling_reached, no_key, no_validator]

@@ -22,7 +22,7 @@ fn foreign_vote_suspends_the_key_until_resume() {
     set_rpc(&rig.cluster, 1, &rig.url);
     let mut rig = rig.started();
     let (code, text) = run(rig.cluster.home(1), &["resume"], "");
-    assert!(code == 2 && text.contains("is not suspended"), "{text}");
+    assert!(code == 0 && text.contains("is not suspended"), "{text}");
 
     // Both signers have signed the same block, so only the timestamp differs.
     rig.sign(3);
@@ -57,7 +57,9 @@ fn foreign_vote_suspends_the_key_until_resume() {
         || rig.cluster.ids().into_iter().all(has_recovered),
     );
 
-    let (code, text) = rig.run_with_blocks(1, &["resume"]);
+    // The first `resume` above was meant for no suspension, so a script must name this one.
+    assert_eq!(run(rig.cluster.home(1), &["resume"], "").0, 3);
+    let (code, text) = rig.run_with_blocks(1, &["resume", "--stopped-at", "3"]);
     assert!(code == 0 && text.contains("is resumed"), "{text}");
     rig.wait_state("active");
     let resume_height = rig.watermark();

@@ -242,7 +242,9 @@ fn init_never_overwrites_an_existing_home() {
 
     run(&ceremony.init_args(0)).assert_success();
     let before = fs::read(home(&ceremony).cosigner_toml()).unwrap();
-    run(&ceremony.init_args(0)).assert_exit(3, &["cosigner.toml", "will not be overwritten"]);
+    run(&ceremony.init_args(0)).assert_success();
+    run(&with(ceremony.init_args(0), "--chain-id", "other-1"))
+        .assert_exit(3, &["cosigner.toml", "will not be overwritten"]);
     assert_eq!(fs::read(home(&ceremony).cosigner_toml()).unwrap(), before);
 
     fs::create_dir_all(ceremony.home(9)).unwrap();

@@ -117,7 +117,7 @@ fn missing_identity_is_an_error_only_with_a_noise_node() {
     assert_eq!(new_id.trim_end(), peer_id(&home));
     assert_ne!(new_id.trim_end(), before);
     cosigner(&["config", "check", "--home", &home]).assert_success();
-    cosigner(&["peer-id", "--new", "--home", &home]).assert_exit(3, &["was not replaced"]);
+    assert_eq!(cosigner(&["peer-id", "--new", "--home", &home]).assert_success(), new_id);
     assert_eq!(new_id.trim_end(), peer_id(&home));
 
     let plain = Ceremony::new();
@@ -168,7 +168,7 @@ fn identity_path_is_configurable_and_shown_by_config_show() {
     let shown = cosigner(&["config", "show", "--home", &home]).assert_success();
     let line = shown.lines().find(|line| line.starts_with("noise.identity")).unwrap();
     assert!(line.contains("../kms-identity.json") && line.ends_with("cosigner.toml"), "{line}");
-    cosigner(&["peer-id", "--new", "--home", &home]).assert_exit(3, &["kms-identity.json"]);
+    assert_eq!(cosigner(&["peer-id", "--new", "--home", &home]).assert_success().trim_end(), ID);
 }
 
 /// Without a home, `peer-id --new` creates nothing and names the commands that create a home.

@@ -57,9 +57,9 @@ fn state_raise_never_lowers_the_watermark() {
     assert!(output.contains("nothing at or below height 12345"), "{output}");
     assert!(output.contains("other cosigners to height 12345"), "{output}");
 
-    raise("12345").assert_exit(3, &["12345", "is never lowered", "has not reached"]);
+    raise("12345").assert_success();
     raise("20000").assert_success();
-    raise("19999").assert_exit(3, &["20000"]);
+    raise("19999").assert_exit(3, &["20000", "is never lowered", "has not reached"]);
     assert_eq!(height(&ceremony, 1), 20000);
     assert!(ceremony.check(1).assert_success().contains("watermark 20000/max"));
     assert_eq!(height(&ceremony, 2), 12345, "other homes are not touched");

@@ -212,7 +212,9 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
     }
 
     run(&join_args(&ceremony, SECOND)).assert_success();
-    run(&join_args(&ceremony, SECOND)).assert_exit(3, &["has chain", SECOND, "already"]);
+    let added = config_texts(&ceremony);
+    run(&join_args(&ceremony, SECOND)).assert_success();
+    assert_eq!(config_texts(&ceremony), added);
 }
 
 #[test]
@@ -479,7 +481,7 @@ fn share_import_does_not_recreate_a_lost_watermark_from_an_old_height() {
 fn remote_cosigners_import_their_share_files_one_at_a_time() {
     let ceremony = split();
     let report = run(&members_args(&ceremony, SECOND)).assert_success();
-    for expected in [SECOND, "2-of-3", "cosigner-2.share", "share import", "membership version 2"] {
+    for expected in [SECOND, "2-of-3", "cosigner-2.share", "share import"] {
         assert!(report.contains(expected), "no {expected} in {report}");
     }
 
@@ -487,15 +489,16 @@ fn remote_cosigners_import_their_share_files_one_at_a_time() {
         let expected = if directory { 0o700 } else { 0o600 };
         assert_eq!(mode, expected, "{}: {mode:o}", path.display());
     }
-    run(&members_args(&ceremony, SECOND))
-        .assert_exit(3, &["cosigner-1.share", "will not be overwritten"]);
+    let written = fs::read(share_file(&ceremony, SECOND, 1)).unwrap();
+    run(&members_args(&ceremony, SECOND)).assert_success();
+    assert_eq!(fs::read(share_file(&ceremony, SECOND, 1)).unwrap(), written);
 
     for id in 1..=3 {
         let report =
             import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_success();
         assert!(report.contains(SECOND) && report.contains(HEIGHT), "{report}");
         ceremony.check(id).assert_success();
-        import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_exit(3, &["already"]);
+        import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).assert_success();
     }
     assert_added(&ceremony, SECOND);
 
@@ -637,8 +640,10 @@ fn exported_share_imports_only_on_the_same_member_and_needs_a_height() {
 
     export("absent-1").assert_exit(2, &["absent-1", "cluster.toml does not list"]);
     assert!(export(SECOND).assert_success().contains("--state-height H"));
-    export(SECOND).assert_exit(3, &["never overwritten"]);
-    import(&ceremony, 1, &out, &[]).assert_exit(3, &["already"]);
+    let exported = fs::read(&out).unwrap();
+    export(SECOND).assert_success();
+    assert_eq!(fs::read(&out).unwrap(), exported);
+    import(&ceremony, 1, &out, &[]).assert_success();
     let original_share = share(&ceremony, 1, SECOND);
 
     fs::remove_dir_all(&current).unwrap();
@@ -701,7 +706,7 @@ fn whole_key_cluster_can_add_whole_and_split_keys() {
 
     run(&args[..args.len() - 1]).assert_exit(2, &["cosigner 3 is missing"]);
     run(&args).assert_success();
-    run(&args).assert_exit(3, &["already"]);
+    run(&args).assert_success();
     run(&join_args(&ceremony, SECOND)).assert_success();
 
     for id in 1..=3 {

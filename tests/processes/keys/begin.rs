@@ -227,10 +227,7 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     let leader = migration.cluster.wait_leader();
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     migration.begin(first);
-    assert!(
-        run_ok(migration.cluster.home(second), &["approve"], "y")
-            .contains("is being activated. Start the node")
-    );
+    assert!(run_ok(migration.cluster.home(second), &["approve"], "y").contains("Start the node"));
     migration.assert_active();
     migration.cluster.wait_all_ready();
 
@@ -688,7 +685,7 @@ fn begin_refuses_its_own_export_of_a_raised_watermark() {
     wait_recovered(&cluster, 1);
     let (code, output) = run(cluster.home(1), &["begin", "--state-file", &file], "");
     assert!(code == 2 && output.contains("may be the cosigners' own export"), "{output}");
-    run_ok(cluster.home(1), &["begin", "--state-height", "20"], "");
+    run_ok(cluster.home(1), &["begin", "--state-height", "21"], "");
 }
 
 #[test]

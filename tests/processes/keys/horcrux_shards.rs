@@ -132,7 +132,7 @@ fn horcrux_shards_import_above_the_old_state_and_export_again() {
     let output = import(&cluster, 1).unwrap();
     assert!(
         output.contains(
-            "cosigner 2 has not imported the key yet\ncosigner 3 has not imported the key yet\n"
+            "cosigner 2 has not imported the key yet; cosigner 3 has not imported the key yet\n"
         ),
         "{output}"
     );

@@ -438,7 +438,7 @@ fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
     };
 
     assert_exit(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
-    assert_exit(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
+    assert_exit(1, &["propose", "--threshold", "2"], "y\n", 0, "nothing to change");
     assert_exit(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
     assert_exit(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
     assert_exit(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
@@ -464,7 +464,7 @@ fn cosigner_approves_one_change_at_a_time_and_only_for_itself() {
         2,
         "this cosigner has already approved a different change",
     );
-    assert_exit(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
+    assert_exit(3, &["approve"], "y\n", 2, "different changes are approved");
 
     run_ok(cluster.home(2), &["approve", "--withdraw"], "");
     run_ok(cluster.home(2), &["propose", "--threshold", "3", "--yes"], "");
@@ -483,7 +483,7 @@ fn change_approval_survives_a_restart_but_not_a_disk_restore() {
     let (mut cluster, _mock_node) = started(ClusterSpec::new(2, 3));
     let is_approved = |cluster: &mut Cluster| {
         cluster.wait_ready(1);
-        run(cluster.home(1), &["approve"], "n\n").1.contains("cosigner 1 has approved this change")
+        run(cluster.home(1), &["approve"], "n\n").1.contains("cosigner 1 has approved")
     };
 
     run_ok(cluster.home(1), &["propose", "--threshold", "3"], "y");

@@ -134,6 +134,8 @@ fn dkg_key_signs_before_and_after_a_reshare() {
     let (code, output) = keygen(&cluster, "2");
     assert!(code == Some(0) && output.contains("shares      2-of-3, generation 1"), "{output}");
     let (code, output) = keygen(&cluster, "2");
+    assert!(code == Some(0) && output.contains("already has this key"), "{output}");
+    let (code, output) = keygen(&cluster, "3");
     assert!(code == Some(1) && output.contains("already has a key"), "{output}");
 
     // If all write counts began at 0, one cosigner's watermark file would match another's boot

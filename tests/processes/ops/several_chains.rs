@@ -33,7 +33,7 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
 
     run_ok(cluster.home(1), &["begin", "--chain-id", SECOND, "--state-height", "5"], "");
     let pending = || wait_finding(&cluster, 3, "action_pending");
-    wait::until(TIMEOUT, pending, || pending().contains("`cosigner begin` is approved"));
+    wait::until(TIMEOUT, pending, || pending().contains("`cosigner begin` of chain second-1"));
     assert_eq!(run(cluster.home(2), &["approve", "--chain-id", CHAIN], "y\n").0, 2);
     run_ok(cluster.home(2), &["approve", "--chain-id", SECOND], "y");
 

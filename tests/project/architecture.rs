@@ -211,7 +211,6 @@ const BINARY: [Module; 27] = [
         holds: "the running process: sockets, files, clocks and threads",
         uses: &[
             "backoff",
-            "wire_text",
             "call",
             "store",
             "keystore",
@@ -240,7 +239,6 @@ const BINARY: [Module; 27] = [
         name: "cli",
         holds: "the commands",
         uses: &[
-            "wire_text",
             "call",
             "store",
             "keystore",

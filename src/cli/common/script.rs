@@ -62,7 +62,7 @@ const OTHER_CHANGERS: [&str; 19] = [
     "split-key",
 ];
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(in crate::cli) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_WAIT_SECONDS: u64 = 86_400;
 
 /// What a successful command has done.

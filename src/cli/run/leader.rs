@@ -2,9 +2,8 @@
 
 use crate::cli::Failure;
 use crate::cli::Outcome;
-use crate::cli::chains::chain::proposal::POLL_INTERVAL;
 use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
-use crate::cli::common::script::keeps_waiting;
+use crate::cli::common::script::{POLL_INTERVAL, keeps_waiting};
 use crate::config::Overrides;
 use crate::home::Home;
 use crate::node::control::{LeaderAddress, Leadership, TransferLeadership};

@@ -200,8 +200,12 @@ const fn is_zero(number: &u64) -> bool {
 }
 
 impl HolderReport {
+    pub fn is_active(&self) -> bool {
+        self.state == HolderState::Active
+    }
+
     pub fn is_paused(&self) -> bool {
-        self.state == HolderState::Active && self.ceiling.is_some()
+        self.is_active() && self.ceiling.is_some()
     }
 }
 
@@ -274,6 +278,11 @@ impl HolderReports {
         let unfinished =
             approved.filter(|known| known.is_same_action(&new) && !self.have_all_applied(known));
         unfinished.min_by_key(|known| known.id).cloned().unwrap_or(new)
+    }
+
+    /// Whether the key is active on a threshold of holders, with or without a ceiling.
+    pub fn has_active_quorum(&self) -> bool {
+        self.members(HolderReport::is_active).len() >= self.threshold.into()
     }
 
     pub fn have_all_applied(&self, proposal: &ChainProposal) -> bool {

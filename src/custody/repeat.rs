@@ -95,9 +95,8 @@ fn handover(holders: &HolderReports) -> Option<(i64, bool)> {
     };
     let epoch =
         holders.reports().filter(is_handed_over).map(|report| report.handover_epoch).max()?;
-    let is_taken_back = |report: &&HolderReport| {
-        report.state == HolderState::Active && report.handover_epoch > epoch
-    };
+    let is_taken_back =
+        |report: &&HolderReport| report.is_active() && report.handover_epoch > epoch;
 
     // A holder that missed an earlier activation still has the height of that occasion.
     let stopped = holders.reports().filter(|report| !is_taken_back(report));
@@ -177,12 +176,11 @@ impl StopProgress {
     /// Compares the reports from the start of the command with the current ones.
     pub fn between(before: &HolderReports, now: &HolderReports, form: Form) -> Self {
         let is_later = |report: &HolderReport| {
-            let stopped = now.reports().filter(|other| other.state != HolderState::Active);
-            report.state == HolderState::Active
+            let stopped = now.reports().filter(|other| !other.is_active());
+            report.is_active()
                 && stopped.map(|other| other.handover_epoch).max() < Some(report.handover_epoch)
         };
         let is_taken_back = now.members(is_later).len() >= now.threshold.into();
-        let active = now.members(|report| report.state == HolderState::Active);
 
         // An operator has confirmed several stops at once.
         let Ok(meant) = stop_of(before, form) else { return Self::Same };
@@ -191,7 +189,7 @@ impl StopProgress {
                 Self::TakenBack(now.reports().map(height_of).max().unwrap_or(0))
             }
             (Some(_), Ok(None)) | (Some(Stop::Suspended(_)), Ok(Some(Stop::Paused(_))))
-                if active.len() >= now.threshold.into() =>
+                if now.has_active_quorum() =>
             {
                 Self::Lifted
             }

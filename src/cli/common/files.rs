@@ -155,13 +155,11 @@ impl<'p> Output<'p> {
                 rustix::fs::fcntl_getfl(file).is_ok_and(|flags| flags.contains(OFlags::RDWR));
             return Ok(if is_writable { Self::New(path) } else { Self::Existing(path) });
         }
-        if path.symlink_metadata().is_ok() {
-            return Ok(Self::Existing(path));
-        }
 
         // Create nothing yet: a script may take the file's existence as the signal to continue.
         let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         let checked = match path.symlink_metadata() {
+            Ok(_) => return Ok(Self::Existing(path)),
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ if path.as_os_str().as_encoded_bytes().ends_with(b"/") => {
                 Err(io::ErrorKind::IsADirectory.into())

@@ -108,8 +108,10 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Fail
                 format!("cosigner {member} is the leader, so there is nothing to transfer"),
             ))
         }
-        Leadership::Leads { was_leader: true, .. } => Ok((Outcome::Unchanged, outcome(reply, to)?)),
-        reply => Ok((Outcome::Changed, outcome(reply, to)?)),
+        Leadership::Leads { was_leader: true, .. } => {
+            Ok((Outcome::Unchanged, describe_transfer(reply, to)?))
+        }
+        reply => Ok((Outcome::Changed, describe_transfer(reply, to)?)),
     }
 }
 
@@ -121,7 +123,7 @@ fn no_leader(me: u16) -> Failure {
     ))
 }
 
-fn outcome(reply: Leadership, to: Option<u16>) -> Result<String, Failure> {
+fn describe_transfer(reply: Leadership, to: Option<u16>) -> Result<String, Failure> {
     match reply {
         Leadership::Leads { member, term, .. } => {
             let message = format!("cosigner {member} is now the leader (term {term})");
@@ -156,9 +158,15 @@ mod tests {
     #[test]
     fn leader_transfer_reports_the_new_leader_even_if_not_the_target() {
         let leads = || Leadership::Leads { member: 2, term: 7, was_leader: false };
-        assert_eq!(outcome(leads(), None).unwrap(), "cosigner 2 is now the leader (term 7)");
-        assert_eq!(outcome(leads(), Some(2)).unwrap(), "cosigner 2 is now the leader (term 7)");
-        let other = outcome(leads(), Some(3)).unwrap();
+        assert_eq!(
+            describe_transfer(leads(), None).unwrap(),
+            "cosigner 2 is now the leader (term 7)"
+        );
+        assert_eq!(
+            describe_transfer(leads(), Some(2)).unwrap(),
+            "cosigner 2 is now the leader (term 7)"
+        );
+        let other = describe_transfer(leads(), Some(3)).unwrap();
         assert!(
             other.starts_with("cosigner 2 is now the leader (term 7). Cosigner 3 was not"),
             "{other}"
@@ -169,14 +177,14 @@ mod tests {
     fn leader_transfer_on_a_follower_names_the_leader_and_the_command() {
         let at = LeaderAddress { member: 3, address: "10.0.0.13:2222".to_owned() };
         let reply = |leader| Leadership::NotLeader { me: 1, leader };
-        let text = outcome(reply(Some(at)), Some(1)).unwrap_err().message;
+        let text = describe_transfer(reply(Some(at)), Some(1)).unwrap_err().message;
         for part in
             ["cosigner 3 is the leader", "10.0.0.13:2222", "cosigner leader transfer --to 1"]
         {
             assert!(text.contains(part), "{part}: {text}");
         }
 
-        let text = outcome(reply(None), None).unwrap_err().message;
+        let text = describe_transfer(reply(None), None).unwrap_err().message;
         assert!(text.starts_with("cosigner 1 does not know of a leader"), "{text}");
     }
 

@@ -10,8 +10,7 @@ use super::replies::{
     ShareProgress, Withdrawal,
 };
 use crate::call::call;
-use crate::custody::FirstUse;
-use crate::custody::{ChainProposal, Change, LastSigned, Pending, Shard};
+use crate::custody::{ChainProposal, Change, FirstUse, LastSigned, Pending, Shard};
 use crate::home::MemberChange;
 use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;

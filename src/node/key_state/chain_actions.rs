@@ -21,9 +21,8 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::call::CallError;
-use crate::custody::FirstUse;
 use crate::custody::{
-    Action, Bytes, ChainAction, ChainApprovals, ChainProposal, HolderReport, Pending,
+    Action, Bytes, ChainAction, ChainApprovals, ChainProposal, FirstUse, HolderReport, Pending,
 };
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;

@@ -93,7 +93,7 @@ impl DrainCalls {
         self.accepted.extend(std::iter::from_fn(|| self.queue.try_recv().ok()));
         for call in &mut self.accepted {
             // The client may have disconnected.
-            let _ = call.write_all(to_line::<Drain>(&Ok(DrainProgress::Drained)).as_ref());
+            let _ = call.write_all(to_line::<Drain>(DrainProgress::Drained).as_ref());
         }
     }
 }
@@ -179,8 +179,8 @@ async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler)
     send(&mut stream, &reply).await;
 }
 
-fn to_line<C: Call>(reply: &Result<C::Reply, CallError>) -> SecretJson {
-    SecretJson::encode(&Channel::ControlSocket.encode::<C>(reply), b"\n")
+fn to_line<C: Call>(reply: C::Reply) -> SecretJson {
+    SecretJson::encode(&Channel::ControlSocket.encode::<C>(&Ok(reply)), b"\n")
 }
 
 async fn send(stream: &mut UnixStream, line: &SecretJson) {
@@ -192,7 +192,7 @@ async fn reply<C: Call, F: Future<Output = Result<C::Reply, CallError>>>(
     request: Incoming<'_>,
     answer: impl FnOnce(C) -> F,
 ) -> Result<SecretJson, CallError> {
-    Ok(to_line::<C>(&Ok(answer(request.parse()?).await?)))
+    Ok(to_line::<C>(answer(request.parse()?).await?))
 }
 
 /// A component that only the members of a cluster have.
@@ -242,7 +242,7 @@ impl ControlHandler {
             Drain::TAG => {
                 let draining = self.drain(call.parse()?).await?;
                 let waiting = stream.as_fd().try_clone_to_owned()?;
-                send(stream, &to_line::<Drain>(&Ok(draining))).await;
+                send(stream, &to_line::<Drain>(draining)).await;
                 // If the cosigner is already stopping, the client sees only the end of the
                 // connection.
                 let _ = self.drain.send(waiting.into());
@@ -265,7 +265,7 @@ impl ControlHandler {
                 let ApproveAction(proposal) = call.parse()?;
                 actions.approve(&proposal).await?;
                 let reports = actions.full_reports(proposal.chain, raft, chains).await?;
-                Ok(to_line::<ApproveAction>(&Ok(reports)))
+                Ok(to_line::<ApproveAction>(reports))
             }
             RecordFirstUse::TAG => reply(call, |call| actions.record_first_use(call)).await,
             RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
@@ -318,10 +318,10 @@ impl ControlHandler {
         loop {
             tokio::select! {
                 biased;
-                Some(progress) = queue.recv() => send(stream, &to_line::<R>(&Ok(progress))).await,
+                Some(progress) = queue.recv() => send(stream, &to_line::<R>(progress)).await,
                 ended = &mut task => {
                     ended??;
-                    return Ok(to_line::<R>(&Ok(ShareProgress::Finished)));
+                    return Ok(to_line::<R>(ShareProgress::Finished));
                 }
             }
         }

@@ -12,7 +12,7 @@ use crate::cli::common::running::{ask, ask_with_hint, request_failure};
 use crate::cli::common::script::wait_for;
 use crate::cli::{Failure, Outcome, note, print};
 use crate::config::Overrides;
-use crate::custody::{Action, HolderReport, HolderReports, HolderState, LastSigned};
+use crate::custody::{Action, HolderReport, HolderReports, LastSigned};
 use crate::home::Home;
 use crate::node::control::{
     Activation, ActivationProgress, ApproveActivation, CutoverRpc, ListProposals, ReportChain,
@@ -36,14 +36,6 @@ pub(super) struct Cutover<'a> {
     pub(super) is_from_chain: bool,
 }
 
-fn is_active(report: &HolderReport) -> bool {
-    report.state == HolderState::Active
-}
-
-fn has_active_quorum(holders: &HolderReports) -> bool {
-    holders.members(is_active).len() >= holders.threshold.into()
-}
-
 impl Cutover<'_> {
     /// Refuses a state that the chain contradicts. Returns the RPC to keep checking.
     pub(super) fn check(
@@ -55,7 +47,7 @@ impl Cutover<'_> {
         let is_over = || {
             self.is_active_above(last)
                 || self.holders().is_ok_and(|holders| {
-                    has_active_quorum(&holders) && holders.highest() >= Some(last.hrs)
+                    holders.has_active_quorum() && holders.highest() >= Some(last.hrs)
                 })
         };
         if self.rpc.is_some() && is_over() {
@@ -157,13 +149,13 @@ impl Cutover<'_> {
         let holders = self.holders().map_err(|failure| Failure::failed(failure.message))?;
         let me =
             self.home.settings(&Overrides::default())?.node.map_or(MemberId::FIRST, |node| node.id);
-        if holders.members(|report| !is_active(report) && !report.may_begin).contains(&me) {
+        if holders.members(|report| !report.is_active() && !report.may_begin).contains(&me) {
             return Err(Failure::refused(
                 "the approval was withdrawn or lost before the key became active. The cosigner \
                  withdraws it if the old signer votes again. See its log",
             ));
         }
-        Ok(holders.members(is_active).contains(&me) && has_active_quorum(&holders))
+        Ok(holders.members(HolderReport::is_active).contains(&me) && holders.has_active_quorum())
     }
 
     fn is_active_above(&self, last: &LastSigned) -> bool {

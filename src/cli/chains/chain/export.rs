@@ -9,9 +9,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::proposal::{
-    APPLY_TIMEOUT, Approved, LastSignature, POLL_INTERVAL, confirm_own, reports,
-};
+use super::proposal::{APPLY_TIMEOUT, Approved, LastSignature, confirm_own, reports};
 use super::remove::{is_configured, remove_on_all};
 use super::search::vote_after;
 use crate::cli::Outcome;
@@ -19,7 +17,7 @@ use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::files::Output;
 use crate::cli::common::rpc::ChainRpc;
-use crate::cli::common::script::is_json;
+use crate::cli::common::script::{POLL_INTERVAL, is_json};
 use crate::cli::common::values::{is_valid_signature, now};
 use crate::cli::state::{describe_hrs, has_state};
 use crate::cli::{Failure, note};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::cli::common::approval::confirm;
 use crate::cli::common::running::ask_across_restarts;
-use crate::cli::common::script::{is_interactive, is_overdue, keeps_waiting};
+use crate::cli::common::script::{POLL_INTERVAL, is_interactive, is_overdue, keeps_waiting};
 use crate::cli::{Failure, Outcome, note};
 use crate::custody::{
     APPROVAL_TIMEOUT, Action, Bytes, ChainAction, ChainProposal, HolderReports, HolderState,
@@ -16,7 +16,6 @@ use crate::home::Home;
 use crate::node::control::{ApproveAction, ChainReports, ReportChain};
 use crate::types::{ChainId, members_and_verb};
 
-pub(in crate::cli) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the remaining holders may take once a proposal has enough approvals.
 pub(super) const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 

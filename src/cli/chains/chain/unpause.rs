@@ -57,7 +57,7 @@ pub(in crate::cli) fn run(
 ) -> Result<Outcome, Failure> {
     let (before, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&before) else {
-        if before.members(|report| report.state == HolderState::Active).is_empty() {
+        if !before.reports().any(HolderReport::is_active) {
             return Err(Failure::usage(format!(
                 "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
                  status`. If the chain was handed over, stop the other signer permanently and take \
@@ -75,7 +75,7 @@ pub(in crate::cli) fn run(
     let proposed_height = highest_proposed(&before);
     let confirm_resume =
         |above| confirm_own(home, chain, ChainAction::Resume(above)).map(|()| above);
-    let above = match (since, proposed_height, rpc) {
+    let mut above = match (since, proposed_height, rpc) {
         (SignedSince::Nothing, ..) => confirm_resume(None)?,
         (SignedSince::UpTo(height), ..) | (SignedSince::Unknown, Some(height), _) => {
             confirm_resume(Some(height))?
@@ -99,7 +99,6 @@ pub(in crate::cli) fn run(
 
     check_unused(home, chain, above, rpc)?;
     occasion.record()?;
-    let mut above = above;
     let mut approved = Approved::new(home, chain, ChainAction::Resume(above))?;
 
     // Operators who read different heights from the chain at the same moment agree on the highest.

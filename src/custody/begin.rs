@@ -124,7 +124,8 @@ pub enum StaleStateError {
     ApprovedBy(MemberId, Hrs),
     #[error(
         "this state shows no signature since the key was handed over, so it may be the cosigners' \
-         own export, or the state of an earlier `cosigner begin`. Use the state of the signer that ran last. If nothing has signed since, pass \
+         own export, or the state of an earlier `cosigner begin`. Use the state of the signer that \
+         ran last. If nothing has signed since, pass \
          --state-height with a height that the chain has not reached, or stop the cosigners and \
          run `cosigner state import` on each"
     )]

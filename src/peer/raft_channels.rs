@@ -103,7 +103,7 @@ impl RaftChannels {
         await_reply(to, deadline, client.history(request)).await.map(Vec::from)
     }
 
-    /// Sends a custody call, which the peer answers with [`RaftHandler::call_peer`].
+    /// Sends a call, which the peer answers with [`RaftHandler::call_peer`].
     pub async fn call_peer(
         &self,
         to: MemberId,

@@ -55,10 +55,13 @@ impl RepeatArgs {
         match check_repeat(&holders, form, self.stopped_at.map(Height::get), now()) {
             Ok(first_use) => occasion.first_use = Some(first_use),
             Err(RepeatError::Repeated(stop)) if is_interactive() => {
-                ask_operator(&format!("Chain {chain} is {stop}. Do you mean to end that?"), false)?;
+                ask_operator(&format!("Chain {chain} is {stop}. Let it sign again?"), false)?;
             }
             Err(error @ RepeatError::SeveralStops) if is_interactive() => {
-                ask_operator(&format!("Chain {chain}: {error}, or continue. Continue?"), false)?;
+                ask_operator(
+                    &format!("Chain {chain}: {error}.\nContinue without a height?"),
+                    false,
+                )?;
             }
             Err(error @ RepeatError::TooFewAnswers) => return Err(Failure::failed(refusal(error))),
             Err(error) => return Err(Failure::refused(refusal(error))),
@@ -99,8 +102,8 @@ impl Occasion<'_> {
                 }
             }
             Err(Failure::failed(
-                "--wait has passed before the chain showed that no other signer is voting. Nothing \
-                 was changed",
+                "--wait expired before the chain showed that no other signer is voting. Nothing was \
+                 changed",
             ))
         };
         let (height, progress) = run_requests(async {

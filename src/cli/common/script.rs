@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::failure::{Exit, Failure};
 
-/// The commands that write to an existing home directory. Root runs them as its owner.
+/// The commands that root runs as the owner of the home directory. Most of them write to it.
 const HOME_WRITERS: [&str; 26] = [
     "backup",
     "begin",

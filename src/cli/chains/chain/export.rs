@@ -27,6 +27,7 @@ use crate::privval::VoteEncoding;
 use crate::types::{ChainId, Hrs, PublicKey};
 use crate::watermark::to_cometbft_state;
 
+/// How long after a handover an export still counts as part of the same run.
 const SIMULTANEOUS_EXPORT_WINDOW: Duration = Duration::from_secs(60);
 
 /// Stop signing for a chain and export its final state for the next signer
@@ -79,7 +80,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         let mut approved = Approved::new(home, &chain, ChainAction::Export)?;
         if approved.wait()? == Outcome::Pending {
             out.print(&format!(
-                "{}DO NOT START another signer. Run this command again for the state\n",
+                "{}DO NOT START another signer. Run this command again to export the state\n",
                 approved.waiting_message()
             ))?;
             return Ok(Outcome::Pending);
@@ -126,8 +127,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     Ok(Outcome::Changed)
 }
 
-/// A playbook reads no warning, and a removed chain has no RPC that could reveal the next signer's
-/// votes. The state is then given only to commands that ran at the same time as the handover.
+/// Refuses to export the state of an earlier handover, because the next signer may have signed since.
+/// This applies where a warning is not enough: to scripts, and to a removed chain, which has no RPC.
 fn check_just_handed_over(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
     let age =
         |report: &HolderReport| Duration::from_millis(now().0.abs_diff(report.handover_epoch));

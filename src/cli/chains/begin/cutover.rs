@@ -19,7 +19,7 @@ use crate::node::control::{
     WatchCutover, ask_cosigner,
 };
 use crate::types::{ChainId, MemberId, PublicKey, name_members};
-use crate::watermark::{is_floor, peek};
+use crate::watermark::{Record, is_floor, peek};
 
 pub(super) const ALREADY_ACTIVE: &str = "the key is already active on this cosigner\n";
 
@@ -87,8 +87,8 @@ impl Cutover<'_> {
             Ok(Activation::Unneeded(_)) => return Outcome::Unchanged.report(ALREADY_ACTIVE),
             Err(failure) => {
                 let Some(higher) = self.higher_floor(&last) else {
-                    let has_followed = self.is_from_chain && self.is_active_above(&last);
-                    return if has_followed {
+                    // A height from the chain claims no signature, so any activation will do.
+                    return if self.is_from_chain && self.active_record().is_some() {
                         Outcome::Changed.report(ALREADY_ACTIVE)
                     } else {
                         Err(failure)
@@ -159,10 +159,12 @@ impl Cutover<'_> {
     }
 
     fn is_active_above(&self, last: &LastSigned) -> bool {
-        let stored = peek(&self.home.watermarks(), self.chain, &self.key.id());
-        stored.is_ok_and(|file| {
-            file.record.state().is_active() && file.record.hrs() >= Some(last.hrs)
-        })
+        self.active_record().is_some_and(|own| own.hrs() >= Some(last.hrs))
+    }
+
+    fn active_record(&self) -> Option<Record> {
+        let stored = peek(&self.home.watermarks(), self.chain, &self.key.id()).ok()?;
+        Some(stored.record).filter(|own| own.state().is_active())
     }
 
     fn holders(&self) -> Result<HolderReports, Failure> {

@@ -1,11 +1,12 @@
 //! Tests of the RPC client against mock servers on loopback.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::net::TcpListener;
 use std::sync::atomic::AtomicU32;
 
 use serde_json::json;
 
+use super::super::http::Limits;
 use super::super::mock::{Mock, Reply, reader};
 use super::*;
 
@@ -140,7 +141,7 @@ async fn https_to_a_plain_server_is_explained() {
     std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n").unwrap();
-        std::io::copy(&mut stream, &mut std::io::sink())
+        io::copy(&mut stream, &mut io::sink())
     });
 
     let error = reader(&[url]).status().await.unwrap_err().to_string();
@@ -164,13 +165,12 @@ async fn rate_limited_url_is_not_called_during_retry_after() {
 async fn invalid_response_is_reported_without_url_secrets() {
     type Replier = fn(&str) -> Reply;
     let moved = "Location: https://rpc.example/s3cret/status\r\n";
-    let replies: [(Replier, &str); 7] = [
+    let replies: [(Replier, &str); 6] = [
         (|_| Reply::new(200, "<html>"), "not a JSON object"),
         (|_| Reply::new(200, r#"{"result":{}}"#), "latest_block_height"),
         (|_| Reply::result(&status("d")), "a different chain (d)"),
         (|path| Reply::error(&format!("busy with {path}")), "busy with /…/status"),
         (|path| Reply::new(404, path), "does not offer /status (HTTP 404"),
-        (|_| Reply::new(200, " ".repeat(9 << 20)), "has more than 8388608 bytes"),
         (|_| Reply::new(301, ""), "redirects to https://rpc.example/…"),
     ];
 
@@ -180,4 +180,16 @@ async fn invalid_response_is_reported_without_url_secrets() {
             reader(&[format!("{}/s3cret", mock.url())]).status().await.unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn response_above_the_size_limit_is_refused() {
+    let mock = Mock::serve(|_| Reply::new(200, " ".repeat(9 << 20)));
+    // On a busy machine, the usual time limit can be reached first.
+    let limits = Limits { timeout: Duration::from_secs(600), ..route::STATUS.limits };
+    let request = Get { url: &mock.url(), authorization: None, limits, threads: None };
+
+    let http = HttpClient::new(false).unwrap();
+    let error = http.get(request, |body| io::copy(body, &mut io::sink())).await.unwrap_err();
+    assert!(matches!(error, HttpError::TooLarge(8_388_608)), "{error}");
 }

@@ -71,3 +71,23 @@ pub fn check(list: &Cluster, key: &ClusterKey, past: KeyPast<'_>) -> Result<(), 
         None => Ok(()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{KeyId, UnixMillis};
+    use crate::watermark::{Record, WatermarkFile, peek};
+
+    #[test]
+    fn new_watermark_counts_as_used_only_if_it_is_staged() {
+        let is_used = |record: Record| {
+            let dir = tempfile::tempdir().unwrap();
+            let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+            WatermarkFile::create(dir.path(), &chain, &key, &record).unwrap();
+            was_used(&peek(dir.path(), &chain, &key).unwrap())
+        };
+
+        assert!(is_used(Record::staged(UnixMillis(1))));
+        assert!(!is_used(Record::never_signed(UnixMillis(1))));
+    }
+}

@@ -612,6 +612,18 @@ mod tests {
     }
 
     #[test]
+    fn exported_state_is_rejected_by_a_cosigner_that_missed_the_last_signature() {
+        let exported = Hrs { round: Round::new(0).unwrap(), ..up_to(7).hrs };
+        let last = LastSigned::from_mark(&chain(), &Mark::bytes_unknown(exported));
+        let mut peers = replies([up_to(3)]);
+        peers.0.values_mut().for_each(|reply| reply.last_known = Some(exported));
+
+        let own = after(3, Event::HandOver, 50);
+        let approved = ApprovedStates::default().approve(&chain(), last, Some(&own), &peers, 2);
+        assert_eq!(approved, Err(StaleStateError::OwnExport));
+    }
+
+    #[test]
     fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
         let own = after(3, Event::HandOver, 50);
         let mut states = ApprovedStates::default();

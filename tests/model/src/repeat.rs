@@ -13,7 +13,6 @@
 //! - Unless the command names a state, a pause at the previous ceiling counts as the same pause.
 //! - The memory of a command's first use is lost with `state/`.
 //! - `resume --no-other-signer` may be reused for ten minutes after its first use.
-//! - `begin` with a state has not succeeded if it has missed every suspended cosigner.
 
 mod cases;
 mod commands;

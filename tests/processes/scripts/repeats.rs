@@ -1,31 +1,38 @@
 //! A repeated `begin` or `resume` never lifts a later pause, suspension or handover, although it runs
 //! on all cosigners. Exit code 2 is a usage error, and 3 a refusal.
 
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
+use cosigner::types::{ChainId, UnixMillis};
+use cosigner::watermark::{Event, WatermarkFile, transition};
+
 use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
+use crate::support::cluster::{CHAIN, ClusterSpec, binary, command, command_of, edit};
 use crate::support::rig::Rig;
 use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
 use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
-/// Runs a command on all cosigners while the chain makes blocks without the validator's vote.
-fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {
-    let cluster = &rig.cluster;
+/// Runs `work` while the chain makes blocks without the validator's vote.
+fn while_chain_grows<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> T {
     thread::scope(|scope| {
-        let commands = scope.spawn(|| at_once(cluster, &format!("{line} --wait 60")));
-        while !commands.is_finished() {
+        let work = scope.spawn(work);
+        while !work.is_finished() {
             rig.chain().letters.push('a');
             // The block interval.
             thread::sleep(Duration::from_millis(100));
         }
-        commands.join().unwrap()
+        work.join().unwrap()
     })
+}
+
+fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {
+    let cluster = &rig.cluster;
+    while_chain_grows(rig, || at_once(cluster, &format!("{line} --wait 60")))
 }
 
 #[track_caller]
@@ -98,6 +105,29 @@ fn begin_from_the_chain_lifts_a_later_handover_only_if_it_is_named() {
 }
 
 #[test]
+#[ignore = "needs script, for a terminal; step: tools"]
+fn begin_from_the_chain_succeeds_if_the_peers_activate_the_key_at_a_lower_height() {
+    let rig = staged();
+    // The prompt holds the command after it has read its height.
+    let home = rig.cluster.home(3).display();
+    let line = format!("{} begin --from-chain --home {home}", binary().display());
+    let mut terminal = command_of("script".as_ref());
+    terminal.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut terminal = terminal.spawn().unwrap();
+    let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines();
+    assert!(while_chain_grows(&rig, || lines.any(|line| line.unwrap().contains("will be allowed"))));
+
+    for id in [1, 2] {
+        run_ok(rig.cluster.home(id), &["begin", "--state-height", "1", "--skip-chain-check"], "");
+    }
+    rig.wait_state("active");
+    writeln!(terminal.stdin.as_ref().unwrap(), "y").unwrap();
+
+    let output: Vec<String> = lines.map(Result::unwrap).collect();
+    assert!(terminal.wait().unwrap().success(), "{output:#?}");
+}
+
+#[test]
 fn resume_lifts_a_later_suspension_or_pause_only_if_it_is_named() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     suspend(&rig);
@@ -132,6 +162,24 @@ fn resume_with_a_height_does_not_lift_a_later_pause() {
 }
 
 #[test]
+fn export_of_an_earlier_handover_is_refused_to_a_script() {
+    let (mut cluster, _node) = started(ClusterSpec::file(1));
+    cluster.terminate(1);
+    let directory = cluster.home(1).join("state/watermarks");
+    let (chain, key) = (ChainId::new(CHAIN).unwrap(), cluster.public_key().id());
+    let (mut file, own, _) = WatermarkFile::open(&directory, &chain, &key).unwrap();
+    file.commit(&transition(Some(&own), Event::HandOver, UnixMillis(1)).unwrap()).unwrap();
+    drop(file);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+
+    let out = cluster.directory().join("state.json");
+    let report = script(cluster.home(1), &format!("chain export --out {}", out.display()));
+    assert!(report.code == 3 && report.message.contains("already exported"), "{report:#?}");
+    assert!(!out.exists());
+}
+
+#[test]
 fn no_machine_joins_while_a_key_is_suspended() {
     let rig = Rig::new(ClusterSpec::new(2, 3)).started();
     suspend(&rig);
@@ -147,7 +195,7 @@ fn chain_that_a_reload_drops_is_named_and_returns_only_with_approvals() {
     for id in rig.cluster.ids() {
         edit(&rig.cluster, id, |text| {
             originals.push(text.clone());
-            cosigner::config::without_chain(&text, &cosigner::types::ChainId::new(CHAIN).unwrap())
+            cosigner::config::without_chain(&text, &ChainId::new(CHAIN).unwrap())
                 .unwrap()
                 .to_string()
         });

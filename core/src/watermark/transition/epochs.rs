@@ -27,7 +27,9 @@ pub(super) fn after_event(
         epochs.ceiling = epochs.ceiling.adopting(holders.map(|peer| peer.epochs().ceiling), now);
     }
 
-    let is_activated = own.is_some_and(|own| !own.state().is_active()) && next.state().is_active();
+    let is_activated = own
+        .is_some_and(|own| !own.state().is_active() && !may_be_repeat(own, event))
+        && next.state().is_active();
     if matches!(event, Event::HandOver) || is_activated {
         epochs.handover = epochs.handover.next(now);
     } else if is_handed_over(next) && !own.is_some_and(is_handed_over) {
@@ -35,6 +37,13 @@ pub(super) fn after_event(
         epochs.handover = epochs.handover.adopting(holders.map(|peer| peer.epochs().handover), now);
     }
     epochs
+}
+
+/// Whether `event` ends a suspension with a state that the watermark already had. An earlier `begin`
+/// may have supplied the same state, so this must not count as lifting a peer's later handover.
+fn may_be_repeat(own: &Record, event: Event<'_>) -> bool {
+    own.suspended_at().is_some()
+        && matches!(event, Event::Activate { last, .. } if own.hrs() >= Some(last.hrs()))
 }
 
 fn is_handed_over(record: &Record) -> bool {

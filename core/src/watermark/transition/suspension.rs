@@ -313,6 +313,17 @@ mod tests {
     }
 
     #[test]
+    fn only_a_new_state_lets_a_suspended_key_supersede_a_handover() {
+        let epoch_after = |at| {
+            let last = Mark::bytes_unknown(vote(at).hrs());
+            after(&suspended(), Event::Activate { last: &last, active: &[] }).unwrap().epochs()
+        };
+
+        assert_eq!(epoch_after(9), suspended().epochs());
+        assert!(epoch_after(10).handover > suspended().epochs().handover);
+    }
+
+    #[test]
     fn suspension_and_reset_persist_and_older_releases_read_left_out() {
         let dir = tempfile::tempdir().unwrap();
         let chain = ChainId::new("c").unwrap();

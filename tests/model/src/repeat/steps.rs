@@ -120,17 +120,6 @@ impl Repeat {
     }
 
     fn has_succeeded(&self, state: &State) -> bool {
-        // Known limit: `begin` records no lifting on an active key. If it has missed every
-        // suspended cosigner, state recovery can still spread that suspension.
-        let members = || state.members.iter();
-        let has_missed_suspension = members()
-            .any(|member| matches!(member.stop(), Stop::Suspended(_)))
-            && members().all(|member| member.resumed_through.is_none());
-        if self.verb == Verb::Begin && matches!(self.form, Form::State(_)) && has_missed_suspension
-        {
-            return false;
-        }
-
         let is_done = |member: &&Member| match (self.form, member.first_use) {
             (Form::Remembered, None) => false,
             (_, first_use) => member.is_reached || first_use == Some(Stop::None),

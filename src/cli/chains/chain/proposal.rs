@@ -57,6 +57,12 @@ pub(super) struct Approved<'h> {
     pub(super) last_signed: LastSignature,
     /// When the proposal was first seen to have enough approvals.
     agreed_at: Option<Instant>,
+    /// What each holder had executed last, before the approval.
+    applied_before: Vec<Option<u64>>,
+}
+
+fn applied(holders: &HolderReports) -> Vec<Option<u64>> {
+    holders.reports().map(|report| report.applied).collect()
 }
 
 impl<'h> Approved<'h> {
@@ -66,10 +72,18 @@ impl<'h> Approved<'h> {
         chain: &ChainId,
         action: ChainAction,
     ) -> Result<Self, Failure> {
-        let proposal = reports(home, chain)?.0.proposal(chain, action);
+        let (before, _) = reports(home, chain)?;
+        let proposal = before.proposal(chain, action);
         let ChainReports { holders, last_signed } =
             ask_across_restarts(home, &ApproveAction(proposal.clone()))?;
-        Ok(Self { home, proposal, holders, last_signed, agreed_at: None })
+        Ok(Self {
+            home,
+            proposal,
+            holders,
+            last_signed,
+            agreed_at: None,
+            applied_before: applied(&before),
+        })
     }
 
     /// Waits for the other approvals if the flags or the action ask for it, and then for the holders.
@@ -103,12 +117,15 @@ impl<'h> Approved<'h> {
         let is_gone = holders.approvers(proposal).is_empty();
         // A cosigner forgets the proposal when it restarts without the exported chain.
         let is_exported = holders.reports().all(|report| report.state == HolderState::HandedOver);
+        // It drops the proposal when it executes another, such as a resume above another height.
+        let is_overtaken = matches!(proposal.action, ChainAction::Resume(_))
+            && applied(holders) != self.applied_before;
         let is_reached = match proposal.action {
             ChainAction::Remove => is_applied && holders.have_all_applied(proposal),
             action => holders.has_reached(action),
         };
 
-        if is_applied || holders.is_agreed(proposal) || (is_gone && is_exported) {
+        if is_applied || holders.is_agreed(proposal) || (is_gone && (is_exported || is_overtaken)) {
             self.agreed_at.get_or_insert_with(Instant::now);
         } else if is_gone && !is_reached && self.agreed_at.is_none() {
             let action = Action::Chain(proposal.clone());
@@ -151,4 +168,36 @@ pub(super) fn check_quorum(holders: &HolderReports) -> Result<(), Failure> {
         members_and_verb(&holders.unreachable(), "is", "are"),
         holders.threshold
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Three paused holders without an approval. The first has executed the proposal `applied`.
+    fn paused(applied: Option<u64>) -> HolderReports {
+        let report =
+            |id| json!({ "state": "active", "ceiling": 5, "may_begin": false, "applied": id });
+        let holders = [(1, report(applied)), (2, report(None)), (3, report(None))];
+        serde_json::from_value(json!({ "threshold": 2, "holders": holders })).unwrap()
+    }
+
+    #[test]
+    fn resume_that_another_has_overtaken_does_not_count_as_withdrawn() {
+        let home = Home::new("unused".as_ref());
+        let is_finished = |holders| {
+            let chain = ChainId::new("c").unwrap();
+            let proposal = ChainProposal { id: 1, chain, action: ChainAction::Resume(Some(8)) };
+            let applied_before = applied(&paused(None));
+            let (home, last_signed, agreed_at) = (&home, None, None);
+            Approved { home, proposal, holders, last_signed, agreed_at, applied_before }
+                .is_finished()
+                .ok()
+        };
+
+        assert_eq!(is_finished(paused(None)), None);
+        assert_eq!(is_finished(paused(Some(2))), Some(false));
+    }
 }

@@ -57,14 +57,16 @@ pub(in crate::cli) fn run(
 ) -> Result<Outcome, Failure> {
     let (before, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&before) else {
-        if !before.reports().any(HolderReport::is_active) {
+        if before.reports().any(HolderReport::is_active) {
+            check_quorum(&before)?;
+        }
+        if !before.has_active_quorum() {
             return Err(Failure::usage(format!(
-                "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
-                 status`. If the chain was handed over, stop the other signer permanently and take \
-                 the chain back with `cosigner begin --from-chain`"
+                "chain {chain} is not suspended or paused on any reachable cosigner, but is active on \
+                 too few. Check `cosigner status`. If the chain was handed over, stop the other signer \
+                 permanently and take the chain back with `cosigner begin --from-chain`"
             )));
         }
-        check_quorum(&before)?;
         occasion.record()?;
         return Outcome::Unchanged.report(&format!("chain {chain} is not suspended or paused\n"));
     };
@@ -162,10 +164,11 @@ pub(super) fn check_unused(
 ) -> Result<(), Failure> {
     let (holders, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
-    // Peers that have just applied the same proposal have raised their watermarks to its height.
+    // Peers that have just resumed above this height or a later one have raised their watermarks.
     let is_being_applied = holders.reports().any(|report| {
         report.approved.as_ref().is_some_and(|known| {
-            known.action == ChainAction::Resume(above) && report.applied == Some(known.id)
+            matches!(known.action, ChainAction::Resume(other) if other >= above)
+                && report.applied == Some(known.id)
         })
     });
     if let Some(above) = above.filter(|_| !is_being_applied)

@@ -32,7 +32,8 @@ use crate::home::{Home, consensus_keys};
 use crate::rpc::RpcUrl;
 use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb};
 use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor, peek};
-use cutover::{ALREADY_ACTIVE, Cutover};
+use cutover::Cutover;
+pub(in crate::cli) use cutover::warn_of_ceiling;
 use search::Options;
 
 /// The advice to print if a state file is rejected.
@@ -122,15 +123,15 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     }
     let form = args.from_chain.then_some(Form::BeginFromChain);
     let occasion = args.repeat.check(home, (&chain, &key), form)?;
-    let read_record = || peek(&home.watermarks(), &chain, &key.id()).ok().map(|file| file.record);
+    let cutover = Cutover::new(home, (&chain, &key), rpc, args.from_chain)?;
 
-    let floor = match rpc.as_ref().filter(|_| args.from_chain) {
-        Some(_) if read_record().is_some_and(|own| own.state().is_active()) => {
+    let floor = match cutover.rpc.as_ref().filter(|_| args.from_chain) {
+        Some(_) if cutover.active_record().is_some() => {
             occasion.record()?;
-            return Outcome::Unchanged.report(ALREADY_ACTIVE);
+            return cutover.report_active(Outcome::Unchanged);
         }
         Some(rpc) => match occasion.wait_until_unused(rpc)? {
-            None => return Outcome::Changed.report(ALREADY_ACTIVE),
+            None => return cutover.report_active(Outcome::Changed),
             floor => floor,
         },
         None => args.state_height,
@@ -142,11 +143,10 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         is_from_height_flag: args.state_height.is_some(),
         allow_far_ahead: args.far_ahead,
     };
-    let cutover = Cutover { home, chain: &chain, key: &key, rpc, is_from_chain: args.from_chain };
     let last = cutover.higher_floor(&last).unwrap_or(last);
     let rpc_to_watch = cutover.check(&last, options)?;
 
-    let record = read_record();
+    let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|file| file.record);
     let handed_over_record =
         record.filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
     // The running cosigner assumes that the operator chose every floor. Only this command knows
@@ -223,7 +223,7 @@ pub(in crate::cli) fn approve_proposed(
 ) -> Result<Outcome, Failure> {
     let (chain, key) = &chosen_key(home, Some(chain))?;
     let rpc = ChainRpc::find(home, chain, key, &[])?;
-    let cutover = Cutover { home, chain, key, rpc, is_from_chain: false };
+    let cutover = Cutover::new(home, (chain, key), rpc, false)?;
     let rpc_to_watch = cutover.check(&last, Options::default())?;
     cutover.confirm(&last, yes)?;
     cutover.approve(last, rpc_to_watch)

@@ -2,7 +2,7 @@
 
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::chains::begin::chosen_key;
+use crate::cli::chains::begin::{chosen_key, warn_of_ceiling};
 use crate::cli::chains::chain::proposal::reports;
 use crate::cli::chains::chain::unpause::{self, SignedSince};
 use crate::cli::chains::repeat::{Occasion, RepeatArgs};
@@ -117,6 +117,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         }
     };
     occasion.record()?;
+    warn_of_ceiling(home, &chain, &key);
     print_outcome(&chain, above, &request(home, &chain, Some(above))?)
 }
 

@@ -21,22 +21,31 @@ use crate::node::control::{
 use crate::types::{ChainId, MemberId, PublicKey, name_members};
 use crate::watermark::{Record, is_floor, peek};
 
-pub(super) const ALREADY_ACTIVE: &str = "the key is already active on this cosigner\n";
-
 /// The advice to print if the running cosigner does not reply.
 const NO_REPLY_ADVICE: &str = "The approval may still have been recorded, so run this command \
     again. Do not start the old signer unless `cosigner approve --withdraw` says that you may";
 
 pub(super) struct Cutover<'a> {
-    pub(super) home: &'a Home,
-    pub(super) chain: &'a ChainId,
-    pub(super) key: &'a PublicKey,
+    home: &'a Home,
+    me: MemberId,
+    chain: &'a ChainId,
+    key: &'a PublicKey,
     pub(super) rpc: Option<ChainRpc>,
     /// Each operator reads a height from the chain, so they may have to agree on the highest.
-    pub(super) is_from_chain: bool,
+    is_from_chain: bool,
 }
 
-impl Cutover<'_> {
+impl<'a> Cutover<'a> {
+    pub(super) fn new(
+        home: &'a Home,
+        (chain, key): (&'a ChainId, &'a PublicKey),
+        rpc: Option<ChainRpc>,
+        is_from_chain: bool,
+    ) -> Result<Self, Failure> {
+        let me = home.settings(&Overrides::default())?.node.map_or(MemberId::FIRST, |node| node.id);
+        Ok(Self { home, me, chain, key, rpc, is_from_chain })
+    }
+
     /// Refuses a state that the chain contradicts. Returns the RPC to keep checking.
     pub(super) fn check(
         &self,
@@ -84,12 +93,12 @@ impl Cutover<'_> {
         let chain = self.chain;
         let progress = match self.submit(&last, rpc_to_watch) {
             Ok(Activation::InProgress(progress)) => progress,
-            Ok(Activation::Unneeded(_)) => return Outcome::Unchanged.report(ALREADY_ACTIVE),
+            Ok(Activation::Unneeded(_)) => return self.report_active(Outcome::Unchanged),
             Err(failure) => {
                 let Some(higher) = self.higher_floor(&last) else {
                     // A height from the chain claims no signature, so any activation will do.
                     return if self.is_from_chain && self.active_record().is_some() {
-                        Outcome::Changed.report(ALREADY_ACTIVE)
+                        self.report_active(Outcome::Changed)
                     } else {
                         Err(failure)
                     };
@@ -135,6 +144,18 @@ impl Cutover<'_> {
         })
     }
 
+    /// Concludes a command that has nothing to approve. It is done only once a threshold are active.
+    pub(super) fn report_active(&self, if_done: Outcome) -> Result<Outcome, Failure> {
+        let is_done = || self.holders().is_ok_and(|holders| is_active_on(self.me, &holders));
+        match wait_for(AGREEMENT_TIMEOUT, || Ok(is_done()))? {
+            Outcome::Pending => Outcome::Pending.report(
+                "the key is already active on this cosigner, but too few cosigners confirm that \
+                 they can sign with it. See `cosigner status`\n",
+            ),
+            _ => if_done.report("the key is already active on this cosigner\n"),
+        }
+    }
+
     fn submit(&self, last: &LastSigned, rpc: Option<CutoverRpc>) -> Result<Activation, Failure> {
         keep_watching(self.home, self.chain, rpc)?;
         ask_with_hint(
@@ -147,22 +168,20 @@ impl Cutover<'_> {
     /// Whether the key is active here and on a threshold. Fails if the approval is gone.
     fn is_complete(&self) -> Result<bool, Failure> {
         let holders = self.holders().map_err(|failure| Failure::failed(failure.message))?;
-        let me =
-            self.home.settings(&Overrides::default())?.node.map_or(MemberId::FIRST, |node| node.id);
-        if holders.members(|report| !report.is_active() && !report.may_begin).contains(&me) {
+        if holders.members(|report| !report.is_active() && !report.may_begin).contains(&self.me) {
             return Err(Failure::refused(
                 "the approval was withdrawn or lost before the key became active. The cosigner \
                  withdraws it if the old signer votes again. See its log",
             ));
         }
-        Ok(holders.members(HolderReport::is_active).contains(&me) && holders.has_active_quorum())
+        Ok(is_active_on(self.me, &holders))
     }
 
     fn is_active_above(&self, last: &LastSigned) -> bool {
         self.active_record().is_some_and(|own| own.hrs() >= Some(last.hrs))
     }
 
-    fn active_record(&self) -> Option<Record> {
+    pub(super) fn active_record(&self) -> Option<Record> {
         let stored = peek(&self.home.watermarks(), self.chain, &self.key.id()).ok()?;
         Some(stored.record).filter(|own| own.state().is_active())
     }
@@ -170,6 +189,11 @@ impl Cutover<'_> {
     fn holders(&self) -> Result<HolderReports, Failure> {
         Ok(ask(self.home, &ReportChain(self.chain.clone()))?.holders)
     }
+}
+
+/// Whether the key is active on this member and on a threshold.
+fn is_active_on(member: MemberId, holders: &HolderReports) -> bool {
+    holders.members(HolderReport::is_active).contains(&member) && holders.has_active_quorum()
 }
 
 /// Asks the running cosigner to keep checking the chain for later votes until the key is active.
@@ -187,8 +211,8 @@ fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Resul
     Ok(())
 }
 
-/// Activating a key does not remove a ceiling that was set before its handover.
-fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
+/// Activating a key does not remove a ceiling that was set before its handover or suspension.
+pub(in crate::cli) fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
     let stored = peek(&home.watermarks(), chain, &key.id());
     if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
         note(format_args!(

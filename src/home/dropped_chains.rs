@@ -1,24 +1,44 @@
-//! Finds the chains that a start with edited settings would hand over.
+//! Finds the chains that a start with edited settings would drop.
 
 use super::Home;
 use crate::config::Settings;
-use crate::watermark::list;
+use crate::types::ChainId;
+use crate::watermark::{KeyState, Stored, list};
 
-/// Returns a warning for each chain whose key is active here, but that `settings` lacks. The
+/// Returns a warning for each chain that this cosigner has, but that `settings` lacks. The
 /// cosigners edit `cosigner.toml` themselves, so a deployed copy is easily out of date.
-pub fn dropped_chain_warnings(home: &Home, settings: &Settings) -> Vec<String> {
+///
+/// Dropping a staged or suspended key leaves no trace in its watermark, so only `is_served` can
+/// tell whether it was dropped long ago.
+pub fn dropped_chain_warnings(
+    home: &Home,
+    settings: &Settings,
+    is_served: impl Fn(&ChainId) -> bool,
+) -> Vec<String> {
     let watermarks = list(&home.watermarks()).unwrap_or_default().into_iter().flatten();
-    let dropped = watermarks.filter(|stored| {
-        stored.record.state().is_active()
-            && settings.chains.iter().all(|chain| chain.id != stored.chain)
-    });
+    let unlisted =
+        watermarks.filter(|stored| settings.chains.iter().all(|chain| chain.id != stored.chain));
 
-    let warning = |chain| {
-        format!(
-            "cosigner.toml no longer has chain {chain}. With this file, the cosigner stops signing for \
-             it and marks it as handed over to another signer. Once several cosigners have done so, \
-             restoring the file is not enough: it takes `cosigner begin` with a threshold of approvals"
-        )
+    let warning = |Stored { chain, record, .. }| {
+        let consequence = match record.state() {
+            KeyState::Active | KeyState::ActiveUpTo(_) => {
+                "stops signing for it and marks it as handed over to another signer. Once several \
+                 cosigners have done so, restoring the file is not enough: it takes `cosigner \
+                 begin` with a threshold of approvals"
+            }
+            KeyState::Suspended(_) if is_served(&chain) => {
+                "stops serving it. Its key stays suspended, so restore the file before you run \
+                 `cosigner resume`"
+            }
+            KeyState::Staged if is_served(&chain) => {
+                "stops serving it. Its key stays staged, so restore the file before you run \
+                 `cosigner begin`"
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "cosigner.toml no longer has chain {chain}. With this file, the cosigner {consequence}"
+        ))
     };
-    dropped.map(|stored| warning(stored.chain)).collect()
+    unlisted.filter_map(warning).collect()
 }

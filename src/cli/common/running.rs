@@ -11,9 +11,10 @@ use crate::call::{Call, CallError};
 use crate::cli::{Failure, note};
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
-use crate::node::control::{Changed, ask_cosigner};
+use crate::node::control::{Changed, ReportChain, ask_cosigner};
 use crate::ops::Status;
 use crate::rpc::{LocalError, get_local};
+use crate::types::ChainId;
 
 /// How long a cosigner may take to restart for a reload.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -75,6 +76,11 @@ pub(in crate::cli) fn request_failure(home: &Home, error: CallError, hint: &str)
 /// Sends a request to the control socket.
 pub(in crate::cli) fn ask<C: Call>(home: &Home, request: &C) -> Result<C::Reply, Failure> {
     ask_with_hint(home, request, "Check its log")
+}
+
+/// Whether the cosigner is running, and answers for this chain.
+pub(in crate::cli) fn is_served(home: &Home, chain: &ChainId) -> bool {
+    ask_cosigner(home, &ReportChain(chain.clone())).is_ok()
 }
 
 /// Like [`ask`], but waits for a cosigner that is restarting.

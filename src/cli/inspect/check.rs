@@ -8,6 +8,7 @@ use std::net::{SocketAddr, TcpListener};
 use crate::backend::KeyFault;
 use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::overrides::OverrideArgs;
+use crate::cli::common::running::is_served;
 use crate::cli::{common::network, common::variables};
 use crate::config::{KeySource, Settings};
 use crate::home::{
@@ -84,7 +85,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn warn_of_settings(home: &Home, settings: &Settings) {
-    crate::cli::warn(&dropped_chain_warnings(home, settings));
+    crate::cli::warn(&dropped_chain_warnings(home, settings, |chain| is_served(home, chain)));
     let addresses = settings.validators.iter().filter_map(|validator| {
         Some(format!("the node address {} {}", validator.address, validator.address.warning()?))
     });

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::call::CallError;
 use crate::cli::Outcome;
 use crate::cli::common::prompt::is_confirmed;
-use crate::cli::common::running::{across_restarts, request_failure};
+use crate::cli::common::running::{across_restarts, is_served, request_failure};
 use crate::cli::common::script::{is_interactive, keeps_waiting};
 use crate::cli::warn;
 use crate::cli::{Failure, note, replace_control_chars};
@@ -49,10 +49,10 @@ pub(in crate::cli) struct Args {
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     // The cosigner reports invalid settings itself.
     let settings = home.settings(&Overrides::default());
-    let dropped =
-        settings.map(|settings| dropped_chain_warnings(home, &settings)).unwrap_or_default();
+    let warnings = |next| dropped_chain_warnings(home, &next, |chain| is_served(home, chain));
+    let dropped = settings.map(warnings).unwrap_or_default();
     warn(&dropped);
-    if !dropped.is_empty() && is_interactive() && !is_confirmed("Stop signing for these chains?")? {
+    if !dropped.is_empty() && is_interactive() && !is_confirmed("Drop these chains?")? {
         return Err(Failure::refused(
             "nothing was reloaded. Restore cosigner.toml before the next start",
         ));

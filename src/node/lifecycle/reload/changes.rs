@@ -99,7 +99,8 @@ impl ActiveConfig {
         check_keys(home, &current, (&next, &next_text), failing_keys)
             .map_err(CallError::Rejected)?;
 
-        let warnings = dropped_chain_warnings(home, &next);
+        let is_served = |chain: &ChainId| current.chains.iter().any(|served| served.id == *chain);
+        let warnings = dropped_chain_warnings(home, &next, is_served);
         let chains = next.chains.into_iter().map(|chain| chain.id).collect();
         Ok(Some(Changes { text: next_text, chains, names, warnings }))
     }

@@ -181,7 +181,7 @@ impl BeginReplies {
             KeyState::HandedOver => {
                 self.members(|reply| reply.is_activated_after(own)).len() >= needed.into()
             }
-            KeyState::LeftOut => self.0.values().any(|reply| reply.has_begun),
+            KeyState::LeftOut => self.members(|peer| peer.has_begun).len() >= needed.into(),
             _ => true,
         }
     }
@@ -609,6 +609,8 @@ mod tests {
         }
         assert!(!approve(&exported, 7, activated(7, [40, 60])));
         assert!(approve(&exported, 7, activated(7, [60, 60])));
+        assert!(!approve(&left_out, 7, activated(7, [40])));
+        assert!(approve(&left_out, 7, activated(7, [40, 40])));
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //! - Unless the command names a state, a pause at the previous ceiling counts as the same pause.
 //! - The memory of a command's first use is lost with `state/`.
 //! - `resume --no-other-signer` may be reused for ten minutes after its first use.
+//! - While a cosigner is still active, `begin` can undo a removal on a peer that missed its first run.
 
 mod cases;
 mod commands;
@@ -34,6 +35,8 @@ pub enum Condition {
     AboveHandover,
     /// An equal state needs a threshold of peers that were activated after the handover, not one.
     EqualByThreshold,
+    /// On a left-out key, an equal state needs a threshold of active peers, not one.
+    EqualBesideThreshold,
     /// A peer supports the activation of a handed-over key only if the state is above its own
     /// watermark, or if it was activated after that handover.
     NoStaleSupporter,

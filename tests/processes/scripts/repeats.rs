@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
+use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
 use cosigner::watermark::{Event, WatermarkFile, transition};
 
@@ -63,6 +64,35 @@ fn staged() -> Rig {
 fn export(rig: &Rig) {
     let out = rig.cluster.directory().join("exported-{}.json");
     changes_all(&rig.cluster, &format!("chain export --out {}", out.display()));
+}
+
+/// Reloads these cosigners without the chain, and then with it. Only the removal is warned of.
+fn drop_and_restore(rig: &Rig, ids: &[usize]) {
+    let mut originals = Vec::new();
+    for &id in ids {
+        edit(&rig.cluster, id, |text| {
+            originals.push((id, text.clone()));
+            without_chain(&text, &ChainId::new(CHAIN).unwrap()).unwrap().to_string()
+        });
+        for command in [&["config", "check"][..], &["reload", "--force"]] {
+            let output = run_ok(rig.cluster.home(id), command, "");
+            assert!(output.contains(&format!("no longer has chain {CHAIN}")), "{output}");
+        }
+        let output = run_ok(rig.cluster.home(id), &["config", "check"], "");
+        assert!(!output.contains("no longer has"), "{output}");
+    }
+
+    for (id, text) in originals {
+        edit(&rig.cluster, id, |_| text);
+        let output = run_ok(rig.cluster.home(id), &["reload", "--force"], "");
+        assert!(!output.contains("no longer has"), "{output}");
+    }
+
+    rig.cluster.wait_peers_connected();
+    for &id in ids {
+        let status = || rig.cluster.status(id).to_string();
+        wait::until(TIMEOUT, status, || !status().contains("state_fenced"));
+    }
 }
 
 #[test]
@@ -191,31 +221,40 @@ fn no_machine_joins_while_a_key_is_suspended() {
 #[test]
 fn chain_that_a_reload_drops_is_named_and_returns_only_with_approvals() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
-    let mut originals = Vec::new();
-    for id in rig.cluster.ids() {
-        edit(&rig.cluster, id, |text| {
-            originals.push(text.clone());
-            cosigner::config::without_chain(&text, &ChainId::new(CHAIN).unwrap())
-                .unwrap()
-                .to_string()
-        });
-        for command in [&["config", "check"][..], &["reload", "--force"]] {
-            let output = run_ok(rig.cluster.home(id), command, "");
-            assert!(output.contains(&format!("no longer has chain {CHAIN}")), "{output}");
-        }
-    }
-
-    for (id, text) in (1..).zip(originals) {
-        edit(&rig.cluster, id, |_| text);
-        let output = run_ok(rig.cluster.home(id), &["reload", "--force"], "");
-        assert!(!output.contains("no longer has"), "{output}");
-    }
-    let is_answering = || run(rig.cluster.home(1), &["begin", "--state-height", "4"], "").0 == 0;
-    wait::until(TIMEOUT, || rig.cluster.log(1), is_answering);
+    drop_and_restore(&rig, &[1, 2, 3]);
+    run_ok(rig.cluster.home(1), &["begin", "--state-height", "4"], "");
     rig.refuses(5);
 
     assert_all_exit(&with_blocks(&rig, "begin --from-chain"), 0);
     rig.sign(next_height(&rig));
+}
+
+#[test]
+fn staged_or_suspended_chain_that_a_reload_drops_is_named_and_keeps_its_state() {
+    let rig = staged();
+    drop_and_restore(&rig, &[1]);
+    rig.wait_state("staged");
+
+    changes_all(&rig.cluster, "begin --state-height 9");
+    suspend(&rig);
+    drop_and_restore(&rig, &[1]);
+    rig.wait_state("suspended");
+}
+
+#[test]
+fn chain_that_only_one_cosigner_has_kept_is_neither_done_nor_taken_back_by_a_repeat() {
+    let rig = staged();
+    let begin = "begin --state-height 9";
+    changes_all(&rig.cluster, begin);
+    drop_and_restore(&rig, &[1, 2]);
+
+    let reports = at_once(&rig.cluster, begin);
+    assert_all_exit(&reports[..2], 2);
+    assert_eq!(reports[2].state, "pending", "{reports:#?}");
+    assert_all_exit(&at_once(&rig.cluster, "resume"), 2);
+
+    let report = script(rig.cluster.home(1), "begin --state-height 10 --wait 60");
+    assert!(report.is(0, "done", Some(true)), "{report:#?}");
 }
 
 #[test]

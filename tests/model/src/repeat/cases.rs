@@ -36,6 +36,7 @@ impl Cases for Repeat {
         vec![
             (Condition::AboveHandover, BEGIN_STATE),
             (Condition::EqualByThreshold, BEGIN_STATE),
+            (Condition::EqualBesideThreshold, BEGIN_STATE),
             (Condition::NoStaleSupporter, BEGIN_STATE),
             (Condition::AboveWatermark, RESUME_STATE),
             (Condition::AboveSuspension, RESUME_STATE),

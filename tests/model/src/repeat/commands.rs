@@ -95,19 +95,19 @@ impl Repeat {
             return;
         }
 
-        let is_any_active = state.select(online).any(|peer| peer.key.is_active());
+        let active = state.select(online).filter(|peer| peer.key.is_active()).count();
         let is_stale = own.key.mark > last
             || state.select(online).any(|member| member.approved > Some(last))
-            || (!is_any_active && state.select(online).any(|peer| peer.key.mark > last));
+            || (active == 0 && state.select(online).any(|peer| peer.key.mark > last));
 
-        let needed = if self.enforces(Condition::EqualByThreshold) { THRESHOLD } else { 1 };
+        let needed = |condition| if self.enforces(condition) { THRESHOLD } else { 1 };
         let may_be_equal = match own.stop() {
             _ if !self.enforces(Condition::AboveHandover) => true,
             Stop::HandedOver(_) => {
                 let is_later = |peer: &&Member| peer.is_activated_after(own.handover_epoch);
-                state.select(online).filter(is_later).count() >= needed
+                state.select(online).filter(is_later).count() >= needed(Condition::EqualByThreshold)
             }
-            Stop::Inactive => is_any_active,
+            Stop::Inactive => active >= needed(Condition::EqualBesideThreshold),
             _ => true,
         };
 

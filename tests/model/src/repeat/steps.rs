@@ -23,6 +23,8 @@ pub enum Step {
     Sign(Vec<usize>),
     Pause(Vec<usize>, Height),
     Suspend(Vec<usize>),
+    /// A reload without the chain, and another with it.
+    LeaveOut(Vec<usize>),
     /// `state export`, which restarts the cosigner.
     Export(usize),
     Kill(usize),
@@ -144,6 +146,13 @@ impl Repeat {
             let next = state.next_height(&set);
             let ceilings = [next - 1, next, next + 1].into_iter().filter(is_distinct);
             steps.extend(ceilings.map(|ceiling| Step::Pause(set.clone(), ceiling)));
+            // `Stop::Inactive` has no height, which the forms without a state would need.
+            if let Form::State(above) = self.form {
+                // Known limit: a partial removal that includes a cosigner that the command missed.
+                let is_reached = state.select(&set).all(|member| member.covers(above));
+                let is_complete = set.len() == MEMBERS;
+                steps.extend((is_reached || is_complete).then(|| Step::LeaveOut(set.clone())));
+            }
             steps.push(Step::Suspend(set));
         }
     }
@@ -169,6 +178,7 @@ impl Repeat {
                 let foreign = vote(state.fresh_height());
                 state.stop(&set, Event::Suspend(&foreign), Phase::Stopped)?;
             }
+            Step::LeaveOut(set) => state.stop(&set, Event::LeaveOut, Phase::Stopped)?,
             Step::Export(index) => state.stop(&[index], Event::HandOver, Phase::Exporting)?,
             Step::Kill(index) => {
                 state.members[index].approved.take()?;
@@ -270,6 +280,7 @@ impl fmt::Display for Step {
             Self::Succeed => write!(f, "the command has succeeded"),
             Self::Sign(set) => write!(f, "{set:?} sign the next height"),
             Self::Pause(set, ceiling) => write!(f, "{set:?} pause at height {ceiling}"),
+            Self::LeaveOut(set) => write!(f, "{set:?} drop the chain, and add it again"),
             Self::Suspend(set) => write!(f, "{set:?} suspend the key"),
             Self::Export(index) => write!(f, "{index} hands the key over"),
             Self::Kill(index) => write!(f, "{index} is killed, and starts again"),

@@ -18,6 +18,7 @@ use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rig::Rig;
+use crate::support::rpc::set_rpc;
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -271,6 +272,20 @@ fn repeated_chain_export_is_refused_after_the_next_signer_has_voted() {
     let rig = Rig::new(ClusterSpec::file(1)).started();
     run_ok(rig.cluster.home(1), &["chain", "export"], "");
     rig.commit(rig.foreign(4, 9));
+    assert_exit(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
+}
+
+#[test]
+fn resume_and_export_find_a_later_vote_that_the_cosigner_has_not_seen() {
+    let mut rig = Rig::without_rpc(ClusterSpec::file(1));
+    rig.start_all();
+    rig.sign(2);
+    run_ok(rig.cluster.home(1), &["chain", "pause", "--at-height", "2"], "");
+    rig.chain().commit(rig.foreign(4, 9));
+    // Without a reload, only the commands use the RPC.
+    set_rpc(&rig.cluster, 1, &rig.url);
+
+    assert_exit(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
     assert_exit(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
 }
 

@@ -266,7 +266,7 @@ fn first_use_is_known_without_the_cosigner_that_ran_it() {
 
     suspend(&rig);
     rig.cluster.kill(1);
-    assert_all_exit(&at_once(&rig.cluster, "resume"), 3);
+    assert_all_exit(&at_once(&rig.cluster, "resume --wait 10"), 3);
 }
 
 #[test]

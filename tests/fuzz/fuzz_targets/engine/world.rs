@@ -391,7 +391,7 @@ impl Cosigner {
             record: Some(record),
             receipt: Some(receipt),
             height_jump: JumpLimit::default(),
-            hold: cosigner_core::provenance::Hold::default(),
+            hold: Default::default(),
         };
 
         let mut rng = Rng(me.get().into());

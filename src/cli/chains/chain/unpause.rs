@@ -165,12 +165,11 @@ pub(super) fn check_unused(
     let (holders, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
     // Peers that have just resumed above this height or a later one have raised their watermarks.
-    let is_being_applied = holders.reports().any(|report| {
-        report.approved.as_ref().is_some_and(|known| {
+    let is_being_applied =
+        holders.reports().filter_map(|report| report.approved.as_ref()).any(|known| {
             matches!(known.action, ChainAction::Resume(other) if other >= above)
-                && report.applied == Some(known.id)
-        })
-    });
+                && holders.reports().any(|report| report.applied == Some(known.id))
+        });
     if let Some(above) = above.filter(|_| !is_being_applied)
         && is_spent(
             Record::floor(Height::new(above).map_err(Failure::usage)?, now()).hrs(),

@@ -54,9 +54,21 @@ impl ChainActions {
         Ok(HolderReports { threshold: threshold.map_or(u16::MAX, Threshold::t), holders })
     }
 
+    /// Starts again if a proposal is executed meanwhile. The report would otherwise show its
+    /// effects, such as a dropped approval, without their cause.
     pub(super) async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
-        // Read both before the record, so that the record already reflects their effects.
-        let applied = self.approvals().applied(chain).map(|proposal| proposal.id);
+        let applied = || self.approvals().applied(chain).map(|proposal| proposal.id);
+        loop {
+            let before = applied();
+            let report = self.report_after(chain, before).await;
+            if applied() == before {
+                return report;
+            }
+        }
+    }
+
+    async fn report_after(&self, chain: &ChainId, applied: Option<u64>) -> Option<HolderReport> {
+        // Read this before the record, so that the record already reflects its effect.
         let may_begin = self.activations.may_begin(chain).await;
         let Ok(own) = self.snapshot(chain).await else {
             return self.exported(chain).await.map(|(report, _)| report);

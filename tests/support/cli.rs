@@ -2,9 +2,9 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use super::cluster::{Cluster, command};
+use super::cluster::{Cluster, binary, command, command_of};
 use super::wait::{self, TIMEOUT};
 
 fn output(home: &Path, args: &[&str], input: &str) -> Output {
@@ -15,6 +15,14 @@ fn output(home: &Path, args: &[&str], input: &str) -> Output {
     // A command that reads nothing may have exited already.
     let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
     child.wait_with_output().unwrap()
+}
+
+/// A command that runs on its own terminal. It needs the program `script`.
+pub fn terminal_command(home: &Path, args: &str) -> Command {
+    let line = format!("{} {args} --home {}", binary().display(), home.display());
+    let mut script = command_of("script".as_ref());
+    script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+    script
 }
 
 /// Runs a command with `input` on its standard input. Returns its exit code and all of its output.

@@ -153,18 +153,22 @@ impl Rig {
         self.wait_all(|chain| chain["compared_height"].as_i64() >= Some(height));
     }
 
-    /// Runs a command while the chain makes blocks without the validator's vote.
-    pub fn run_with_blocks(&self, id: usize, args: &[&str]) -> (i32, String) {
-        let home = self.cluster.home(id);
+    /// Runs `work` while the chain makes blocks without the validator's vote.
+    pub fn while_chain_grows<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         thread::scope(|scope| {
-            let command = scope.spawn(|| run(home, args, ""));
-            while !command.is_finished() {
+            let work = scope.spawn(work);
+            while !work.is_finished() {
                 self.chain().letters.push('a');
                 // The block interval.
                 thread::sleep(Duration::from_millis(100));
             }
-            command.join().unwrap()
+            work.join().unwrap()
         })
+    }
+
+    pub fn run_with_blocks(&self, id: usize, args: &[&str]) -> (i32, String) {
+        let home = self.cluster.home(id);
+        self.while_chain_grows(|| run(home, args, ""))
     }
 
     /// The height of the highest watermark.

@@ -10,6 +10,7 @@ use cosigner::keystore::StoredKeys;
 use crate::support::ceremony::{
     self, CHAIN, Ceremony, CommandOutput, cosigner, cosigner_with_stdin,
 };
+use crate::support::cli::terminal_command;
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait::TIMEOUT;
@@ -34,9 +35,7 @@ fn keys(home: &Path, args: &[&str]) -> CommandOutput {
 
 /// Runs a command on its own terminal, with `typed` as the input.
 fn on_terminal(typed: &str, args: &str, home: &Path) -> CommandOutput {
-    let line = format!("{} {args} --home {}", binary().display(), home.display());
-    let mut script = assert_cmd::Command::from_std(command_of("script".as_ref()));
-    script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+    let mut script = assert_cmd::Command::from_std(terminal_command(home, args));
     script.write_stdin(typed).timeout(TIMEOUT).output().unwrap().into()
 }
 

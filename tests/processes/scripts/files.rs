@@ -10,7 +10,7 @@ use cosigner::frost::deal::deal;
 use cosigner::types::Threshold;
 use getrandom::SysRng;
 
-use crate::support::cli::{run, run_ok};
+use crate::support::cli::{run, run_ok, terminal_command};
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of, edit};
 use crate::support::script::{changes_all, script, twice, twice_on_all, write_private};
 use crate::support::states::horcrux_shard;
@@ -105,10 +105,8 @@ fn reload_on_a_terminal_asks_before_it_drops_a_chain() {
     let chain = cosigner::types::ChainId::new(crate::support::cluster::CHAIN).unwrap();
     edit(&cluster, 1, |text| cosigner::config::without_chain(&text, &chain).unwrap().to_string());
 
-    let line = format!("{} reload --home {}", binary().display(), cluster.home(1).display());
     let answer = fs::File::open(write_private(cluster.directory(), "answer", "n\n")).unwrap();
-    let mut terminal = command_of(Path::new("script"));
-    let output = terminal.args(["-qec", &line, "/dev/null"]).stdin(answer).output().unwrap();
+    let output = terminal_command(cluster.home(1), "reload").stdin(answer).output().unwrap();
 
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     assert_eq!(cluster.status(1)["chains"][0]["key_state"], "active");

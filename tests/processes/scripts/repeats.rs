@@ -3,37 +3,22 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
-use std::thread;
-use std::time::Duration;
 
 use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
 use cosigner::watermark::{Event, WatermarkFile, transition};
 
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, ClusterSpec, binary, command, command_of, edit};
+use crate::support::cli::{run, run_ok, terminal_command};
+use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
 use crate::support::rig::Rig;
 use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
 use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
-/// Runs `work` while the chain makes blocks without the validator's vote.
-fn while_chain_grows<T: Send>(rig: &Rig, work: impl FnOnce() -> T + Send) -> T {
-    thread::scope(|scope| {
-        let work = scope.spawn(work);
-        while !work.is_finished() {
-            rig.chain().letters.push('a');
-            // The block interval.
-            thread::sleep(Duration::from_millis(100));
-        }
-        work.join().unwrap()
-    })
-}
-
 fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {
     let cluster = &rig.cluster;
-    while_chain_grows(rig, || at_once(cluster, &format!("{line} --wait 60")))
+    rig.while_chain_grows(|| at_once(cluster, &format!("{line} --wait 60")))
 }
 
 #[track_caller]
@@ -90,8 +75,7 @@ fn drop_and_restore(rig: &Rig, ids: &[usize]) {
 
     rig.cluster.wait_peers_connected();
     for &id in ids {
-        let status = || rig.cluster.status(id).to_string();
-        wait::until(TIMEOUT, status, || !status().contains("state_fenced"));
+        wait::until(TIMEOUT, || rig.cluster.log(id), || rig.cluster.recovery_status(id).is_none());
     }
 }
 
@@ -139,13 +123,10 @@ fn begin_from_the_chain_lifts_a_later_handover_only_if_it_is_named() {
 fn begin_from_the_chain_succeeds_if_the_peers_activate_the_key_at_a_lower_height() {
     let rig = staged();
     // The prompt holds the command after it has read its height.
-    let home = rig.cluster.home(3).display();
-    let line = format!("{} begin --from-chain --home {home}", binary().display());
-    let mut terminal = command_of("script".as_ref());
-    terminal.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut terminal = terminal.spawn().unwrap();
+    let mut command = terminal_command(rig.cluster.home(3), "begin --from-chain");
+    let mut terminal = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines();
-    assert!(while_chain_grows(&rig, || lines.any(|line| line.unwrap().contains("will be allowed"))));
+    assert!(rig.while_chain_grows(|| lines.any(|line| line.unwrap().contains("will be allowed"))));
 
     for id in [1, 2] {
         run_ok(rig.cluster.home(id), &["begin", "--state-height", "1", "--skip-chain-check"], "");

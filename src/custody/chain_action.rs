@@ -204,6 +204,11 @@ impl HolderReport {
         self.state == HolderState::Active
     }
 
+    /// Whether the key is active without a ceiling.
+    pub fn is_unlimited(&self) -> bool {
+        self.is_active() && self.ceiling.is_none()
+    }
+
     pub fn is_paused(&self) -> bool {
         self.is_active() && self.ceiling.is_some()
     }

@@ -31,7 +31,7 @@ use crate::custody::{AbortCheck, LastSigned, StaleStateError};
 use crate::home::{Home, consensus_keys};
 use crate::rpc::RpcUrl;
 use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb};
-use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor, peek};
+use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor};
 use cutover::Cutover;
 pub(in crate::cli) use cutover::warn_of_ceiling;
 use search::Options;
@@ -146,9 +146,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     let last = cutover.higher_floor(&last).unwrap_or(last);
     let rpc_to_watch = cutover.check(&last, options)?;
 
-    let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|file| file.record);
-    let handed_over_record =
-        record.filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
+    let handed_over_record = cutover
+        .record()
+        .filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
     // The running cosigner assumes that the operator chose every floor. Only this command knows
     // whether the floor came from a file, which may be the cosigner's own export.
     let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);

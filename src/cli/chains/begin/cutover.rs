@@ -96,7 +96,8 @@ impl<'a> Cutover<'a> {
             Ok(Activation::Unneeded(_)) => return self.report_active(Outcome::Unchanged),
             Err(failure) => {
                 let Some(higher) = self.higher_floor(&last) else {
-                    // A height from the chain claims no signature, so any activation will do.
+                    // This cosigner may have followed its peers at a lower height. That is enough,
+                    // because a height that was read from the chain is not a signature.
                     return if self.is_from_chain && self.active_record().is_some() {
                         self.report_active(Outcome::Changed)
                     } else {
@@ -144,7 +145,8 @@ impl<'a> Cutover<'a> {
         })
     }
 
-    /// Concludes a command that has nothing to approve. It is done only once a threshold are active.
+    /// Reports a key that is already active here. The command is pending until it is also active on
+    /// a threshold of cosigners.
     pub(super) fn report_active(&self, if_done: Outcome) -> Result<Outcome, Failure> {
         let is_done = || self.holders().is_ok_and(|holders| is_active_on(self.me, &holders));
         match wait_for(AGREEMENT_TIMEOUT, || Ok(is_done()))? {
@@ -181,9 +183,12 @@ impl<'a> Cutover<'a> {
         self.active_record().is_some_and(|own| own.hrs() >= Some(last.hrs))
     }
 
+    pub(super) fn record(&self) -> Option<Record> {
+        peek(&self.home.watermarks(), self.chain, &self.key.id()).ok().map(|file| file.record)
+    }
+
     pub(super) fn active_record(&self) -> Option<Record> {
-        let stored = peek(&self.home.watermarks(), self.chain, &self.key.id()).ok()?;
-        Some(stored.record).filter(|own| own.state().is_active())
+        self.record().filter(|own| own.state().is_active())
     }
 
     fn holders(&self) -> Result<HolderReports, Failure> {

@@ -63,9 +63,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let out = Output::new(args.out.as_deref())?;
 
     let (mut holders, mut last_signed) = complete_reports(home, &chain)?;
-    let was_signing = holders
-        .reports()
-        .any(|report| report.state == HolderState::Active && report.ceiling.is_none());
+    let was_signing = holders.reports().any(HolderReport::is_unlimited);
     let earlier =
         holders.final_state().ok().map(|hrs| state_file(&chain, &key, hrs, &last_signed).1);
     let is_written = has_state(&out, earlier.as_ref())?;

@@ -6,7 +6,7 @@ use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::values::parse_height;
-use crate::custody::{ChainAction, HolderReports, HolderState};
+use crate::custody::{ChainAction, HolderReport, HolderReports};
 use crate::home::Home;
 use crate::types::{ChainId, Height, name_members};
 
@@ -35,7 +35,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
     let (before, _) = reports(home, &chain)?;
     check_quorum(&before)?;
-    if before.reports().all(|report| report.state != HolderState::Active) {
+    if !before.reports().any(HolderReport::is_active) {
         return Err(Failure::usage(format!(
             "the key of chain {chain} is not active; see `cosigner chain list`"
         )));

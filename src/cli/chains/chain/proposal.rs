@@ -61,7 +61,7 @@ pub(super) struct Approved<'h> {
     applied_before: Vec<Option<u64>>,
 }
 
-fn applied(holders: &HolderReports) -> Vec<Option<u64>> {
+fn applied_ids(holders: &HolderReports) -> Vec<Option<u64>> {
     holders.reports().map(|report| report.applied).collect()
 }
 
@@ -82,7 +82,7 @@ impl<'h> Approved<'h> {
             holders,
             last_signed,
             agreed_at: None,
-            applied_before: applied(&before),
+            applied_before: applied_ids(&before),
         })
     }
 
@@ -117,9 +117,9 @@ impl<'h> Approved<'h> {
         let is_gone = holders.approvers(proposal).is_empty();
         // A cosigner forgets the proposal when it restarts without the exported chain.
         let is_exported = holders.reports().all(|report| report.state == HolderState::HandedOver);
-        // It drops the proposal when it executes another, such as a resume above another height.
+        // A cosigner drops its approval when it executes a resume with a different height.
         let is_overtaken = matches!(proposal.action, ChainAction::Resume(_))
-            && applied(holders) != self.applied_before;
+            && applied_ids(holders) != self.applied_before;
         let is_reached = match proposal.action {
             ChainAction::Remove => is_applied && holders.have_all_applied(proposal),
             action => holders.has_reached(action),
@@ -190,7 +190,7 @@ mod tests {
         let is_finished = |holders| {
             let chain = ChainId::new("c").unwrap();
             let proposal = ChainProposal { id: 1, chain, action: ChainAction::Resume(Some(8)) };
-            let applied_before = applied(&paused(None));
+            let applied_before = applied_ids(&paused(None));
             let (home, last_signed, agreed_at) = (&home, None, None);
             Approved { home, proposal, holders, last_signed, agreed_at, applied_before }
                 .is_finished()

@@ -16,9 +16,7 @@ use crate::cli::common::rpc::{ChainRpc, run_requests};
 use crate::cli::common::script::{is_interactive, keeps_waiting};
 use crate::cli::common::values::now;
 use crate::cli::{Failure, note};
-use crate::custody::{
-    ChainAction, ChainProposal, HolderReport, HolderReports, HolderState, is_spent,
-};
+use crate::custody::{ChainAction, ChainProposal, HolderReport, HolderReports, is_spent};
 use crate::home::Home;
 use crate::rpc::most_current;
 use crate::types::{ChainId, Height, name_members};
@@ -42,8 +40,7 @@ fn lowest_ceiling(holders: &HolderReports) -> Option<i64> {
 
 /// Whether the cosigners without a ceiling reach the threshold, so that the chain is still signing.
 fn is_signing(holders: &HolderReports) -> bool {
-    let active =
-        holders.members(|report| report.state == HolderState::Active && report.ceiling.is_none());
+    let active = holders.members(HolderReport::is_unlimited);
     active.len() >= holders.threshold.into()
 }
 
@@ -62,9 +59,10 @@ pub(in crate::cli) fn run(
         }
         if !before.has_active_quorum() {
             return Err(Failure::usage(format!(
-                "chain {chain} is not suspended or paused on any reachable cosigner, but is active on \
-                 too few. Check `cosigner status`. If the chain was handed over, stop the other signer \
-                 permanently and take the chain back with `cosigner begin --from-chain`"
+                "chain {chain} is not suspended or paused on any reachable cosigner, but too few \
+                 cosigners have an active key. Check `cosigner status`. If the chain was handed over, \
+                 stop the other signer permanently and take the chain back with \
+                 `cosigner begin --from-chain`"
             )));
         }
         occasion.record()?;

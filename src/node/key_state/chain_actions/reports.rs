@@ -54,20 +54,20 @@ impl ChainActions {
         Ok(HolderReports { threshold: threshold.map_or(u16::MAX, Threshold::t), holders })
     }
 
-    /// Starts again if a proposal is executed meanwhile. The report would otherwise show its
-    /// effects, such as a dropped approval, without their cause.
+    /// This cosigner's report. It is read again if a proposal is executed meanwhile, because it
+    /// could otherwise show a dropped approval without the proposal that dropped it.
     pub(super) async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
         let applied = || self.approvals().applied(chain).map(|proposal| proposal.id);
         loop {
             let before = applied();
-            let report = self.report_after(chain, before).await;
+            let report = self.read_report(chain, before).await;
             if applied() == before {
                 return report;
             }
         }
     }
 
-    async fn report_after(&self, chain: &ChainId, applied: Option<u64>) -> Option<HolderReport> {
+    async fn read_report(&self, chain: &ChainId, applied: Option<u64>) -> Option<HolderReport> {
         // Read this before the record, so that the record already reflects its effect.
         let may_begin = self.activations.may_begin(chain).await;
         let Ok(own) = self.snapshot(chain).await else {

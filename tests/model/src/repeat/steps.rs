@@ -146,7 +146,7 @@ impl Repeat {
             let next = state.next_height(&set);
             let ceilings = [next - 1, next, next + 1].into_iter().filter(is_distinct);
             steps.extend(ceilings.map(|ceiling| Step::Pause(set.clone(), ceiling)));
-            // `Stop::Inactive` has no height, which the forms without a state would need.
+            // The other forms identify a stop by its height, which `Stop::Inactive` lacks.
             if let Form::State(above) = self.form {
                 // Known limit: a partial removal that includes a cosigner that the command missed.
                 let is_reached = state.select(&set).all(|member| member.covers(above));

@@ -12,6 +12,7 @@ mod failover;
 mod missed;
 mod newest;
 mod ring;
+mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,6 +27,7 @@ pub use newest::{Vote, recent_votes};
 use prost::Message as _;
 use ring::Ring;
 use serde::{Deserialize, Serialize};
+pub use verdict::VoteVerdict;
 
 use crate::types::{ChainId, Hrs, UnixMillis};
 

@@ -20,6 +20,7 @@
 // for writing. See clippy.toml.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
+mod code;
 pub mod privval;
 pub mod watermark;
 #[doc(inline)]

@@ -33,11 +33,11 @@ pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, Counts, Finding, KeyFaultStatus,
-    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MisplacedStatus,
-    MissingStatus, NO_KEY_REMEDY, PendingAction, RawCounts, RawRefusal, RecoveryStatus,
-    RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status,
-    ValidatorStatus, WatermarkStatus,
+    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code, Counts, DenialCode,
+    Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed, LastSignState, LastSigned,
+    Level, MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY, NodeState, PendingAction,
+    RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
+    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

@@ -22,7 +22,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
-use crate::ops::{self, MemberStatus, NotReady, Status};
+use crate::ops::{self, Code, MemberStatus, NotReady, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
@@ -273,7 +273,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     });
     findings.extend(remaining.map(|finding| {
         // Before the cutover, the node still uses its old signer.
-        let is_expected = matches!(finding.code.as_str(), "validator_away" | "not_in_set");
+        let is_expected = matches!(finding.code, Code::ValidatorAway | Code::NotInSet);
         if finding.level == ops::Level::Problem && !is_expected {
             Finding::problem(READY, &finding.text, &finding.remedy)
         } else {

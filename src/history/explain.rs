@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::RecordedEvents;
 use super::blocks::{Author, Blocks, InBlock};
 use super::catch_up::RequestTiming;
 use super::event::{Event, ReplyEvent};
 use super::failover::Failover;
+use super::{RecordedEvents, VoteVerdict};
 
 /// How many heights before and after the requested one are used to find the usual vote interval.
 pub const CONTEXT_HEIGHTS: i64 = 20;
@@ -43,10 +43,7 @@ pub struct Explanation {
     pub chain_id: String,
     pub height: i64,
     pub round: Option<i32>,
-    /// A code: `signed`, `nil`, `late`, `asked_late`, `behind`, `never_asked`, `denied`, a
-    /// failure's reason code, `not_reached` or `forgotten`. If the block is known, it can also be
-    /// `absent`, `not_in_set`, `other_signer` or `unconfirmed`.
-    pub verdict: String,
+    pub verdict: VoteVerdict,
     /// The verdict as a sentence, including the remedy.
     pub text: String,
     pub members: Vec<MemberHistory>,
@@ -73,7 +70,7 @@ pub fn explain(
         }
     }
 
-    Explanation { chain_id, height, round, verdict: verdict.to_owned(), text, members }
+    Explanation { chain_id, height, round, verdict, text, members }
 }
 
 pub(super) fn unreachable_members(members: &[MemberHistory]) -> Vec<u16> {
@@ -120,7 +117,7 @@ pub(super) struct VoteIndex<'m> {
 
 /// The outcome of a vote.
 pub(super) struct Verdict {
-    pub(super) code: &'static str,
+    pub(super) code: VoteVerdict,
     pub(super) text: String,
     pub(super) is_missed: bool,
 }
@@ -193,7 +190,7 @@ impl<'m> VoteIndex<'m> {
             Some(signed) => self.explain_signed(height, signed),
             None => self.explain_unsigned(height, round),
         };
-        let is_unknown = matches!(code, "forgotten" | "not_reached");
+        let is_unknown = matches!(code, VoteVerdict::Forgotten | VoteVerdict::NotReached);
         let is_missed = signed.as_ref().map_or(!is_unknown, |signed| !signed.is_in_time());
 
         let in_block = if round.is_none() { self.blocks.at(height) } else { InBlock::Unknown };
@@ -202,28 +199,30 @@ impl<'m> VoteIndex<'m> {
         let is_in_doubt = !is_unknown || author == Author::Unconfirmed;
         let (code, text, is_missed) = match in_block {
             InBlock::Unknown => (code, text, is_missed),
-            InBlock::NotInSet => ("not_in_set", NOT_IN_SET.to_owned(), false),
+            InBlock::NotInSet => (VoteVerdict::NotInSet, NOT_IN_SET.to_owned(), false),
             InBlock::Absent if is_missed => (code, format!("not in the block: {text}"), true),
             InBlock::Absent => {
-                ("absent", self.explain_absent(height, signed.as_ref(), &text), true)
+                (VoteVerdict::Absent, self.explain_absent(height, signed.as_ref(), &text), true)
             }
             InBlock::Commit | InBlock::Nil if author == Author::Other => {
-                ("other_signer", OTHER_SIGNER.to_owned(), false)
+                (VoteVerdict::OtherSigner, OTHER_SIGNER.to_owned(), false)
             }
-            InBlock::Commit | InBlock::Nil if signed.is_some() && code != "behind" => {
+            InBlock::Commit | InBlock::Nil if signed.is_some() && code != VoteVerdict::Behind => {
                 (code, format!("{text}. The vote is in the block"), false)
             }
             InBlock::Commit | InBlock::Nil if signed.is_none() && is_in_doubt => {
-                ("unconfirmed", UNCONFIRMED.to_owned(), false)
+                (VoteVerdict::Unconfirmed, UNCONFIRMED.to_owned(), false)
             }
-            InBlock::Commit => ("signed", "the vote is in the block".to_owned(), false),
-            InBlock::Nil => ("nil", "the vote is in the block as a nil vote".to_owned(), false),
+            InBlock::Commit => (VoteVerdict::Signed, "the vote is in the block".to_owned(), false),
+            InBlock::Nil => {
+                (VoteVerdict::Nil, "the vote is in the block as a nil vote".to_owned(), false)
+            }
         };
 
         Verdict { code, text, is_missed }
     }
 
-    fn explain_signed(&self, height: i64, signed: &SignedVote<'_>) -> (&'static str, String) {
+    fn explain_signed(&self, height: i64, signed: &SignedVote<'_>) -> (VoteVerdict, String) {
         let SignedVote { member, answered, waited, first_failure, is_catch_up } = *signed;
         let took = ms(answered.took_us);
 
@@ -231,7 +230,7 @@ impl<'m> VoteIndex<'m> {
             let first_failure =
                 if first_failure.is_empty() { String::new() } else { format!(": {first_failure}") };
             return (
-                "late",
+                VoteVerdict::Late,
                 format!("signed late, {} after the first request{first_failure}", seconds(waited)),
             );
         }
@@ -244,7 +243,7 @@ impl<'m> VoteIndex<'m> {
                 "No earlier request failed. Check the node's \
                 log, and whether the node was connected to a cosigner",
             );
-            return ("behind", format!("{text}. {cause}"));
+            return (VoteVerdict::Behind, format!("{text}. {cause}"));
         }
 
         if answered.nil {
@@ -264,20 +263,24 @@ impl<'m> VoteIndex<'m> {
                 "cosigner {member} signed a nil vote in {took} ms. The node had not seen a \
                  complete proposal with enough prevotes in time. {cause}"
             );
-            return ("nil", text);
+            return (VoteVerdict::Nil, text);
         }
 
         let in_time = format!("cosigner {member} responded to the node in {took} ms");
         if let Some(failover) =
             self.failover(member, height).filter(|failover| failover.height == height)
         {
-            let code = if failover.is_cosigners_fault { "late" } else { "asked_late" };
+            let code = if failover.is_cosigners_fault {
+                VoteVerdict::Late
+            } else {
+                VoteVerdict::AskedLate
+            };
             return (code, format!("the node {}. Then {in_time}", failover.text));
         }
 
         match lateness(self.timing.pause(member, height)) {
-            Some(late) => ("asked_late", format!("{late}. Then {in_time}")),
-            None => ("signed", format!("signed in time: {in_time}")),
+            Some(late) => (VoteVerdict::AskedLate, format!("{late}. Then {in_time}")),
+            None => (VoteVerdict::Signed, format!("signed in time: {in_time}")),
         }
     }
 
@@ -304,7 +307,7 @@ impl<'m> VoteIndex<'m> {
             .or_else(|| outage(height, self.members))
     }
 
-    fn explain_unsigned(&self, height: i64, round: Option<i32>) -> (&'static str, String) {
+    fn explain_unsigned(&self, height: i64, round: Option<i32>) -> (VoteVerdict, String) {
         let precommits =
             self.replies_in_round(height, round).filter(|(_, event, _)| event.step == 3);
         match precommits.max_by_key(|(_, event, _)| event.at) {
@@ -343,22 +346,22 @@ const UNCONFIRMED: &str = "the vote is in the block, but no cosigner has a recor
                            Make sure that no other signer has this key";
 
 /// Explains a request that was denied or failed.
-fn explain_refusal(kind: &str, member: u16, answered: &ReplyEvent) -> (&'static str, String) {
+fn explain_refusal(kind: &str, member: u16, answered: &ReplyEvent) -> (VoteVerdict, String) {
     let explanation = &answered.why;
     if answered.outcome == "denied" {
         let text =
             format!("{kind} denied by double-sign protection ({}): {explanation}", answered.reason);
-        return ("denied", text);
+        return (VoteVerdict::Denied, text);
     }
 
     // The failure's reason code, as in the metrics, becomes the verdict.
     let verdict = match answered.reason.as_str() {
-        "no_quorum" => "no_quorum",
-        "disk" => "disk",
-        "key" => "key",
-        "busy" => "busy",
-        "settings" => "settings",
-        _ => "late",
+        "no_quorum" => VoteVerdict::NoQuorum,
+        "disk" => VoteVerdict::Disk,
+        "key" => VoteVerdict::Key,
+        "busy" => VoteVerdict::Busy,
+        "settings" => VoteVerdict::Settings,
+        _ => VoteVerdict::Late,
     };
 
     let suffix = if answered.outcome == "given_up" {
@@ -377,7 +380,7 @@ fn explain_refusal(kind: &str, member: u16, answered: &ReplyEvent) -> (&'static 
 }
 
 /// Explains a height for which no reachable cosigner recorded a precommit request.
-fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static str, String) {
+fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (VoteVerdict, String) {
     let mut oldest = i64::MAX;
     let mut newest = 0;
     let mut at_height = Vec::new();
@@ -416,16 +419,19 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
 
     if newest == 0 {
         return (
-            "forgotten",
+            VoteVerdict::Forgotten,
             format!("no cosigner has a record of any vote on this chain{offline}"),
         );
     }
     if height > newest {
-        return ("not_reached", format!("the latest height with a vote is {newest}{offline}"));
+        return (
+            VoteVerdict::NotReached,
+            format!("the latest height with a vote is {newest}{offline}"),
+        );
     }
     if height < oldest {
         return (
-            "forgotten",
+            VoteVerdict::Forgotten,
             format!("the vote history only goes back to height {oldest}{offline}"),
         );
     }
@@ -434,7 +440,7 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
     if at_height.iter().any(|(_, event)| event.step == 3) {
         let text = "cosigners took part in this precommit, but the cosigner that served the node \
                     has since restarted or is not responding";
-        return ("forgotten", format!("{text}{offline}"));
+        return (VoteVerdict::Forgotten, format!("{text}{offline}"));
     }
 
     let before = events(members).filter(|(_, event)| event.height < height);
@@ -442,7 +448,7 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
     if !has_prevote && may_be_forgotten(members, before) {
         let text = "no cosigner has a record of this vote. The cosigners that may have signed it \
                     have since restarted or are not responding";
-        return ("forgotten", format!("{text}{offline}"));
+        return (VoteVerdict::Forgotten, format!("{text}{offline}"));
     }
 
     let text = if has_prevote {
@@ -453,7 +459,7 @@ fn explain_not_requested(height: i64, members: &[MemberHistory]) -> (&'static st
         "no node requested this vote. The node was offline, catching up, or not connected to any \
          cosigner. Check the node's log, and check its connection with `cosigner status`"
     };
-    ("never_asked", format!("{text}{offline}"))
+    (VoteVerdict::NeverAsked, format!("{text}{offline}"))
 }
 
 /// Whether a vote could have been signed after the time `after` without appearing in any history.
@@ -520,7 +526,7 @@ pub(super) mod tests {
 
     fn verdict(height: i64, members: Vec<MemberHistory>) -> (String, String) {
         let explanation = explain("c".to_owned(), height, None, members, &Blocks::default());
-        (explanation.verdict, explanation.text)
+        (explanation.verdict.to_string(), explanation.text)
     }
 
     pub(in crate::history) fn signed(heights: impl Iterator<Item = i64>) -> Vec<Event> {
@@ -666,7 +672,7 @@ pub(super) mod tests {
             let verdict = record.verdict(height, None);
             assert_eq!(
                 (verdict.code, verdict.is_missed),
-                (code, is_missed),
+                (code.into(), is_missed),
                 "{height}: {}",
                 verdict.text
             );
@@ -684,7 +690,7 @@ pub(super) mod tests {
         blocks.amend(4, InBlock::Nil, Author::Other);
 
         let index = VoteIndex::new(&members, &blocks);
-        let codes = [1, 2, 3, 4].map(|height| index.verdict(height, None).code);
+        let codes = [1, 2, 3, 4].map(|height| index.verdict(height, None).code.to_string());
         assert_eq!(codes, ["signed", "other_signer", "unconfirmed", "other_signer"]);
     }
 

@@ -84,7 +84,7 @@ mod tests {
 
         let members = vec![first_member, part(2, second)];
         let explanation = explain("c".to_owned(), 9, None, members, &Blocks::default());
-        (explanation.verdict, explanation.text)
+        (explanation.verdict.to_string(), explanation.text)
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 
+use super::VoteVerdict;
 use super::blocks::Blocks;
 use super::event::{Event, EventKind, ReplyEvent, WriteEvent};
 use super::explain::{MemberHistory, Verdict, VoteIndex, events};
@@ -23,8 +24,7 @@ pub(super) struct RecentEvents(VecDeque<Event>);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     pub height: i64,
-    /// The verdict code, as in `explain`.
-    pub verdict: String,
+    pub verdict: VoteVerdict,
     /// When any cosigner first saw this height, in Unix milliseconds. Absent if none did.
     pub at: Option<u64>,
     /// From the request to the signature, in microseconds.
@@ -36,7 +36,11 @@ pub struct Vote {
 impl Vote {
     /// Whether a vote was due at this height, and its outcome is known.
     pub fn is_known(&self) -> bool {
-        self.missed || !matches!(self.verdict.as_str(), "forgotten" | "not_reached" | "not_in_set")
+        self.missed
+            || !matches!(
+                self.verdict,
+                VoteVerdict::Forgotten | VoteVerdict::NotReached | VoteVerdict::NotInSet
+            )
     }
 }
 
@@ -107,13 +111,7 @@ pub fn recent_votes(members: &[MemberHistory], blocks: &Blocks) -> Vec<Vote> {
     let vote = |height: i64| {
         let Verdict { code, is_missed: missed, .. } = index.verdict(height, None);
         let took_us = index.signed(height, None).map(|signed| signed.answered.took_us);
-        Vote {
-            height,
-            verdict: code.to_owned(),
-            at: first_seen.get(&height).copied(),
-            took_us,
-            missed,
-        }
+        Vote { height, verdict: code, at: first_seen.get(&height).copied(), took_us, missed }
     };
     let first = oldest.max(newest.saturating_sub(MAX_HEIGHTS - 1));
     (first..=newest).map(vote).collect()
@@ -149,7 +147,7 @@ mod tests {
     }
 
     fn verdicts(members: &[MemberHistory]) -> Vec<(i64, String)> {
-        strip(members).into_iter().map(|vote| (vote.height, vote.verdict)).collect()
+        strip(members).into_iter().map(|vote| (vote.height, vote.verdict.to_string())).collect()
     }
 
     #[test]
@@ -171,7 +169,7 @@ mod tests {
         let members = [member_history(1, &events)];
         let strip = strip(&members);
         assert_eq!((strip.len(), strip[0].height, strip[98].took_us), (100, 2, Some(2000)));
-        assert_eq!((strip[99].verdict.as_str(), strip[99].took_us), ("late", None));
+        assert_eq!((&strip[99].verdict, strip[99].took_us), (&VoteVerdict::Late, None));
 
         let signed = answered(101, 3, "signed");
         events.extend([signed, answered(101, 3, "denied"), answered(101, 3, "denied")]);

@@ -20,8 +20,7 @@ mod timeline;
 
 use std::fmt;
 
-use super::status::ready::NotReady;
-use super::status::{ChainStatus, Finding, Level};
+use super::status::{ChainStatus, Code, Finding, Level};
 use super::view::View;
 
 pub use members::refusal_status;
@@ -56,7 +55,8 @@ fn all_findings(view: &View) -> Vec<Finding> {
     let Some(own) = view.own() else {
         let text = "this cosigner's signing engine is not responding (not_alive)";
         return vec![
-            Finding::warning("not_alive", text, "check its log, then restart it").problem_if(true),
+            Finding::warning(Code::NotAlive, text, "check its log, then restart it")
+                .problem_if(true),
         ];
     };
 
@@ -65,7 +65,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
         let text = "this cosigner was removed from the cluster";
         let remedy = "run `systemctl disable --now cosigner`, then delete its home directory and its \
              backups";
-        return vec![Finding::warning("removed", text, remedy)];
+        return vec![Finding::warning(Code::Removed, text, remedy)];
     }
 
     let mut findings = Vec::from_iter(backups::home_obsolete(view, own));
@@ -80,7 +80,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
     // Joining and leaving members have no share for a while. Finishing the change fixes that.
     if view.statuses().any(|status| status.change.is_some()) {
         let lacks_share = |finding: &&mut Finding| {
-            ["no_key", "former_share", "member_unable"].contains(&&*finding.code)
+            matches!(finding.code, Code::NoKey | Code::FormerShare | Code::MemberUnable)
         };
         for finding in findings.iter_mut().filter(lacks_share) {
             finding.remedy.insert_str(

@@ -21,7 +21,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         None => finding.level == Level::Problem,
     };
     let findings = view.findings.iter().filter(affects_chain);
-    let mut codes: Vec<String> = findings.clone().map(|finding| finding.code.clone()).collect();
+    let mut codes: Vec<_> = findings.clone().map(|finding| finding.code.clone()).collect();
     codes.dedup();
 
     let has_signed = view.chain_statuses(&chain.id).filter(|(_, status)| !status.is_staged());
@@ -61,7 +61,7 @@ mod tests {
         let summary: Vec<_> =
             rows.iter().map(|row| (row.chain_id.as_str(), row.votes, row.missed_votes)).collect();
         assert_eq!(summary, [("c", 2, 1), ("a", 0, 0)]);
-        assert_eq!(rows[0].findings, ["votes_missed"]);
+        assert_eq!(rows[0].findings, ["votes_missed".into()]);
         assert_eq!(rows[1].level, Level::Well);
     }
 }

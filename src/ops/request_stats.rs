@@ -127,7 +127,7 @@ impl RequestStats {
             Verdict::Denied(denial) => {
                 increment(&mut kind.counts.denied);
                 increment(chain.denied.entry(denial.reason()).or_default());
-                let reason = denial.reason().to_owned();
+                let reason = denial.reason().into();
                 let text = denial.to_string();
                 chain.last_denied = Some(LastDenied { reason, text, height, round, step, at });
             }

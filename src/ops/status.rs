@@ -1,5 +1,6 @@
 //! The JSON types of `/status`. Operators and scripts rely on the field names.
 
+mod codes;
 pub(super) mod finding;
 pub(super) mod ready;
 
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
+pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState};
 
 /// Instructions for a cosigner that has no key yet.
 pub const NO_KEY_REMEDY: &str = "generate a new key with `cosigner keygen`, or split an existing \
@@ -29,7 +31,7 @@ pub struct Status {
     /// Whether `/readyz` returns 200.
     pub ready: bool,
     /// The reason codes that `/readyz` reports.
-    pub not_ready: Vec<String>,
+    pub not_ready: Vec<Code>,
     /// The progress of state recovery. Absent once the disk is known to be current (I8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "fence")]
@@ -112,7 +114,7 @@ pub struct ChainRow {
     /// The level of the chain's most severe finding.
     pub level: Level,
     /// The codes of the chain's findings, most severe first.
-    pub findings: Vec<String>,
+    pub findings: Vec<Code>,
     /// The state of the key on this cosigner, as display text.
     pub state: String,
     /// The height of the highest watermark.
@@ -184,7 +186,7 @@ pub struct MemberStatus {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RefusalStatus {
     /// `wrong_address` or `link_refused`.
-    pub word: String,
+    pub word: Code,
     pub text: String,
     pub remedy: String,
 }
@@ -288,9 +290,9 @@ pub struct ChainStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_height: Option<i64>,
     pub watermark: Option<WatermarkStatus>,
-    /// `staged`, `active`, `handed_over` or `suspended`. Older releases do not report it.
+    /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub key_state: Option<String>,
+    pub key_state: Option<KeyStateCode>,
     /// The height above which nothing is signed. It is 1 if the key is not active.
     pub ceiling: Option<i64>,
     /// The last signature for one of this cosigner's nodes.
@@ -384,7 +386,7 @@ pub struct LastSigned {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastDenied {
     /// A reason code, such as `height_jump`, `conflicting_data` or `height_regression`.
-    pub reason: String,
+    pub reason: DenialCode,
     /// The explanation, including a remedy if one is needed.
     pub text: String,
     pub height: i64,
@@ -442,8 +444,7 @@ pub struct ValidatorStatus {
     pub address: String,
     /// Whether the handshake is complete.
     pub connected: bool,
-    /// `dialling`, `waiting` (in the node's listen backlog) or `connected`.
-    pub state: String,
+    pub state: NodeState,
     /// When the connection was established, in seconds since the Unix epoch.
     pub since: Option<u64>,
     /// How many connections the node has accepted since this cosigner started.
@@ -485,12 +486,10 @@ pub enum Level {
     Problem,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The finding's code, such as `member_away`.
     #[serde(rename = "word")]
-    pub code: String,
+    pub code: Code,
     pub level: Level,
     /// The affected chain. Absent if all chains are affected.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -501,7 +500,9 @@ pub struct Finding {
     pub text: String,
     pub remedy: String,
     /// When this process first saw the finding, in seconds since the Unix epoch.
+    #[serde(default)]
     pub since: u64,
     /// How many votes are known to have been missed since then, on the affected chains.
+    #[serde(default)]
     pub missed_votes: u64,
 }

@@ -129,7 +129,7 @@ pub(super) mod tests {
     pub(in crate::ops) fn vote(height: i64, verdict: &str) -> Vote {
         let took_us = ["signed", "nil", "late"].contains(&verdict).then_some(900);
         let missed = took_us.is_none() && !["forgotten", "not_in_set"].contains(&verdict);
-        Vote { height, verdict: verdict.to_owned(), at: Some(599_000), took_us, missed }
+        Vote { height, verdict: verdict.into(), at: Some(599_000), took_us, missed }
     }
 
     #[test]

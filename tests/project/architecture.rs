@@ -117,7 +117,8 @@ const CORE: [Module; 18] = [
 ];
 
 /// The modules of `src/`. Each may also use the core and the modules that re-export it.
-const BINARY: [Module; 27] = [
+const BINARY: [Module; 28] = [
+    Module { name: "code", holds: "enums with released names", uses: &[] },
     Module { name: "backoff", holds: "exponential backoff", uses: &[] },
     Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
     Module {
@@ -172,13 +173,13 @@ const BINARY: [Module; 27] = [
     Module {
         name: "history",
         holds: "recent votes, and why they were late or missed",
-        uses: &["signing"],
+        uses: &["code", "signing"],
     },
     Module { name: "rpc", holds: "the client for a chain's RPC", uses: &["backoff", "history"] },
     Module {
         name: "ops",
         holds: "findings, the status page, metrics and logs",
-        uses: &["wire_text", "signing", "history"],
+        uses: &["code", "wire_text", "signing", "history"],
     },
     Module {
         name: "relay",
@@ -210,6 +211,7 @@ const BINARY: [Module; 27] = [
         name: "node",
         holds: "the running process: sockets, files, clocks and threads",
         uses: &[
+            "code",
             "backoff",
             "call",
             "store",
@@ -239,6 +241,7 @@ const BINARY: [Module; 27] = [
         name: "cli",
         holds: "the commands",
         uses: &[
+            "code",
             "call",
             "store",
             "keystore",

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use crate::code::join;
 use crate::ops::{ChainRow, Level};
 
 const HEADINGS: [&str; 7] = ["CHAIN", "KEY", "HEIGHT", "CAN SIGN", "NODE", "MISSED", "FINDINGS"];
@@ -32,8 +33,8 @@ impl Display for ChainTable<'_> {
 fn cells(row: &ChainRow) -> [String; 7] {
     let findings = match row.level {
         Level::Well => "-".to_owned(),
-        Level::Warning => format!("warning: {}", row.findings.join(", ")),
-        Level::Problem => format!("PROBLEM: {}", row.findings.join(", ")),
+        Level::Warning => format!("warning: {}", join(&row.findings, ", ")),
+        Level::Problem => format!("PROBLEM: {}", join(&row.findings, ", ")),
     };
     [
         row.chain_id.clone(),

@@ -153,7 +153,8 @@ fn remedy(unresponsive: &[u16]) -> String {
 /// Formats the verdict, then all events sorted by their timestamps.
 fn format_explanation(explanation: &Explanation) -> String {
     let Explanation { chain_id, height, verdict, text, members, .. } = explanation;
-    let mut output = format!("{chain_id} {height}: {}\n{text}\n", verdict.replace('_', " "));
+    let mut output =
+        format!("{chain_id} {height}: {}\n{text}\n", verdict.to_string().replace('_', " "));
 
     let mut lines = Vec::new();
     let mut unresponsive = Vec::new();

@@ -9,6 +9,7 @@ use crate::cli::address::chain_id;
 use crate::cli::common::chain_table::ChainTable;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
+use crate::code::join;
 use crate::home::Home;
 use crate::ops::{
     ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, NotReady,
@@ -102,7 +103,7 @@ impl Display for Screen<'_> {
             return status.findings.iter().try_for_each(|finding| writeln!(out, "{finding}"));
         }
 
-        let ready = if status.ready { "ready".to_owned() } else { status.not_ready.join(" ") };
+        let ready = if status.ready { "ready".to_owned() } else { join(&status.not_ready, " ") };
         let Status { version, node_id, role, .. } = status;
         if status.members.is_empty() {
             writeln!(out, "cosigner {version}  standalone  {ready}")?;
@@ -123,7 +124,7 @@ impl Display for Screen<'_> {
 
         let is_shown = |finding: &Finding| {
             finding.is_not_ready_reason_for(*node_id)
-                && explained.iter().any(|line| line.code == finding.code)
+                && explained.iter().any(|line| *line.code == finding.code)
         };
         for finding in status.findings.iter().filter(|finding| !is_shown(finding)) {
             let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tracing::info;
 
 use crate::node::chains::KeyFacts;
-use crate::ops::Finding;
+use crate::ops::{Code, Finding};
 use crate::raft::{Raft, RaftError};
 use crate::signing::Snapshot;
 use crate::types::{ChainId, MemberId, name_members};
@@ -120,7 +120,7 @@ fn chain_obstacle(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Optio
 pub(in crate::node) fn with_findings(mut snapshot: Snapshot, findings: &[Finding]) -> Snapshot {
     for (member, peer) in &mut snapshot.reachable {
         let ahead = findings.iter().filter(|finding| {
-            finding.code == "watermark_ahead" && finding.member == Some(member.get())
+            finding.code == Code::WatermarkAhead && finding.member == Some(member.get())
         });
         let chain_and_reason = |finding: &Finding| {
             Some((ChainId::new(finding.chain_id.as_deref()?).ok()?, finding.text.clone()))

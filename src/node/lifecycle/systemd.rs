@@ -4,6 +4,7 @@
 use sd_notify::{NotifyState, notify, watchdog_enabled};
 use tracing::warn;
 
+use crate::code::join;
 use crate::ops::Source;
 
 /// Reports the start. Then feeds the watchdog each time the signing engine answers, so that systemd
@@ -12,7 +13,7 @@ pub(in crate::node) async fn report(source: impl Source) {
     notify_systemd(&[NotifyState::Ready]);
     let Some(limit) = watchdog_enabled() else { return };
     while let Some(status) = source.status().await {
-        let ready = if status.ready { "ready".to_owned() } else { status.not_ready.join(", ") };
+        let ready = if status.ready { "ready".to_owned() } else { join(&status.not_ready, ", ") };
         let text = format!("{}, {ready}", status.role);
         notify_systemd(&[NotifyState::Watchdog, NotifyState::Status(&text)]);
         tokio::time::sleep(limit / 3).await;

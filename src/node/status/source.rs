@@ -352,7 +352,7 @@ impl StatusSource {
                 round: round.get(),
                 step: step.number(),
             }),
-            key_state: record.map(|record| record.state().code().to_owned()),
+            key_state: record.map(|record| record.state().code().into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
                 cause: fault.reason_code().to_owned(),
@@ -382,7 +382,7 @@ impl StatusSource {
                 chain_id: connection.chain.to_string(),
                 address,
                 connected,
-                state: connection.state.name().to_owned(),
+                state: connection.state.name().into(),
                 since: connected.then_some(connection.since.0 / 1000),
                 connects: connection.connects,
                 losses: connection.losses,

@@ -1,6 +1,6 @@
 //! Findings about obsolete backups, and about a cosigner that was restored from one.
 
-use super::Finding;
+use super::{Code, Finding};
 use crate::ops::status::Status;
 use crate::ops::view::View;
 
@@ -12,7 +12,7 @@ pub(super) fn backup_obsolete(status: &Status) -> Option<Finding> {
     );
     let remedy = "run `cosigner backup --out FILE` on that cosigner, then destroy its older \
                   backups";
-    Some(Finding::warning("backup_obsolete", text, remedy).with_member(status.node_id))
+    Some(Finding::warning(Code::BackupObsolete, text, remedy).with_member(status.node_id))
 }
 
 /// A cosigner restored from an obsolete backup cannot finish state recovery. Without this finding,
@@ -44,7 +44,7 @@ pub(super) fn home_obsolete(view: &View, own: &Status) -> Option<Finding> {
         own.node_id
     );
     Some(
-        Finding::warning("home_obsolete", text, changes.remedy(own.node_id))
+        Finding::warning(Code::HomeObsolete, text, changes.remedy(own.node_id))
             .with_member(own.node_id),
     )
 }

@@ -5,8 +5,8 @@
 //! *suspended* key signs nothing until an operator activates it. A *held* height blocks only that
 //! height.
 
-use super::Finding;
-use crate::ops::status::ChainStatus;
+use super::{Code, Finding};
+use crate::ops::status::{ChainStatus, CheckMode};
 use crate::ops::view::View;
 use crate::types::{MemberId, name_members};
 
@@ -58,7 +58,7 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
     );
 
     let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
-    Some(Finding::warning("key_suspended", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::KeySuspended, text, remedy).problem_if(true))
 }
 
 fn foreign(view: &View, chain: &str) -> Option<Finding> {
@@ -69,7 +69,7 @@ fn foreign(view: &View, chain: &str) -> Option<Finding> {
     );
     let remedy =
         format!("stop the validator's node now. Then {FIND_THE_SIGNER}. See docs/chain-check.md");
-    Some(Finding::warning("foreign_vote", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::ForeignVote, text, remedy).problem_if(true))
 }
 
 fn unexplained(view: &View, chain: &str) -> Option<Finding> {
@@ -81,7 +81,7 @@ fn unexplained(view: &View, chain: &str) -> Option<Finding> {
     let remedy = "stop any other signer that uses this key before you start or reconnect the \
                   missing cosigners. Signing continues if the vote is theirs, and the key is \
                   suspended if it is not";
-    Some(Finding::warning("vote_unexplained", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::VoteUnexplained, text, remedy).problem_if(true))
 }
 
 fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
@@ -92,7 +92,7 @@ fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
     );
     let remedy = "this is expected after several cosigners have restarted, or while one runs an \
                   earlier release. Otherwise make sure that no other signer uses this key";
-    Some(Finding::warning("vote_unconfirmed", text, remedy))
+    Some(Finding::warning(Code::VoteUnconfirmed, text, remedy))
 }
 
 fn unverified(view: &View, chain: &str) -> Option<Finding> {
@@ -103,7 +103,7 @@ fn unverified(view: &View, chain: &str) -> Option<Finding> {
     );
     let remedy = "make sure that no other signer uses this key. If there is none, check `rpc` and \
                   `vote_encoding` in cosigner.toml";
-    Some(Finding::warning("vote_unverified", text, remedy))
+    Some(Finding::warning(Code::VoteUnverified, text, remedy))
 }
 
 /// Reports that another signer would currently go unnoticed.
@@ -152,7 +152,7 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
 
     let text =
         format!("chain {chain}: the chain check could miss another signer, because {reason}");
-    Some(Finding::warning("chain_check_blind", text, remedy))
+    Some(Finding::warning(Code::ChainCheckBlind, text, remedy))
 }
 
 fn evidence(view: &View, chain: &str) -> Option<Finding> {
@@ -162,7 +162,7 @@ fn evidence(view: &View, chain: &str) -> Option<Finding> {
     );
     let remedy = "stop every signer that uses this key, keep their logs and state, and check \
                   whether the validator was slashed";
-    Some(Finding::warning("double_sign_evidence", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::DoubleSignEvidence, text, remedy).problem_if(true))
 }
 
 /// Reports a held height until its block has been checked or a watermark has passed it.
@@ -179,7 +179,7 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
     let remedy = "make sure that no other signer is running. Signing continues at the next height. \
                   If the chain has halted, see docs/chain-halts.md";
     (!has_block && !is_passed)
-        .then(|| Finding::warning("height_held", text, remedy).problem_if(true))
+        .then(|| Finding::warning(Code::HeightHeld, text, remedy).problem_if(true))
 }
 
 fn backlog(view: &View, chain: &str) -> Option<Finding> {
@@ -191,7 +191,7 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
         format!("chain {chain}: {} blocks have not been fetched from {} yet", rpc.backlog, rpc.url);
     let remedy = "wait if the backlog is shrinking. Otherwise set `rpc` to a closer node, or to \
                   one without a rate limit";
-    Some(Finding::warning("rpc_behind", text, remedy))
+    Some(Finding::warning(Code::RpcBehind, text, remedy))
 }
 
 /// Reports an active key for which the check before the first signature has not succeeded.
@@ -204,7 +204,7 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     let check = &status.chain_check;
     let chain = &status.id;
     let reason = check.unchecked.as_ref()?;
-    let is_required = status.chain_check_mode() == Some("required");
+    let is_required = status.chain_check_mode() == Some(CheckMode::Required);
 
     // Until a node asks for a vote, its RPC may simply not have started.
     let effect = match (check.is_waiting, is_required) {
@@ -216,7 +216,7 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     let text = format!("chain {chain}: cosigner {member} {effect} ({reason})");
     let remedy = "start the RPC node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
     Some(
-        Finding::warning("chain_unchecked", text, remedy)
+        Finding::warning(Code::ChainUnchecked, text, remedy)
             .problem_if(check.is_waiting)
             .with_member(member),
     )

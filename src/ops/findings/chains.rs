@@ -4,9 +4,11 @@
 //! that may be signed. A block is *compared* once it has been searched for the validator's vote. A
 //! *forgotten* vote has no available record, and does not count as missed.
 
-use super::{Finding, NotReady};
-use crate::history::Vote;
-use crate::ops::status::{ChainStatus, MisplacedStatus, RawRefusal, Status, ValidatorStatus};
+use super::{Code, Finding};
+use crate::history::{Vote, VoteVerdict};
+use crate::ops::status::{
+    ChainStatus, DenialCode, MisplacedStatus, NodeState, RawRefusal, Status, ValidatorStatus,
+};
 use crate::ops::view::View;
 use crate::types::Round;
 
@@ -61,7 +63,7 @@ fn staged(own: &Status, chain: &ChainStatus) -> Option<Finding> {
          state on one cosigner and `cosigner approve` on the others"
     );
     (chain.is_staged() && own.has_active_key())
-        .then(|| Finding::warning("key_staged", text, remedy))
+        .then(|| Finding::warning(Code::KeyStaged, text, remedy))
 }
 
 /// Reports a node's connection that `status` would hand over if that were safe.
@@ -93,29 +95,27 @@ fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
              in its backlog, so a handover could stall the node for 5 s"
         )
     };
-    Some(Finding::warning("placement", text, remedy).with_member(holder))
+    Some(Finding::warning(Code::Placement, text, remedy).with_member(holder))
 }
 
 /// Reports a chain whose node is unreachable from all or some cosigners. A cosigner that reaches no
 /// node at all is covered by `no_validator` instead.
 fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
-    let is_reachable = |node: &ValidatorStatus| node.state != "dialling";
+    let is_reachable = |node: &ValidatorStatus| node.state != NodeState::Dialling;
     let serves_chain = |node: &&ValidatorStatus| node.chain_id == chain;
     let all = view.statuses().flat_map(|status| &status.validators);
     let unreachable = |prefix: String, validator: &ValidatorStatus| {
         let text =
             format!("{prefix}chain {chain}: the node at {} is unreachable", validator.address);
         Finding::warning(
-            "validator_away",
+            Code::ValidatorAway,
             text,
             "start the node, or check the network connection to it",
         )
     };
 
     if !all.clone().filter(serves_chain).any(is_reachable) {
-        let reaches_no_node = |status: &Status| {
-            status.not_ready.iter().any(|code| code == NotReady::NoValidator.code())
-        };
+        let reaches_no_node = |status: &Status| status.not_ready.contains(&Code::NoValidator);
         // The node may be configured on a cosigner that is not responding.
         let all_responded = own.members.len() <= view.statuses().count();
         let finding = match all.clone().find(serves_chain) {
@@ -123,7 +123,7 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
             Some(validator) => Some(unreachable(String::new(), validator)),
             None if view.chain_statuses(chain).any(|(_, status)| status.is_staged()) => None,
             None if all_responded && all.count() > 0 => Some(Finding::warning(
-                "validator_away",
+                Code::ValidatorAway,
                 format!("chain {chain}: no cosigner has a [[validator]] section for this chain"),
                 "add one to cosigner.toml and run `cosigner reload`",
             )),
@@ -143,7 +143,7 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
 }
 
 fn not_in_set(chain: &str, votes: &[Vote]) -> Option<Finding> {
-    let last = votes.last().filter(|vote| vote.verdict == "not_in_set")?;
+    let last = votes.last().filter(|vote| vote.verdict == VoteVerdict::NotInSet)?;
     let text = format!(
         "chain {chain}: the validator is not in the validator set at height {}",
         last.height
@@ -151,7 +151,7 @@ fn not_in_set(chain: &str, votes: &[Vote]) -> Option<Finding> {
     let remedy = "unjail it if it is jailed, or increase its stake if it is not bonded. If it \
                   should be in the set, compare the output of `cosigner address` with the \
                   validator's key on the chain";
-    Some(Finding::warning("not_in_set", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::NotInSet, text, remedy).problem_if(true))
 }
 
 fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
@@ -199,7 +199,7 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
 
     let has_stopped = quiet > limit.clamp(MIN_QUIET_TIMEOUT_MS, MAX_QUIET_TIMEOUT_MS)
         && !view.chain_statuses(chain).any(is_waiting);
-    has_stopped.then(|| Finding::warning("votes_stopped", text, remedy).problem_if(true))
+    has_stopped.then(|| Finding::warning(Code::VotesStopped, text, remedy).problem_if(true))
 }
 
 /// Reports missed votes: a problem while they are still being missed, and a warning afterwards.
@@ -218,10 +218,14 @@ fn missed(status: &ChainStatus, votes: &[Vote], has_other_chains: bool) -> Optio
     );
 
     // The newest votes may be signed while their blocks are still to come.
-    let newest = votes.iter().rev().take(3).find(|vote| vote.missed || vote.verdict != "forgotten");
+    let newest = votes
+        .iter()
+        .rev()
+        .take(3)
+        .find(|vote| vote.missed || vote.verdict != VoteVerdict::Forgotten);
     let is_ongoing =
         newest.is_some_and(|vote| vote.missed) || is_absent_from_newest_blocks(status, votes);
-    Some(Finding::warning("votes_missed", text, remedy).problem_if(is_ongoing))
+    Some(Finding::warning(Code::VotesMissed, text, remedy).problem_if(is_ongoing))
 }
 
 /// Whether the newest blocks that were compared all lack the vote, though it may have been signed.
@@ -256,7 +260,7 @@ pub(super) fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> 
         )
     };
 
-    Some(Finding::warning("raw_bytes_refused", text, remedy).with_member(member))
+    Some(Finding::warning(Code::RawBytesRefused, text, remedy).with_member(member))
 }
 
 /// A denied height jump stops signing but does not appear among the recent votes.
@@ -266,7 +270,8 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
     let mut denials = all.filter_map(|status| status.last_denied.as_ref());
     let is_current =
         |at: u64| Some(at) > signed && at.saturating_add(RECENT_REQUEST_SECS) > view.now.0 / 1000;
-    let denied = denials.find(|denial| denial.reason == "height_jump" && is_current(denial.at))?;
+    let denied =
+        denials.find(|denial| denial.reason == DenialCode::HeightJump && is_current(denial.at))?;
 
     let text =
         format!("chain {chain}: height {} was denied because it is too far ahead", denied.height);
@@ -275,7 +280,7 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
          `cosigner state raise --chain-id {chain} --height H` on it, where H is a height that the \
          chain has not reached yet"
     );
-    Some(Finding::warning("height_jump", text, remedy).problem_if(true))
+    Some(Finding::warning(Code::HeightJump, text, remedy).problem_if(true))
 }
 
 /// Whether the watermark was raised above `height`. Only commands such as `state raise` leave a
@@ -318,7 +323,7 @@ fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
         let remedy = "if the watermark was raised on purpose, wait for the chain to pass it. A \
                       watermark is never lowered. If a testnet was restarted from genesis, see \
                       `cosigner state reset --help`";
-        let finding = Finding::warning("watermark_ahead", text, remedy).with_member(member);
+        let finding = Finding::warning(Code::WatermarkAhead, text, remedy).with_member(member);
         Some(finding.problem_if(own.able.len() < own.threshold.into()))
     };
 
@@ -339,7 +344,7 @@ fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findin
                   ceiling --help`";
 
     (own.ceiling != other.ceiling && own.state().is_active() && other.state().is_active())
-        .then(|| Finding::warning("settings_differ", text, remedy).with_member(member))
+        .then(|| Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member))
 }
 
 /// Reports the RPC only if it is failing for every cosigner that has `rpc` set.
@@ -355,7 +360,7 @@ fn rpc_failing(view: &View, chain: &str) -> Option<Finding> {
     );
     let remedy = "start that node, make its RPC reachable from the cosigners, or correct `rpc` in \
                   cosigner.toml";
-    Some(Finding::warning("rpc_silent", text, remedy))
+    Some(Finding::warning(Code::RpcSilent, text, remedy))
 }
 
 fn settings(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Finding> {
@@ -373,5 +378,5 @@ fn settings(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findi
     let remedy = "use the same [[chain]] settings in every cosigner.toml, and run `cosigner \
                   reload` on each cosigner that you change";
     (!differences.is_empty())
-        .then(|| Finding::warning("settings_differ", text, remedy).with_member(member))
+        .then(|| Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member))
 }

@@ -2,8 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, NotReady};
-use crate::ops::status::finding::{LINK_REFUSED, MEMBER_AWAY, WRONG_ADDRESS};
+use super::{Code, Finding};
 use crate::ops::status::{MemberStatus, PendingAction, RefusalStatus, Status};
 use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
@@ -112,16 +111,19 @@ pub fn refusal_status(
         ),
     };
 
-    let code =
-        if matches!(refusal, Refusal::OtherMember(_)) { WRONG_ADDRESS } else { LINK_REFUSED };
-    RefusalStatus { word: code.to_owned(), text, remedy }
+    let code = if matches!(refusal, Refusal::OtherMember(_)) {
+        Code::WrongAddress
+    } else {
+        Code::LinkRefused
+    };
+    RefusalStatus { word: code, text, remedy }
 }
 
 /// Reports a peer that is offline, or whose connection either side is rejecting.
 fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
     let MemberStatus { id, address, connected, refusal, .. } = member;
     if let Some(RefusalStatus { word, text, remedy }) = refusal {
-        return Some(Finding::warning(word, text, remedy));
+        return Some(Finding::warning(word.clone(), text, remedy));
     }
 
     let redundancy = match own.spare_cosigners() {
@@ -137,7 +139,7 @@ fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
 
     let text = format!("cosigner {id} at {address} is offline or unreachable");
     let remedy = format!("start it, or check the network if it is already running{redundancy}");
-    (!connected).then(|| Finding::warning(MEMBER_AWAY, text, remedy))
+    (!connected).then(|| Finding::warning(Code::MemberAway, text, remedy))
 }
 
 /// Reports members that are online but cannot sign for a chain. For chains that this cosigner does
@@ -159,7 +161,7 @@ fn unable(view: &View, own: &Status) -> Vec<Finding> {
         let Inability { cause, remedy } = Inability::parse(reason);
         let remedy = remedy.unwrap_or("check its log");
         let text = format!("chain {chain}: cosigner {member} cannot sign, because {cause}");
-        Finding::warning("member_unable", text, remedy).with_chain(chain).with_member(member)
+        Finding::warning(Code::MemberUnable, text, remedy).with_chain(chain).with_member(member)
     };
     let is_listed = |((member, _), _): &((u16, &String), &String)| {
         own.members.iter().any(|listed| listed.id == *member)
@@ -180,7 +182,7 @@ fn clock(member: &MemberStatus) -> Option<Finding> {
     let remedy =
         "run `timedatectl` on both machines, and enable time synchronization where it is off";
     (ahead.unsigned_abs() > MAX_CLOCK_SKEW_MS)
-        .then(|| Finding::warning("clock_differs", text, remedy))
+        .then(|| Finding::warning(Code::ClockDiffers, text, remedy))
 }
 
 /// Searches every status, because only the coordinator may have seen the misbehaviour.
@@ -194,7 +196,7 @@ fn misbehaves(view: &View, id: u16) -> Option<Finding> {
     let text = format!("cosigner {id} misbehaves, according to cosigner {seen_by}: {description}");
     let remedy = "stop it and find the cause, such as different settings, faulty memory or a \
                   tampered binary";
-    Some(Finding::warning("member_misbehaves", text, remedy))
+    Some(Finding::warning(Code::MemberMisbehaves, text, remedy))
 }
 
 fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
@@ -207,7 +209,7 @@ fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
     };
     let text = format!("the disk of {owner} has only {} MiB free", free >> 20);
     Some(Finding::warning(
-        "disk_space",
+        Code::DiskSpace,
         text,
         "free up disk space. The cosigner keeps signing, but it may fail to restart",
     ))
@@ -219,13 +221,13 @@ fn change(view: &View, own: &Status) -> Option<Finding> {
     let report = |status: &Status| Some((status.node_id, status.change.clone()?));
     let (member, change) = report(own).or_else(|| view.statuses().find_map(report))?;
     let text = format!("cosigner {member} has approved a membership change: {}", change.text);
-    Some(Finding::warning("change_waits", text, change.remedy))
+    Some(Finding::warning(Code::ChangeWaits, text, change.remedy))
 }
 
 fn pending(status: &Status) -> impl Iterator<Item = Finding> {
     status.pending.iter().map(|PendingAction { chain_id, text, remedy }| {
         let finding = Finding::warning(
-            "action_pending",
+            Code::ActionPending,
             format!("cosigner {}: {text}", status.node_id),
             remedy,
         );
@@ -240,7 +242,7 @@ fn raft(status: &Status) -> Option<Finding> {
         status.raft_failed.as_ref()?
     );
     Some(Finding::warning(
-        "raft_stopped",
+        Code::RaftStopped,
         text,
         "restart that cosigner. Signing continues in the \
         meantime",
@@ -256,17 +258,15 @@ fn no_leader(view: &View) -> Vec<Finding> {
             && status.cannot_sign.is_none()
             && status.raft_failed.is_none()
     };
-    // Programs know a missing leader by this word, whether or not it stops signing.
-    let word = NotReady::NoQuorum.code();
     let remedy = "signing continues without a leader. If this lasts more than a few seconds, check \
                   the logs of all cosigners";
 
     if view.statuses().all(|status| lacks_leader(&status)) {
-        return vec![Finding::warning(word, "the cluster has no leader", remedy)];
+        return vec![Finding::warning(Code::NoQuorum, "the cluster has no leader", remedy)];
     }
     let finding = |status: &Status| {
         let text = format!("cosigner {} does not know of a leader", status.node_id);
-        Finding::warning(word, text, remedy).with_member(status.node_id)
+        Finding::warning(Code::NoQuorum, text, remedy).with_member(status.node_id)
     };
     view.statuses().filter(lacks_leader).map(finding).collect()
 }
@@ -286,7 +286,7 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
     );
     let remedy = "use `cosigner peer-id` to find the cosigner whose peer ID the node expects. Copy \
                   its identity.json to the other cosigner, and run `cosigner reload` there";
-    (is_shared && ours != theirs).then(|| Finding::warning("identity_differs", text, remedy))
+    (is_shared && ours != theirs).then(|| Finding::warning(Code::IdentityDiffers, text, remedy))
 }
 
 /// Reports pairs of peers that are connected to this cosigner but not to each other, and pairs in
@@ -329,7 +329,7 @@ fn disconnected_pairs(view: &View, own: &Status) -> Vec<Finding> {
                              the cause",
             ),
         };
-        Finding::warning("members_apart", text, remedy).with_member(other)
+        Finding::warning(Code::MembersApart, text, remedy).with_member(other)
     };
 
     pairs.into_iter().map(finding).collect()
@@ -357,7 +357,7 @@ fn outdated(view: &View) -> Vec<Finding> {
     let finding = |(member, edition): (&MemberId, &Edition)| {
         let Outdated { since, remedy } = edition.outdated(*member, newest)?;
         let text = format!("cosigner {member} has an outdated member list: {since}");
-        Some(Finding::warning("earlier_list", text, remedy).with_member(member.get()))
+        Some(Finding::warning(Code::EarlierList, text, remedy).with_member(member.get()))
     };
     editions.iter().filter_map(finding).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Finding;
+use super::{Code, Finding};
 use crate::ops::status::ready::{NotReady, ReadinessLine};
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
@@ -88,7 +88,7 @@ fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
     // These two are only warnings: `below_threshold` reports the problem behind `no_quorum`, and a
     // mismatch at a single node is reported by every cosigner.
     let is_mild = matches!(reason, Some(NotReady::NoQuorum | NotReady::ValidatorMismatch));
-    let code = reason.map_or("not_ready", NotReady::code);
+    let code = reason.map_or(Code::NotReady, NotReady::code);
     let finding = Finding::warning(code, text, remedy)
         .problem_if(reporter.is_none() && !is_mild && !is_staged);
     Finding { member: reporter, chain_id: line.chain.map(|chain| chain.id.clone()), ..finding }

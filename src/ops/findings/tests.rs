@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::history::Vote;
+use crate::ops::NotReady;
 use crate::ops::status::{MemberStatus, RpcStatus, Status};
 use crate::ops::view::tests::{status, view, vote};
 use crate::types::{CertificatePin, MemberId, Refusal, UnixMillis};
@@ -141,7 +142,7 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
             view.findings
                 .iter()
                 .any(|finding| finding.code == reason.code() && finding.is_not_ready_reason_for(1)),
-            "{reason}"
+            "{reason:?}"
         );
     }
 }
@@ -158,7 +159,7 @@ fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
     let view = view(all, vec![]);
     assert!(view.statuses().all(|status| status.ready));
     let [finding] = view.findings.as_slice() else { panic!("{:?}", view.findings) };
-    assert_eq!((finding.code.as_str(), finding.member), ("no_quorum", None));
+    assert_eq!((&finding.code, finding.member), (&Code::NoQuorum, None));
 }
 
 #[test]
@@ -457,7 +458,7 @@ fn finding_tracks_its_duration_and_missed_votes() {
         timeline.annotate(&mut view);
         view.findings
             .iter()
-            .find(|finding| finding.code == "member_away")
+            .find(|finding| finding.code == Code::MemberAway)
             .map(|finding| finding.age(now))
     };
 
@@ -484,7 +485,7 @@ fn votes_missed_before_startup_do_not_count_towards_a_finding() {
         let mut view = View { now: UnixMillis(now), ..view(all, votes) };
         timeline.update(&view);
         timeline.annotate(&mut view);
-        view.findings.iter().find(|finding| finding.code == "member_away").unwrap().missed_votes
+        view.findings.iter().find(|finding| finding.code == Code::MemberAway).unwrap().missed_votes
     };
     let timed = |height, verdict, at| Vote { at, ..vote(height, verdict) };
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{error, info, warn};
 
-use super::{Finding, Level};
+use super::{Code, Finding, Level};
 use crate::history::Vote;
 use crate::ops::status::Status;
 use crate::ops::view::View;
@@ -18,7 +18,7 @@ const REPEAT_LOG_INTERVAL_SECS: u64 = 60;
 const RESTART_GAP_BLOCKS: i64 = 100;
 
 /// Identifies a finding even when its text changes: the code, the chain and the member.
-type FindingKey = (String, Option<String>, Option<u16>);
+type FindingKey = (Code, Option<String>, Option<u16>);
 
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
@@ -108,16 +108,16 @@ impl Timeline {
             }
 
             if is_urgent {
-                error!(finding = code, chain, member, "{finding}");
+                error!(finding = code.to_string(), chain, member, "{finding}");
             } else {
-                warn!(finding = code, chain, member, "{finding}");
+                warn!(finding = code.to_string(), chain, member, "{finding}");
             }
         }
 
         for ((code, chain, member), _) in
             resolved.into_iter().filter(|(_, open)| open.logged.is_some())
         {
-            info!(finding = code, chain, member, "this finding is over");
+            info!(finding = code.to_string(), chain, member, "this finding is over");
         }
 
         let started = *self.started.get_or_insert(view.now.0);

@@ -423,11 +423,8 @@ fn peers(sample: &Sample) -> impl Iterator<Item = &MemberStatus> {
 
 fn ready_states(sample: &Sample) -> Vec<Row> {
     let status = &sample.status;
-    let reason = |reason: NotReady| {
-        let code = reason.to_string();
-        let applies = status.not_ready.contains(&code);
-        Row(vec![code], flag(applies))
-    };
+    let reason =
+        |reason: NotReady| row([reason.code()], flag(status.not_ready.contains(&reason.code())));
     let ready = row(["ready"], flag(status.ready));
     std::iter::once(ready).chain(NotReady::ALL.map(reason)).collect()
 }
@@ -509,7 +506,7 @@ fn findings(sample: &Sample) -> Vec<Row> {
         let level = if finding.level == Level::Problem { "problem" } else { "warning" };
         let peer = finding.member.map(|id| id.to_string()).unwrap_or_default();
         let chain = finding.chain_id.as_ref().filter(is_known).cloned().unwrap_or_default();
-        [finding.code.clone(), level.to_owned(), chain, peer]
+        [finding.code.to_string(), level.to_owned(), chain, peer]
     };
 
     let series: BTreeSet<[String; 4]> = sample.status.findings.iter().map(labels).collect();

@@ -1,28 +1,30 @@
 //! Constructors and helpers for [`Finding`].
 
 use super::ready::NotReady;
-use super::{Finding, Level};
+use super::{Code, Finding, Level};
 use crate::types::printable;
-
-pub(in crate::ops) const MEMBER_AWAY: &str = "member_away";
-pub(in crate::ops) const LINK_REFUSED: &str = "link_refused";
-pub(in crate::ops) const WRONG_ADDRESS: &str = "wrong_address";
 
 /// Limits the text and remedy of a finding, because parts of them come from peers.
 const MAX_TEXT_BYTES: usize = 1000;
 
-/// The codes of findings about a peer that cannot be called.
-const CONNECTION_CODES: [&str; 3] = [MEMBER_AWAY, LINK_REFUSED, WRONG_ADDRESS];
-
 impl Finding {
     pub(in crate::ops) fn warning(
-        code: &str,
+        code: Code,
         text: impl AsRef<str>,
         remedy: impl AsRef<str>,
     ) -> Self {
         let [text, remedy] =
             [text.as_ref(), remedy.as_ref()].map(|part| printable(part, MAX_TEXT_BYTES));
-        Self { code: code.to_owned(), level: Level::Warning, text, remedy, ..Self::default() }
+        Self {
+            code,
+            level: Level::Warning,
+            chain_id: None,
+            member: None,
+            text,
+            remedy,
+            since: 0,
+            missed_votes: 0,
+        }
     }
 
     pub(in crate::ops) fn problem_if(self, stops_votes: bool) -> Self {
@@ -45,7 +47,7 @@ impl Finding {
 
     /// Whether this finding says that a peer is offline or cannot be connected to.
     pub fn is_connection_issue(&self) -> bool {
-        CONNECTION_CODES.contains(&self.code.as_str())
+        matches!(self.code, Code::MemberAway | Code::LinkRefused | Code::WrongAddress)
     }
 
     /// Describes how long the finding has lasted and how many votes were missed meanwhile. `now` is

@@ -3,7 +3,10 @@
 
 use std::fmt;
 
-use super::{ChainStatus, MemberStatus, MissingStatus, NO_KEY_REMEDY, RecoveryStatus, Status};
+use super::{
+    ChainStatus, CheckMode, Code, KeyStateCode, MemberStatus, MissingStatus, NO_KEY_REMEDY,
+    NodeState, RecoveryStatus, Status,
+};
 use crate::types::Height;
 use crate::watermark::KeyState;
 
@@ -54,24 +57,24 @@ impl NotReady {
     ];
 
     /// The reason code in `/readyz`.
-    pub const fn code(self) -> &'static str {
+    pub const fn code(self) -> Code {
         match self {
-            Self::NoQuorum => "no_quorum",
-            Self::BelowThreshold => "below_threshold",
-            Self::KeyUnavailable => "key_unavailable",
-            Self::StateFailed => "state_failed",
-            Self::StateFenced => "state_fenced",
-            Self::CeilingReached => "ceiling_reached",
-            Self::NoValidator => "no_validator",
-            Self::ValidatorMismatch => "validator_mismatch",
-            Self::NoKey => "no_key",
-            Self::FormerShare => "former_share",
-            Self::KeySuspended => "key_suspended",
+            Self::NoQuorum => Code::NoQuorum,
+            Self::BelowThreshold => Code::BelowThreshold,
+            Self::KeyUnavailable => Code::KeyUnavailable,
+            Self::StateFailed => Code::StateFailed,
+            Self::StateFenced => Code::StateFenced,
+            Self::CeilingReached => Code::CeilingReached,
+            Self::NoValidator => Code::NoValidator,
+            Self::ValidatorMismatch => Code::ValidatorMismatch,
+            Self::NoKey => Code::NoKey,
+            Self::FormerShare => Code::FormerShare,
+            Self::KeySuspended => Code::KeySuspended,
         }
     }
 
-    pub(in crate::ops) fn from_code(code: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|reason| reason.code() == code)
+    pub(in crate::ops) fn from_code(code: &Code) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.code() == *code)
     }
 
     /// Whether this reason applies to the cosigner.
@@ -95,7 +98,8 @@ impl NotReady {
             Self::BelowThreshold => status.cannot_sign.is_some(),
             Self::StateFenced => is_recovering,
             Self::NoValidator => {
-                !validators.is_empty() && validators.iter().all(|node| node.state == "dialling")
+                !validators.is_empty()
+                    && validators.iter().all(|node| node.state == NodeState::Dialling)
             }
             // A standalone signer without chains only serves gRPC callers.
             Self::NoKey => !members.is_empty() && chains.is_empty(),
@@ -137,7 +141,7 @@ impl ChainStatus {
 
         // Older releases report an inactive key only as a ceiling of 1.
         let is_active = match &self.key_state {
-            Some(code) => code == KeyState::Active.code(),
+            Some(code) => *code == KeyStateCode::Active,
             None => self.ceiling != Some(1),
         };
         if is_active {
@@ -146,32 +150,26 @@ impl ChainStatus {
         }
 
         let is_staged = match &self.key_state {
-            Some(code) => code == KeyState::Staged.code(),
+            Some(code) => *code == KeyStateCode::Staged,
             None => self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX),
         };
         if is_staged { KeyState::Staged } else { KeyState::HandedOver }
     }
 
     /// The `chain_check` setting. Releases without the check have none.
-    pub fn chain_check_mode(&self) -> Option<&str> {
+    pub fn chain_check_mode(&self) -> Option<CheckMode> {
         // Settings are reported in serialized form, so a string includes its quotes.
-        self.settings.get("chain_check").map(|mode| mode.trim_matches('"'))
+        self.settings.get("chain_check").map(|mode| mode.trim_matches('"').into())
     }
 
     /// Whether the cosigner searches blocks for other signers when it is its turn.
     pub fn checks_blocks(&self) -> bool {
-        self.rpc.is_some() && self.chain_check_mode().is_some_and(|mode| mode != "off")
+        self.rpc.is_some() && self.chain_check_mode().is_some_and(|mode| mode != CheckMode::Off)
     }
 
     /// Whether the key is staged. The old signer is still signing, so the nodes are not dialled.
     pub fn is_staged(&self) -> bool {
         self.state() == KeyState::Staged
-    }
-}
-
-impl fmt::Display for NotReady {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.code())
     }
 }
 
@@ -200,14 +198,14 @@ pub fn assess(status: &mut Status) {
         status.cannot_sign.take().map(|reason| status.describe_refusals().unwrap_or(reason));
 
     let reasons = NotReady::ALL.into_iter().filter(|reason| reason.applies(status));
-    status.not_ready = reasons.map(|reason| reason.to_string()).collect();
+    status.not_ready = reasons.map(NotReady::code).collect();
     status.ready = status.not_ready.is_empty();
 }
 
 /// One line of the `/readyz` response.
 #[derive(Debug)]
 pub struct ReadinessLine<'s> {
-    pub code: &'s str,
+    pub code: &'s Code,
     pub chain: Option<&'s ChainStatus>,
     pub explanation: Option<String>,
 }
@@ -345,10 +343,10 @@ impl ReadinessLine<'_> {
 
     /// The reason code, followed by the cause if a key cannot be used.
     pub(in crate::ops) fn heading(&self) -> String {
-        let is_key_fault = self.code == NotReady::KeyUnavailable.code();
+        let is_key_fault = *self.code == Code::KeyUnavailable;
         match self.chain.and_then(|chain| chain.key_fault.as_ref()) {
             Some(fault) if is_key_fault => format!("{} {}", self.code, fault.cause),
-            _ => self.code.to_owned(),
+            _ => self.code.to_string(),
         }
     }
 }

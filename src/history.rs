@@ -7,8 +7,10 @@
 mod blocks;
 mod catch_up;
 pub mod event;
-pub mod explain;
+mod explain;
 mod failover;
+mod judge;
+mod members;
 mod missed;
 mod newest;
 mod ring;
@@ -20,7 +22,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub use blocks::{Author, Blocks, HeightRange, InBlock};
 pub use event::record::ClockReading;
 pub use event::{CoordinationEvent, Event, EventKind, MemberAnswer, ReplyEvent, WriteEvent};
-pub use explain::{CONTEXT_HEIGHTS, Explanation, HistoryResponse, MemberHistory, explain};
+pub use explain::{CONTEXT_HEIGHTS, Explanation, explain};
+pub use judge::VOTE_DEADLINE_MS;
+pub use members::{HistoryResponse, MemberHistory};
 pub use missed::{Gap, MissedVotes, missed};
 use newest::RecentEvents;
 pub use newest::{Vote, recent_votes};
@@ -83,7 +87,7 @@ pub struct HistoryQuery {
     pub from: i64,
     #[prost(int64, tag = "3")]
     pub to: i64,
-    /// Return only answered or written precommits, and requests that were not signed.
+    /// Return only the summary: answered or written precommits, and requests that were not signed.
     #[prost(bool, tag = "4")]
     pub only_precommits: bool,
     /// Ignore the fields above and return a [`LiveReport`]. Older releases that do not support this
@@ -311,9 +315,7 @@ impl History {
             recorded.newest = recorded.newest.max(height);
 
             let is_requested = (query.from..=query.to).contains(&height)
-                && (!query.only_precommits
-                    || event.decides_a_vote()
-                    || event.is_written_precommit());
+                && (!query.only_precommits || event.is_in_summary());
             if is_requested {
                 recorded.events.push(event);
             }

@@ -6,7 +6,9 @@ pub mod record;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::printable;
+use super::verdict::VoteVerdict;
+use crate::code::code_enum;
+use crate::types::{Round, printable};
 
 /// Limits the length of a stored explanation.
 const MAX_TEXT_BYTES: usize = 400;
@@ -43,10 +45,21 @@ pub enum EventKind {
     Written(WriteEvent),
 }
 
+code_enum! {
+    /// How a node's request ended.
+    pub enum Outcome {
+        Signed,
+        Repeated,
+        Denied,
+        Failed,
+        /// The request failed, and the node continued without the signature.
+        GivenUp,
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct ReplyEvent {
-    /// `signed`, `repeated`, `denied`, `failed` or `given_up`. The last means that the request
-    /// failed and the node continued without the signature.
+    /// The name of an [`Outcome`].
     #[prost(string, tag = "1")]
     pub outcome: String,
     /// The reason code of a denial or a failure, as in the metrics.
@@ -123,9 +136,12 @@ impl Event {
         self.answered().is_some_and(|answered| self.step == 3 || !answered.is_signed())
     }
 
-    /// Whether this shows that the cosigner took part in a precommit.
-    pub(super) const fn is_written_precommit(&self) -> bool {
-        self.step == 3 && matches!(self.what, Some(EventKind::Written(_)))
+    /// Whether this is one of the few events of a vote that decide whether it was missed: those of
+    /// [`Self::decides_a_vote`], and a cosigner's part in a precommit. A watermark at the maximum
+    /// round was set by a command, and the node was never at its height.
+    pub(super) fn is_in_summary(&self) -> bool {
+        let is_written = matches!(self.what, Some(EventKind::Written(_)));
+        self.decides_a_vote() || (is_written && self.step == 3 && self.round != Round::MAX.get())
     }
 
     /// Returns a copy with [`ReplyEvent::no_prevote`] set, if this is a nil precommit.
@@ -154,8 +170,26 @@ impl Event {
 }
 
 impl ReplyEvent {
+    pub(super) fn outcome(&self) -> Outcome {
+        self.outcome.as_str().into()
+    }
+
     pub(super) fn is_signed(&self) -> bool {
-        matches!(self.outcome.as_str(), "signed" | "repeated")
+        matches!(self.outcome(), Outcome::Signed | Outcome::Repeated)
+    }
+
+    /// Why the request failed, unless it merely timed out. The verdicts share their names with the
+    /// reason codes of failures.
+    pub(super) fn cause(&self) -> Option<VoteVerdict> {
+        use VoteVerdict::{Busy, Disk, Key, NoQuorum, Settings};
+        let has_failed = matches!(self.outcome(), Outcome::Failed | Outcome::GivenUp);
+        let cause = has_failed.then(|| self.reason.as_str().into());
+        cause.filter(|cause| matches!(cause, NoQuorum | Disk | Key | Busy | Settings))
+    }
+
+    /// When the reply was sent. `request` is the event that holds it.
+    pub(super) fn ended_at(&self, request: &Event) -> u64 {
+        request.at.saturating_add((self.took_us / 1000).into())
     }
 }
 

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use super::catch_up::pause_before;
-use super::explain::{HistoryResponse, MemberHistory, events, precommits, seconds};
+use super::event::ReplyEvent;
+use super::members::{HistoryResponse, MemberHistory, events, precommits};
+use super::verdict::VoteVerdict;
 
 pub(super) struct Failover {
     /// The first height that the node requested from its new cosigner.
@@ -39,9 +41,19 @@ impl Failover {
             return None;
         }
 
+        // A cosigner without a quorum disconnects the node on purpose.
+        let lacked_quorum = events(members).any(|(_, event)| {
+            (last_before..=first).contains(&event.height)
+                && event.answered().and_then(ReplyEvent::cause) == Some(VoteVerdict::NoQuorum)
+        });
+        if lacked_quorum {
+            return None;
+        }
+
         // A frozen cosigner handles the node's request when it resumes. A lost one has no history.
         let woke_up = events(members).any(|(by, event)| {
-            Some(by) == previous && event.height >= first && event.answered().is_some()
+            let is_near = (first..=first.saturating_add(1)).contains(&event.height);
+            Some(by) == previous && is_near && event.answered().is_some()
         });
         let has_forgotten = |history: &MemberHistory| match &history.part {
             HistoryResponse::Remembered(recorded) => recorded.since > previous_vote_at,
@@ -63,6 +75,10 @@ impl Failover {
     }
 }
 
+pub(super) fn seconds(ms: u64) -> String {
+    format!("{}.{} s", ms / 1000, ms % 1000 / 100)
+}
+
 fn record_earliest(times: &mut BTreeMap<i64, u64>, height: i64, at: u64) {
     times.entry(height).and_modify(|first| *first = at.min(*first)).or_insert(at);
 }
@@ -73,7 +89,7 @@ mod tests {
     use super::super::event::Event;
     use super::super::event::tests::{answered, written};
     use super::super::explain::explain;
-    use super::super::explain::tests::{part, signed};
+    use super::super::explain::tests::{change, part, signed};
     use super::*;
 
     /// Member 1 serves heights 1 to 8. Member 2 then serves height 9, five seconds late.
@@ -99,5 +115,12 @@ mod tests {
 
         let (code, text) = verdict(part(1, signed(1..=8)));
         assert!(code == "asked_late" && text.contains("restarted"), "{code}: {text}");
+    }
+
+    #[test]
+    fn cosigner_that_reported_a_missing_quorum_is_not_blamed() {
+        let failed = change(answered(9, 2, "failed"), |reply| reply.reason = "no_quorum".into());
+        let (code, text) = verdict(part(1, [signed(1..=8), vec![failed]].concat()));
+        assert!(code == "no_quorum" && !text.contains("stopped responding"), "{code}: {text}");
     }
 }

@@ -1,6 +1,6 @@
 //! A compact record of the latest precommits, for the status page's vote strip and for findings.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::VoteVerdict;
 use super::blocks::Blocks;
 use super::event::{Event, EventKind, ReplyEvent, WriteEvent};
-use super::explain::{MemberHistory, Verdict, VoteIndex, events};
+use super::judge::{Judgement, VoteIndex};
+use super::members::MemberHistory;
 
 const MAX_HEIGHTS: i64 = 100;
 /// A vote produces two events: the reply, and a record that this cosigner took part.
@@ -35,12 +36,11 @@ pub struct Vote {
 
 impl Vote {
     /// Whether a vote was due at this height, and its outcome is known.
-    pub fn is_known(&self) -> bool {
+    pub const fn is_known(&self) -> bool {
+        use VoteVerdict::{Nil, OtherSigner, Signed, Unconfirmed};
         self.missed
-            || !matches!(
-                self.verdict,
-                VoteVerdict::Forgotten | VoteVerdict::NotReached | VoteVerdict::NotInSet
-            )
+            || (self.took_us.is_some() && !matches!(self.verdict, VoteVerdict::NotInSet))
+            || matches!(self.verdict, Signed | Nil | OtherSigner | Unconfirmed)
     }
 }
 
@@ -93,35 +93,23 @@ impl RecentEvents {
 /// Returns the outcomes of a chain's latest heights, from each cosigner's
 /// [`super::History::newest`] and from the blocks.
 pub fn recent_votes(members: &[MemberHistory], blocks: &Blocks) -> Vec<Vote> {
-    let mut first_seen: BTreeMap<i64, u64> = BTreeMap::new();
-    let mut reached =
-        Vec::from_iter(blocks.compared().into_iter().flat_map(|range| [range.from, range.to]));
-    for (_, event) in events(members) {
-        first_seen.entry(event.height).and_modify(|at| *at = event.at.min(*at)).or_insert(event.at);
-        // A denied request may be far from the chain's actual height.
-        if event.answered().is_none_or(|answered| answered.outcome != "denied") {
-            reached.push(event.height);
-        }
-    }
-    let Some((&oldest, &newest)) = reached.iter().min().zip(reached.iter().max()) else {
-        return Vec::new();
-    };
-
     let index = VoteIndex::new(members, blocks);
+    let Some(covered) = index.covered() else { return Vec::new() };
+
     let vote = |height: i64| {
-        let Verdict { code, is_missed: missed, .. } = index.verdict(height, None);
-        let took_us = index.signed(height, None).map(|signed| signed.answered.took_us);
-        Vote { height, verdict: code, at: first_seen.get(&height).copied(), took_us, missed }
+        let Judgement { verdict, is_missed: missed } = index.judge(height, None);
+        let took_us = index.signed(height, None).map(|signed| signed.reply.took_us);
+        Vote { height, verdict, at: index.first_seen(height), took_us, missed }
     };
-    let first = oldest.max(newest.saturating_sub(MAX_HEIGHTS - 1));
-    (first..=newest).map(vote).collect()
+    let first = covered.from.max(covered.to.saturating_sub(MAX_HEIGHTS - 1));
+    (first..=covered.to).map(vote).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::HistoryResponse;
     use super::super::RecordedEvents;
     use super::super::event::tests::{answered, written};
-    use super::super::explain::HistoryResponse;
     use super::*;
 
     fn member_history(member: u16, events: &[Event]) -> MemberHistory {

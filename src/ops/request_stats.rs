@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::durations::Durations;
 use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts, RawRefusal};
-use crate::history::explain::VOTE_DEADLINE_MS;
+use crate::history::VOTE_DEADLINE_MS;
 use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, Verdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 
@@ -63,6 +63,8 @@ pub(super) struct KindStats {
     pub(super) missed: u64,
     /// The last height at which any cosigner is known to have voted.
     voted: Option<i64>,
+    /// Whether the vote at that height was missed.
+    is_behind: bool,
 }
 
 /// How long new signatures took.
@@ -244,9 +246,8 @@ impl ChainStats {
         let is_late = self.failing.is_some_and(|(failed, since)| {
             failed == height && trace.received.saturating_duration_since(since) >= VOTE_DEADLINE
         });
-        // A node that is catching up requests nil precommits without a prevote.
         let prevoted = self.kinds.get("prevote").and_then(|prevotes| prevotes.voted);
-        let is_catch_up = trace.hrs.step == Step::Precommit
+        let lacks_prevote = trace.hrs.step == Step::Precommit
             && trace.is_nil()
             && prevoted.is_some_and(|prevoted| prevoted < height);
 
@@ -259,7 +260,10 @@ impl ChainStats {
             increment(&mut kind.nil);
         }
         let missed = kind.voted.map_or(0, |voted| height.saturating_sub(voted).saturating_sub(1));
-        let missed = missed.saturating_add((is_late || is_catch_up).into());
+        // A node that is catching up requests nil precommits without a prevote. A single one, after
+        // a timely vote, usually still reaches the block.
+        kind.is_behind = is_late || (lacks_prevote && (kind.is_behind || missed > 0));
+        let missed = missed.saturating_add(kind.is_behind.into());
         kind.missed = kind.missed.saturating_add(u64::try_from(missed).unwrap_or(0));
         kind.voted = Some(height);
     }
@@ -363,18 +367,18 @@ mod tests {
         }
         assert_eq!(missed(&stats), [0, 0]);
 
-        // The node is catching up after an outage.
-        for height in [7, 8] {
+        // The node is briefly behind at 7. It skips 8, and is catching up at 9 and 10.
+        for height in [7, 9, 10] {
             stats.record_vote(&RequestTrace {
                 block: "nil".to_owned(),
                 ..trace(Kind::Precommit, height)
             });
         }
-        assert_eq!(missed(&stats), [0, 2]);
+        assert_eq!(missed(&stats), [0, 3]);
 
-        stats.failing = Some((9, Instant::now().checked_sub(VOTE_DEADLINE).unwrap()));
-        vote(&mut stats, Kind::Prevote, 9, None);
-        vote(&mut stats, Kind::Precommit, 9, None);
-        assert_eq!(missed(&stats), [3, 3]);
+        stats.failing = Some((11, Instant::now().checked_sub(VOTE_DEADLINE).unwrap()));
+        vote(&mut stats, Kind::Prevote, 11, None);
+        vote(&mut stats, Kind::Precommit, 11, None);
+        assert_eq!(missed(&stats), [5, 4]);
     }
 }

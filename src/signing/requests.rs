@@ -636,7 +636,8 @@ impl Requests {
         match verdict {
             Verdict::NotNow(reason) => {
                 // The missing quorum is more informative than the one coordinator that failed.
-                let reason = cx.quorum_shortfall().map_or(reason, |missing| missing.to_string());
+                let reason =
+                    cx.quorum_shortfall_of(chain).map_or(reason, |missing| missing.to_string());
                 timer.record_reason(&reason);
                 if timer.failed(cx.leader_lost, cx.now) {
                     Verdict::GivenUp(reason)

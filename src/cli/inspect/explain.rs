@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 
 use crate::cli::Failure;
 use crate::cli::common::running::{RunningArgs, StatusClient};
-use crate::history::{EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes};
+use crate::history::{
+    EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes, VoteVerdict,
+};
 use crate::home::Home;
 
 /// Explain why a vote was signed, late or missing
@@ -64,6 +66,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 /// Queries the running cosigner about `chain`, or about its only chain, and formats the reply.
 fn report(running: &StatusClient, args: &Args, chain: Option<&str>) -> Result<String, Failure> {
+    let flag = chain.map(|chain| format!(" --chain-id {chain}")).unwrap_or_default();
     let chain = chain.map(|chain| format!("&chain_id={chain}")).unwrap_or_default();
     Ok(match args.place {
         Some(HeightRound(height, round)) => {
@@ -73,7 +76,7 @@ fn report(running: &StatusClient, args: &Args, chain: Option<&str>) -> Result<St
         }
         None => {
             let text = running.get(&format!("/missed?{}", chain.trim_start_matches('&')))?;
-            if args.json { text + "\n" } else { format_missed(&running.parse(&text)?) }
+            if args.json { text + "\n" } else { format_missed(&running.parse(&text)?, &flag) }
         }
     })
 }
@@ -90,22 +93,24 @@ fn parse_height_round(text: &str) -> Result<HeightRound, String> {
     Ok(HeightRound(height, round.map(i32::from)))
 }
 
-fn format_missed(missed: &MissedVotes) -> String {
+fn format_missed(missed: &MissedVotes, chain_flag: &str) -> String {
     let MissedVotes { since, gaps, no_answer, compared, .. } = missed;
     let mut text = String::new();
-    for Gap { from, to, outcome } in gaps {
+    for Gap { from, to, verdict, outcome } in gaps {
         let heights = heights(&HeightRange { from: *from, to: *to });
-        let outcome = outcome.as_deref().unwrap_or("not requested by any node");
+        // An older release reports only the outcome.
+        let verdict = verdict.as_ref().map(in_words).or_else(|| outcome.clone());
+        let verdict = verdict.unwrap_or_else(|| in_words(&VoteVerdict::NeverAsked));
         // Writing to a String does not fail.
-        let _ = writeln!(text, "{heights}  {outcome}");
+        let _ = writeln!(text, "{heights}  {verdict}");
     }
 
-    let _ = match gaps.as_slice() {
-        [] => writeln!(text, "no missed precommits since height {since}"),
-        _ => writeln!(
+    let _ = match gaps.last() {
+        None => writeln!(text, "no missed precommits since height {since}"),
+        Some(Gap { from, .. }) => writeln!(
             text,
-            "the list starts at height {since}. Run `cosigner explain HEIGHT` for \
-                             details"
+            "the list starts at height {since}. For details, run `cosigner explain \
+             {from}{chain_flag}`"
         ),
     };
 
@@ -136,6 +141,10 @@ fn format_missed(missed: &MissedVotes) -> String {
     text + &remedy(no_answer)
 }
 
+fn in_words(verdict: &VoteVerdict) -> String {
+    verdict.to_string().replace('_', " ")
+}
+
 fn heights(HeightRange { from, to }: &HeightRange) -> String {
     if from == to { from.to_string() } else { format!("{from} to {to}") }
 }
@@ -144,8 +153,7 @@ fn heights(HeightRange { from, to }: &HeightRange) -> String {
 fn remedy(unresponsive: &[u16]) -> String {
     unresponsive.iter().fold(String::new(), |text, member| {
         text + &format!(
-            "cosigner {member} is offline or unreachable. Run `systemctl start cosigner` on its \
-             machine, or check its log if it is already running\n"
+            "cosigner {member} is offline or unreachable. Run `cosigner status` to see what to do\n"
         )
     })
 }
@@ -153,8 +161,7 @@ fn remedy(unresponsive: &[u16]) -> String {
 /// Formats the verdict, then all events sorted by their timestamps.
 fn format_explanation(explanation: &Explanation) -> String {
     let Explanation { chain_id, height, verdict, text, members, .. } = explanation;
-    let mut output =
-        format!("{chain_id} {height}: {}\n{text}\n", verdict.to_string().replace('_', " "));
+    let mut output = format!("{chain_id} {height}: {}\n{text}\n", in_words(verdict));
 
     let mut lines = Vec::new();
     let mut unresponsive = Vec::new();

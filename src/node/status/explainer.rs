@@ -91,12 +91,22 @@ impl Explainer {
     ) -> Explanation {
         let from = height.saturating_sub(CONTEXT_HEIGHTS);
         let to = height.saturating_add(CONTEXT_HEIGHTS);
-        let members = self.ask(chain, from, to, false).await;
+        let (mut members, details) =
+            tokio::join!(self.summaries(chain), self.ask(chain, from, to, false));
+        for details in details {
+            if let Some(summary) = members.iter_mut().find(|known| known.member == details.member) {
+                summary.add_details(&(from..=to), details.part);
+            }
+        }
         explain(chain.to_string(), height, round, members, &self.memory.history.blocks(chain))
     }
 
     pub(in crate::node) async fn missed(&self, chain: &ChainId) -> MissedVotes {
-        missed(&self.ask(chain, 0, i64::MAX, true).await, &self.memory.history.blocks(chain))
+        missed(&self.summaries(chain).await, &self.memory.history.blocks(chain))
+    }
+
+    async fn summaries(&self, chain: &ChainId) -> Vec<MemberHistory> {
+        self.ask(chain, 0, i64::MAX, true).await
     }
 
     async fn ask(

@@ -245,7 +245,7 @@ impl Context {
     }
 
     pub(crate) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
-        if self.quorum_shortfall().is_some() {
+        if self.quorum_shortfall_of(chain).is_some() {
             Cause::NoQuorum
         } else if self.participant.has_stopped(chain) || self.coordinator.has_slow_disk(self.now) {
             Cause::Disk
@@ -442,6 +442,11 @@ impl Context {
             self.quorum_shortfall_for(Some(key)).map(|shortfall| (key.threshold.t(), shortfall))
         });
         shortfalls.max_by_key(|(threshold, _)| *threshold).map(|(_, shortfall)| shortfall)
+    }
+
+    /// Why too few cosigners can sign for this chain, if that is so.
+    pub(crate) fn quorum_shortfall_of(&self, chain: &ChainId) -> Option<QuorumShortfall> {
+        self.quorum_shortfall_for(self.keys.get(chain))
     }
 
     fn quorum_shortfall_for(&self, key: Option<&Arc<ChainKey>>) -> Option<QuorumShortfall> {

@@ -70,7 +70,7 @@ fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
         assert!(text.contains(part), "{part}: {text}");
     }
     let missed = explain(&cluster, &["--missed"]);
-    assert!(missed.starts_with("4  not requested by any node\n"), "{missed}");
+    assert!(missed.starts_with("4  never asked\n"), "{missed}");
 
     // An offline cosigner is named, and the others still report their events.
     cluster.kill(3);

@@ -514,7 +514,7 @@ fn vote_delayed_by_an_outage_counts_as_missed_and_explain_names_the_cause() {
     );
 
     let listed = output_of(&scenario.cluster, holder, &["explain", "--missed"]);
-    assert!(listed.starts_with("2  ") && !listed.contains("not requested by any node"), "{listed}");
+    assert!(listed.starts_with("2  no quorum"), "{listed}");
 }
 
 #[test]

@@ -1,12 +1,11 @@
 //! `config check`: checks that a cosigner is ready to start, and summarises its configuration.
 
-use std::collections::BTreeMap;
-use std::fmt::{self, Write as _};
-use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::fmt::Write as _;
 
-use crate::backend::KeyFault;
-use crate::cli::common::failure::{Exit, Failure};
+use super::preflight::{
+    KeyHealth, KeyOwner, Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry,
+};
+use crate::cli::common::failure::Failure;
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::common::running::is_served;
 use crate::cli::{common::network, common::variables};
@@ -15,11 +14,9 @@ use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
     check_without_lock, dropped_chain_warnings, load,
 };
-use crate::node::NodeError;
 use crate::privval::Version;
 use crate::rollback::check_disk_of;
-use crate::service::{Identity, ServiceKeyInfo};
-use crate::types::ChainId;
+use crate::service::ServiceKeyInfo;
 use crate::watermark::{KeyState, Record, peek};
 
 /// Check whether the cosigner is ready to start
@@ -61,27 +58,19 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     crate::cli::warn(&variables::unknown_variable_warnings(&loaded.settings));
     warn_of_settings(home, &loaded.settings);
 
-    if let Some(node) = &loaded.settings.node {
-        try_listen("[node] listen", node.listen)?;
-    }
-    if let Some(address) = loaded.settings.ops_listen {
-        try_listen("[ops] listen", address)?;
-    }
-    if let Some(service) = &loaded.service {
-        try_listen("[service] listen", service.listen)?;
+    for port in check_ports(&loaded) {
+        match port {
+            Port::Free(_) => {}
+            Port::Unassigned(warning) => crate::cli::warn(&[warning]),
+            Port::Unusable(error) => return Err(error.into()),
+        }
     }
 
-    let faults = check_key_health(&mut loaded);
-    crate::cli::print(&summary(&loaded, &faults))?;
+    let health = check_keys(&mut loaded);
+    crate::cli::print(&summary(&loaded, &health))?;
 
     // The summary covers all faults. The first one determines the error and the exit code.
-    match faults.first_key_value() {
-        Some((owner, (backend, fault))) => {
-            let message = format!("{owner}: the key's backend {backend} {fault}");
-            Err(Failure::new(Exit::from_key_fault(fault), message))
-        }
-        None => Ok(()),
-    }
+    health.iter().find_map(|(owner, key)| Some(key.as_ref()?.failure(owner))).map_or(Ok(()), Err)
 }
 
 fn warn_of_settings(home: &Home, settings: &Settings) {
@@ -95,17 +84,6 @@ fn warn_of_settings(home: &Home, settings: &Settings) {
     crate::cli::warn(&addresses.chain(expiry).chain(networks).collect::<Vec<_>>());
 }
 
-pub(in crate::cli) const REPLACE_CERTIFICATE: &str =
-    "replace the tls_cert file and run `cosigner reload`";
-
-/// Returns a warning if the certificate of `[service]` has expired or will expire soon.
-pub(in crate::cli) fn service_expiry(settings: &Settings) -> Option<String> {
-    let tls = settings.service.as_ref()?.tls.as_ref()?;
-    Identity::read(&tls.certificate, &tls.key)
-        .ok()?
-        .expiry_warning(crate::cli::common::values::now())
-}
-
 /// The summary of the reduced check that runs while a cosigner is using the home directory.
 fn summary_while_running(home: &Home) -> String {
     format!(
@@ -117,75 +95,19 @@ fn summary_while_running(home: &Home) -> String {
     )
 }
 
-/// What a key belongs to. Chain keys sort before service keys.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum KeyOwner {
-    Chain(ChainId),
-    Service(String),
-}
-
-impl fmt::Display for KeyOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Chain(chain) => write!(f, "chain {chain}"),
-            Self::Service(id) => write!(f, "service key {id:?}"),
-        }
-    }
-}
-
-/// The whole keys that currently cannot sign, each with its backend's name and the fault.
-type KeyFaults = BTreeMap<KeyOwner, (&'static str, KeyFault)>;
-
-fn check_key_health(loaded: &mut Loaded) -> KeyFaults {
-    let mut faults = BTreeMap::new();
-    for (chain, opened) in &mut loaded.chains {
-        if let LoadedKey::Whole { key, .. } = &mut opened.key
-            && let KeySource::Whole(source) = &opened.settings.key
-            && let Err(fault) = key.health()
-        {
-            faults.insert(KeyOwner::Chain(chain.clone()), (source.name(), fault));
-        }
-    }
-
-    for key in loaded.service.iter_mut().flat_map(|service| &mut service.keys) {
-        let fault = match (&mut key.opened.key, &key.fault) {
-            (Some(opened), _) => opened.health().err(),
-            (None, fault) => fault.clone(),
-        };
-        if let Some(fault) = fault {
-            faults.insert(KeyOwner::Service(key.facts.id.clone()), (key.facts.backend, fault));
-        }
-    }
-
-    faults
-}
-
 /// Describes whether a key can currently sign.
-fn describe_health(faults: &KeyFaults, owner: &KeyOwner) -> String {
-    match faults.get(owner) {
+fn describe_health(keys: &KeyHealth, owner: &KeyOwner) -> String {
+    match keys.get(owner).and_then(Option::as_ref) {
         None => "is usable".to_owned(),
-        Some((_, fault)) => format!("is currently unusable ({})", fault.reason_code()),
+        Some(key) => format!("is currently unusable ({})", key.fault.reason_code()),
     }
 }
 
-fn try_listen(setting: &'static str, address: SocketAddr) -> Result<(), Failure> {
-    match TcpListener::bind(address) {
-        Ok(_closed_at_once) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
-            let ip = address.ip();
-            crate::cli::note(format_args!(
-                "warning: {setting} = \"{address}\": {ip} is not an address of this machine (yet)"
-            ));
-            Ok(())
-        }
-        Err(source) => Err(NodeError::Listen { what: setting, address, source }.into()),
-    }
-}
-
-fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
+fn summary(loaded: &Loaded, keys: &KeyHealth) -> String {
     let settings = &loaded.settings;
     let ops = settings.ops_listen.map_or_else(|| "off".to_owned(), |ops| format!("on {ops}"));
-    let caveat = if faults.is_empty() { "" } else { ", but a key is currently unusable" };
+    let caveat =
+        if keys.values().all(Option::is_none) { "" } else { ", but a key is currently unusable" };
     let mut text = format!("{} is ready to start{caveat}.\n", loaded.home.root().display());
 
     // Writing to a String does not fail.
@@ -211,7 +133,7 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         let key = match (&opened.key, &opened.settings.key) {
             (LoadedKey::Share(share), _) => share.threshold.to_string(),
             (LoadedKey::Whole { approvals, .. }, KeySource::Whole(source)) => {
-                let health = describe_health(faults, &KeyOwner::Chain(chain.clone()));
+                let health = describe_health(keys, &KeyOwner::Chain(chain.clone()));
                 let key = format!("whole key ({}) {health}", source.name());
                 match (approvals.t(), approvals.n()) {
                     (_, 1) => key,
@@ -243,7 +165,7 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         let _ = writeln!(text, "noise:// peer ID {}", identity.peer_id());
     }
     if let Some(service) = &loaded.service {
-        summary_of_service(service, faults, &mut text);
+        summary_of_service(service, keys, &mut text);
     }
 
     for validator in &settings.validators {
@@ -278,12 +200,12 @@ fn summary_of_unserved(loaded: &Loaded, text: &mut String) {
     }
 }
 
-fn summary_of_service(service: &LoadedService, faults: &KeyFaults, text: &mut String) {
+fn summary_of_service(service: &LoadedService, keys: &KeyHealth, text: &mut String) {
     let tls = if service.identity.is_some() { "with TLS" } else { "without TLS" };
     let _ = writeln!(text, "service on {}, {tls}", service.listen);
     for key in &service.keys {
         let ServiceKeyInfo { id, algorithm, backend, callers } = &key.facts;
-        let health = describe_health(faults, &KeyOwner::Service(id.clone()));
+        let health = describe_health(keys, &KeyOwner::Service(id.clone()));
         let _ =
             writeln!(text, "service key {id}: {algorithm} ({backend}) {health}, callers {callers}");
     }

@@ -1,24 +1,20 @@
 //! `doctor`: checks the host, the configuration and the cluster, and prints the findings.
 
 use std::fmt::Write as _;
-use std::io;
-use std::net::{SocketAddr, TcpListener};
 
 use serde_json::json;
 
+use super::preflight::{Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry};
 use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
-use crate::cli::inspect::check::{REPLACE_CERTIFICATE, service_expiry};
 use crate::config::{ChainCheck, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
     Finding, Level, check_disk, check_machine, check_status, compare_with_chain, lock_holder,
     reach_members, reach_nodes,
 };
-use crate::home::{
-    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_without_lock, load,
-};
+use crate::home::{Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load};
 use crate::node::changes_since_backup;
 use crate::ops::{Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
@@ -175,8 +171,18 @@ impl Report {
 
     /// Checks a stopped cosigner. The lock is released before the peers are contacted, so that a
     /// start does not have to wait.
-    fn check_stopped(&mut self, loaded: Loaded) {
-        let Loaded { home, settings, membership, mut chains, service, lock, .. } = loaded;
+    fn check_stopped(&mut self, mut loaded: Loaded) {
+        for (owner, key) in check_keys(&mut loaded) {
+            match key {
+                None => {
+                    self.findings.push(Finding::ok(KEY, format!("{owner}: the key can be used")))
+                }
+                Some(key) => self.add_start_failure(KEY, key.failure(&owner)),
+            }
+        }
+        self.findings.extend(check_ports(&loaded).into_iter().map(port_finding));
+
+        let Loaded { home, membership, chains, service, lock, .. } = loaded;
 
         // A running cosigner reports this itself.
         self.findings.extend(changes_since_backup(&home).map(|changes| {
@@ -186,7 +192,7 @@ impl Report {
         let text = "cosigner.toml, cluster.toml, permissions, keys and state are valid";
         self.findings.push(Finding::ok(HOME, text));
 
-        for (chain, opened) in &mut chains {
+        for (chain, opened) in &chains {
             if !matches!(opened.watermark, LoadedWatermark::Intact(_)) {
                 self.findings.push(Finding::warning(
                     HOME,
@@ -198,28 +204,7 @@ impl Report {
                      docs/restarts.md",
                 ));
             }
-
-            let LoadedKey::Whole { key, .. } = &mut opened.key else { continue };
-            match key.health() {
-                Ok(()) => self
-                    .findings
-                    .push(Finding::ok(KEY, format!("chain {chain}: the key can be used"))),
-                Err(fault) => {
-                    let message = format!("chain {chain}: the key cannot be used: {fault}");
-                    self.add_start_failure(
-                        KEY,
-                        Failure::new(Exit::from_key_fault(&fault), message),
-                    );
-                }
-            }
         }
-
-        let listen = [
-            membership.as_ref().map(|membership| ("[node] listen", membership.listen)),
-            settings.ops_listen.map(|address| ("[ops] listen", address)),
-            service.as_ref().map(|service| ("[service] listen", service.listen)),
-        ];
-        self.findings.extend(listen.into_iter().flatten().map(check_port));
         drop((chains, service));
 
         let Some(membership) = membership else { return };
@@ -283,23 +268,21 @@ impl Report {
     }
 }
 
-/// Checks whether the cosigner could listen on an address. An address that is not assigned yet is
-/// only a warning, because the cosigner waits for it.
-fn check_port((setting, address): (&str, SocketAddr)) -> Finding {
-    match TcpListener::bind(address) {
-        Err(error) if error.kind() != io::ErrorKind::AddrNotAvailable => Finding::problem(
+fn port_finding(port: Port) -> Finding {
+    match port {
+        Port::Free(text) => Finding::ok(PORTS, text),
+        Port::Unassigned(text) => Finding::warning(
             PORTS,
-            format!("{setting} = \"{address}\" cannot be used: {error}"),
-            "stop the process that is using the address (possibly another cosigner), or change the \
-             address in cosigner.toml",
-        ),
-        Err(_) => Finding::warning(
-            PORTS,
-            format!("{setting} = \"{address}\" is not an address of this machine (yet)"),
+            text,
             "ignore this if the address will be assigned later. Otherwise correct it in \
              cosigner.toml",
         ),
-        Ok(_closed_at_once) => Finding::ok(PORTS, format!("{setting} = \"{address}\" is free")),
+        Port::Unusable(error) => Finding::problem(
+            PORTS,
+            error.to_string(),
+            "stop the process that is using the address (possibly another cosigner), or change the \
+             address in cosigner.toml",
+        ),
     }
 }
 

@@ -131,10 +131,7 @@ fn doctor_checks_home_ports_and_peers_before_the_first_start() {
         "members",
         &["problem presents the certificate sha256:", "warning cosigner 2 at"],
     );
-    report.assert_findings(
-        "ports",
-        &["problem cannot be used: Address already in use", "ok [node] listen"],
-    );
+    report.assert_findings("ports", &["problem Address already in use", "ok [node] listen"]);
     assert_eq!(report.code, 1);
 
     // `doctor` has left the home usable.

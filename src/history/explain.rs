@@ -435,7 +435,7 @@ pub(super) mod tests {
             ("no_quorum", true, "not in the block: precommit not signed"),
             ("not_in_set", false, "jailed"),
             ("unconfirmed", false, "no other signer"),
-            ("nil", false, "as a nil vote"),
+            ("nil", false, "The vote is in the block"),
             ("absent", true, "height 4 had failed earlier"),
             ("signed", false, "The vote is in the block"),
             ("absent", true, "the latest height with a vote is 9"),

@@ -85,8 +85,8 @@ fn nil_vote_is_not_missed_before_its_block_is_known() {
     }
     assert_eq!(gaps(&members, &blocks(1, "ccca")), ["4-4 behind"]);
 
-    let after_a_miss = [part(1, [signed(1..=2), vec![nil_without_prevote(4)]].concat())];
-    assert_eq!(gaps(&after_a_miss, &blocks(1, "cca")), ["3-3 never_asked"]);
+    let after_a_miss = [part(1, [signed(1..=3), vec![nil_without_prevote(5)]].concat())];
+    assert_eq!(gaps(&after_a_miss, &blocks(1, "ccca")), ["4-4 never_asked"]);
 }
 
 #[test]

@@ -12,6 +12,8 @@ mod signer_port;
 
 use serde::Serialize;
 
+use crate::ops::Code;
+
 pub use chain::compare_with_chain;
 pub use cluster::{check_status, reach_members, refusing_members};
 pub use disk::check_disk;
@@ -35,6 +37,9 @@ pub struct Finding {
     pub level: Level,
     /// The name of the check, for scripts.
     pub check: &'static str,
+    /// The code of a finding that the running cosigner has reported.
+    #[serde(rename = "word", skip_serializing_if = "Option::is_none")]
+    pub code: Option<Code>,
     pub text: String,
     /// Absent if no action is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,7 +48,7 @@ pub struct Finding {
 
 impl Finding {
     pub fn ok(check: &'static str, text: impl Into<String>) -> Self {
-        Self { level: Level::Ok, check, text: text.into(), remedy: None }
+        Self { level: Level::Ok, check, code: None, text: text.into(), remedy: None }
     }
 
     pub fn warning(
@@ -51,7 +56,13 @@ impl Finding {
         text: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { level: Level::Warning, check, text: text.into(), remedy: Some(remedy.into()) }
+        Self {
+            level: Level::Warning,
+            check,
+            code: None,
+            text: text.into(),
+            remedy: Some(remedy.into()),
+        }
     }
 
     pub fn problem(
@@ -59,6 +70,12 @@ impl Finding {
         text: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
-        Self { level: Level::Problem, check, text: text.into(), remedy: Some(remedy.into()) }
+        Self {
+            level: Level::Problem,
+            check,
+            code: None,
+            text: text.into(),
+            remedy: Some(remedy.into()),
+        }
     }
 }

@@ -22,7 +22,9 @@ mod view;
 
 pub use connections::serve as serve_router;
 pub use durations::{Durations, SharedDurations};
-pub use findings::{Timeline, evaluate, refusal_status};
+pub use findings::{
+    FindingGroup, Timeline, assess, evaluate, group, group_for_chain, refusal_status,
+};
 pub use inventory::{Inventory, InventoryChanges, KeyVersion};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
@@ -31,13 +33,13 @@ pub use metrics::{CONTENT_TYPE as METRICS_CONTENT_TYPE, Metric, Sample, descript
 pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;
-pub use status::ready::{NotReady, assess};
+pub use status::finding::name_chains;
 pub use status::{
     ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code, Counts, DenialCode,
     Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed, LastSignState, LastSigned,
     Level, MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY, NodeState, PendingAction,
-    RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
-    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
+    RawCounts, RawRefusal, ReadinessLine, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
+    ServiceKeyStatus, ServiceStatus, Status, Stop, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

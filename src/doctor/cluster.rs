@@ -22,7 +22,8 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
-use crate::ops::{self, Code, MemberStatus, NotReady, Status};
+use crate::code::join;
+use crate::ops::{self, Code, MemberStatus, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
@@ -136,7 +137,7 @@ fn probe_findings(member: &Member, result: Result<ProbeSuccess, ProbeError>) -> 
         Err(ProbeError::NotListening) => Finding::warning(
             MEMBERS,
             format!("{peer} is not listening, or a firewall is rejecting the connection"),
-            format!("start cosigner {id}. If it is already running, open its port to this machine"),
+            format!("if cosigner {id} is running, open its port to this machine"),
         ),
         Err(ProbeError::Network(reason)) => Finding::problem(
             MEMBERS,
@@ -239,47 +240,17 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
         )
     }];
 
-    findings.extend(status.not_ready_lines().iter().map(|line| {
-        let text = format!("the running cosigner is not ready: {line}");
-        let mut with_ceiling = status.chains.iter().filter(|chain| chain.ceiling.is_some());
-        match (line.reason(), &line.explanation) {
-            // Before the cutover the node still uses its old signer, and a new cluster has no key.
-            (Some(NotReady::NoValidator), _) => Finding::warning(READY, text, "start the node"),
-            (Some(NotReady::CeilingReached), None)
-                if with_ceiling.all(|chain| chain.is_staged()) =>
-            {
-                Finding::warning(
-                    READY,
-                    text,
-                    "no action is needed yet. The key is staged until \
-                    `cosigner begin` activates it",
-                )
-            }
-            (Some(NotReady::NoKey), Some(remedy)) => {
-                Finding::warning(READY, "the running cosigner has no key yet", remedy)
-            }
-            _ => {
-                Finding::problem(READY, text, "look up the reason code in docs/reference/codes.md")
-            }
-        }
-    }));
-    if status.ready {
-        findings.push(Finding::ok(READY, "the running cosigner is ready"));
-    }
+    findings.extend(ops::group(&status.findings).into_iter().map(|group| diagnosed(group.cause)));
 
-    // Skip this cosigner's readiness reasons (reported above) and connections (reported below).
-    let remaining = status.findings.iter().filter(|finding| {
-        !finding.is_not_ready_reason_for(status.node_id) && !finding.is_connection_issue()
+    let text = format!("the running cosigner is not ready: {}", join(&status.not_ready, ", "));
+    let remedy = "follow the other findings, or look up the code in docs/reference/codes.md";
+    findings.push(if status.ready {
+        Finding::ok(READY, "the running cosigner is ready")
+    } else if status.not_ready.iter().all(is_normal_before_going_live) {
+        Finding::warning(READY, text, remedy)
+    } else {
+        Finding::problem(READY, text, remedy)
     });
-    findings.extend(remaining.map(|finding| {
-        // Before the cutover, the node still uses its old signer.
-        let is_expected = matches!(finding.code, Code::ValidatorAway | Code::NotInSet);
-        if finding.level == ops::Level::Problem && !is_expected {
-            Finding::problem(READY, &finding.text, &finding.remedy)
-        } else {
-            Finding::warning(READY, &finding.text, &finding.remedy)
-        }
-    }));
 
     let peers = || status.members.iter().filter(|member| member.id != status.node_id);
     let version_mismatches = peers().filter_map(|member| {
@@ -293,24 +264,31 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     });
     findings.extend(version_mismatches);
 
-    findings.extend(peers().map(|member| {
-        let MemberStatus { id, address, connected, rtt_ms, .. } = member;
-        let peer = format!("cosigner {id} at {address}");
-        if let Some(refusal) = &member.refusal {
-            return Finding::problem(MEMBERS, &refusal.text, &refusal.remedy);
-        }
-        if !connected {
-            let remedy = format!(
-                "start cosigner {id}. If it is already running, check the logs of \
-                both cosigners"
-            );
-            return Finding::problem(MEMBERS, format!("{peer} is not connected"), remedy);
-        }
-
+    let linked = peers().filter(|member| member.connected && member.refusal.is_none());
+    findings.extend(linked.map(|MemberStatus { id, address, rtt_ms, .. }| {
         let rtt = rtt_ms.map_or_else(String::new, |rtt| format!(" (round trip {rtt:.1} ms)"));
-        Finding::ok(MEMBERS, format!("{peer} is connected with the expected certificate{rtt}"))
+        let text = format!("cosigner {id} at {address} is connected with the expected certificate");
+        Finding::ok(MEMBERS, text + &rtt)
     }));
     findings
+}
+
+/// Prints a finding of the running cosigner. The exit code of `doctor` says whether the cluster may
+/// go live, which needs every cosigner but no node yet.
+fn diagnosed(finding: ops::Finding) -> Finding {
+    let ops::Finding { code, level, text, remedy, .. } = finding;
+    let graded = if code.is_connection_issue() {
+        Finding::problem(MEMBERS, text, remedy)
+    } else if level == ops::Level::Problem && !is_normal_before_going_live(&code) {
+        Finding::problem(READY, text, remedy)
+    } else {
+        Finding::warning(READY, text, remedy)
+    };
+    Finding { code: Some(code), ..graded }
+}
+
+const fn is_normal_before_going_live(code: &Code) -> bool {
+    matches!(code, Code::NoKey | Code::NoValidator | Code::ValidatorAway | Code::NotInSet)
 }
 
 #[cfg(test)]
@@ -412,11 +390,13 @@ mod tests {
             json!({ "id": id, "address": "10.0.0.1:1", "connected": connected, "rtt_ms": 0.4,
                     "version": "1.0.0", "watermark_lag": 0 })
         };
+        let away = json!({ "word": "member_away", "level": "warning", "text": "", "remedy": "" });
+        let findings = Vec::from_iter((!connected).then_some(away));
         let status = json!({
             "version": version, "node_id": 1, "role": "leader", "leader_id": 1, "term": 1,
             "is_leader": true, "leader_addr": null, "ready": not_ready.is_empty(),
             "not_ready": not_ready, "members": [member(1, true), member(2, connected)],
-            "chains": [], "validators": [], "last_sign_state": null, "raft_applied": 1,
+            "findings": findings, "chains": [], "validators": [], "last_sign_state": null, "raft_applied": 1,
         });
         serde_json::from_value(status).unwrap()
     }
@@ -433,9 +413,9 @@ mod tests {
         // The running cosigner's version differs from both this binary's and member 2's.
         let unhealthy = [
             (VERSION, Level::Warning),
+            (MEMBERS, Level::Problem),
             (READY, Level::Problem),
             (VERSION, Level::Warning),
-            (MEMBERS, Level::Problem),
         ];
         assert_eq!(levels(&status("0.9.0", &["no_quorum"], false)), unhealthy);
     }

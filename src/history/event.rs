@@ -181,10 +181,9 @@ impl ReplyEvent {
     /// Why the request failed, unless it merely timed out. The verdicts share their names with the
     /// reason codes of failures.
     pub(super) fn cause(&self) -> Option<VoteVerdict> {
-        use VoteVerdict::{Busy, Disk, Key, NoQuorum, Settings};
         let has_failed = matches!(self.outcome(), Outcome::Failed | Outcome::GivenUp);
         let cause = has_failed.then(|| self.reason.as_str().into());
-        cause.filter(|cause| matches!(cause, NoQuorum | Disk | Key | Busy | Settings))
+        cause.filter(|cause: &VoteVerdict| cause.is_failure() && *cause != VoteVerdict::Late)
     }
 
     /// When the reply was sent. `request` is the event that holds it.

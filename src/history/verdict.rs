@@ -32,3 +32,13 @@ code_enum! {
         Forgotten,
     }
 }
+
+impl VoteVerdict {
+    /// Whether this blames the signer.
+    pub const fn is_failure(&self) -> bool {
+        matches!(
+            self,
+            Self::Late | Self::NoQuorum | Self::Disk | Self::Key | Self::Busy | Self::Settings
+        )
+    }
+}

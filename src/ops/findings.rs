@@ -1,63 +1,48 @@
-//! Derives findings from the cluster's status, using pure functions. This is the only place that
-//! decides what is wrong. `/readyz`, the status page, `status`, `doctor`, the log, the metrics and
-//! the alerts only display the result.
+//! The diagnosis: pure functions that turn the cosigners' reports into readiness and findings.
+//! `/readyz`, the status page, `status`, `doctor`, the log and the metrics only print the result.
 //!
-//! Each cosigner [assesses](super::assess) its own status and reports it to its peers. [`evaluate`]
-//! combines those reports.
+//! [`evaluate`] takes three steps:
 //!
-//! A *finding* is a reason code, a description and a remedy. It is a *problem* if votes are not
-//! being signed, and otherwise a warning. A `View` holds the status of each cosigner, and `own` is
-//! the local one.
+//! 1. [`assess`] decides which chains are stopped on purpose, who can sign, and who is ready.
+//! 2. Each other module reports the findings of its subject, one for each chain and cosigner.
+//! 3. `causes` links each symptom to its cause, and sorts the causes first.
+//!
+//! [`group`] then merges and folds the list for people to read.
 
 mod backups;
+mod causes;
 mod chain_check;
 mod chains;
+mod groups;
 mod members;
+mod readiness;
 mod reasons;
+mod stops;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod votes;
 
-use std::fmt;
-
-use super::status::{ChainStatus, Code, Finding, Level};
+use super::status::{Code, Finding, Level, Stop};
 use super::view::View;
 
+pub use groups::{FindingGroup, group, group_for_chain};
 pub use members::refusal_status;
+pub use readiness::assess;
 pub use timeline::Timeline;
 
-/// Limits the number of findings, regardless of what peers report.
-const MAX_FINDINGS: usize = 500;
-
-impl fmt::Display for Finding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.text, self.remedy)
-    }
-}
-
-/// Fills in the view's findings. Also removes members whose watermark is ahead of a chain from that
-/// chain's `able` list (the share holders that can sign now). [`Timeline`] adds the start times
-/// afterwards.
+/// Fills in the view's findings, and everything that [`assess`] does. [`Timeline`] adds the start
+/// times afterwards.
 pub fn evaluate(view: &mut View) {
-    let ahead = |chain: &ChainStatus| chains::members_ahead(view, &chain.id).unwrap_or_default().1;
-    let ahead: Vec<Vec<u16>> = view.own().iter().flat_map(|own| &own.chains).map(ahead).collect();
-    if let Some(Ok(own)) = view.members.get_mut(&view.me) {
-        for (chain, ahead) in own.chains.iter_mut().zip(ahead) {
-            chain.able.retain(|member| !ahead.contains(member));
-        }
-    }
-
-    view.findings = all_findings(view);
+    assess(view);
+    view.findings = causes::arrange(all_findings(view));
 }
 
-/// Returns all findings, most severe first.
 fn all_findings(view: &View) -> Vec<Finding> {
     let Some(own) = view.own() else {
         let text = "this cosigner's signing engine is not responding (not_alive)";
-        return vec![
-            Finding::warning(Code::NotAlive, text, "check its log, then restart it")
-                .problem_if(true),
-        ];
+        let remedy = "check its log, then restart it";
+        return vec![Finding::warning(Code::NotAlive, text, remedy).problem_if(true)];
     };
 
     // Any other finding would be a consequence of the removal, and its remedy would be wrong.
@@ -68,29 +53,19 @@ fn all_findings(view: &View) -> Vec<Finding> {
         return vec![Finding::warning(Code::Removed, text, remedy)];
     }
 
-    let mut findings = Vec::from_iter(backups::home_obsolete(view, own));
-    findings.extend(reasons::findings(view, own));
+    let mut findings = reasons::findings(view, own);
     findings.extend(members::findings(view, own));
-    for chain in &own.chains {
-        findings.extend(chain_check::findings(view, chain));
-        findings.extend(chains::findings(view, own, chain));
-    }
-    findings.extend(view.statuses().filter_map(backups::backup_obsolete));
-
-    // Joining and leaving members have no share for a while. Finishing the change fixes that.
-    if view.statuses().any(|status| status.change.is_some()) {
-        let lacks_share = |finding: &&mut Finding| {
-            matches!(finding.code, Code::NoKey | Code::FormerShare | Code::MemberUnable)
-        };
-        for finding in findings.iter_mut().filter(lacks_share) {
-            finding.remedy.insert_str(
-                0,
-                "wait for the membership change to finish. If this finding remains, ",
-            );
+    findings.extend(backups::findings(view));
+    findings.extend(stops::findings(view));
+    for chain in own.chains.iter().filter(|chain| chain.stopped != Some(Stop::Removed)) {
+        let mut found = chain_check::findings(view, chain);
+        found.extend(chains::setting_findings(view, chain));
+        // A stopped chain needs no node, and starting one could cause a double sign.
+        if chain.stopped.is_none() {
+            found.extend(chains::node_findings(view, own, chain));
+            found.extend(votes::findings(view, chain));
         }
+        findings.extend(found.into_iter().map(|finding| finding.with_chain(&chain.id)));
     }
-
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
-    findings.truncate(MAX_FINDINGS);
     findings
 }

@@ -15,7 +15,8 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-use super::overview::overview;
+use super::findings::group;
+use super::overview::{headline, overview};
 use super::source::Source;
 use super::status::{Level, Status};
 use super::view::View;
@@ -122,6 +123,7 @@ fn changes(
 /// time, so it is sent with every sample.
 fn messages(view: &View) -> BTreeMap<String, String> {
     let findings = &view.findings;
+    let rows = overview(view);
     let member = |(id, status): (&MemberId, &Result<_, String>)| match status {
         Ok(status) => json!({ "id": id.get(), "status": status }),
         Err(error) => json!({ "id": id.get(), "silent": error }),
@@ -130,8 +132,9 @@ fn messages(view: &View) -> BTreeMap<String, String> {
         "me": view.me.get(),
         "now": view.now.0,
         "level": findings.first().map_or(Level::Well, |worst| worst.level),
-        "concerns": findings,
-        "overview": overview(view),
+        "headline": headline(view, &rows),
+        "concerns": group(findings),
+        "overview": rows,
         "margin": view.own().and_then(Status::margin),
         "members": view.members.iter().map(member).collect::<Vec<_>>(),
     });

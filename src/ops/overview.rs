@@ -1,8 +1,9 @@
 //! One row for each chain, for `status`, `chain list` and the status page.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
-use super::status::{ChainRow, ChainStatus, Finding, Level};
+use super::status::{ChainRow, ChainStatus, Code, Finding, Level};
 use super::view::View;
 
 /// The chains with the worst findings come first.
@@ -13,16 +14,38 @@ pub(super) fn overview(view: &View) -> Vec<ChainRow> {
     rows
 }
 
+/// The state of the cluster in a few words.
+pub(super) fn headline(view: &View, rows: &[ChainRow]) -> String {
+    let failing = rows.iter().filter(|row| row.level == Level::Problem).count();
+    let is_running = view.own().is_some_and(|own| own.running_chains().next().is_some());
+    match view.findings.first().map_or(Level::Well, |worst| worst.level) {
+        Level::Well => "All is well".to_owned(),
+        Level::Warning if is_running => "Signing, with warnings".to_owned(),
+        Level::Warning => "No chain is active".to_owned(),
+        Level::Problem if (1..rows.len()).contains(&failing) => {
+            format!("Votes are not being signed on {failing} of {} chains", rows.len())
+        }
+        Level::Problem => "Votes are not being signed".to_owned(),
+    }
+}
+
 fn row(view: &View, chain: &ChainStatus) -> ChainRow {
-    // A cluster-wide problem stops every chain. Cluster-wide warnings are omitted, because they
-    // would only repeat in every row.
+    // A problem of the whole cluster stops every chain. Other findings without a chain appear only
+    // as causes, because they would repeat in every row.
     let affects_chain = |finding: &&Finding| match &finding.chain_id {
         Some(id) => *id == chain.id,
-        None => finding.level == Level::Problem,
+        None => finding.level == Level::Problem && finding.member.is_none(),
     };
-    let findings = view.findings.iter().filter(affects_chain);
-    let mut codes: Vec<_> = findings.clone().map(|finding| finding.code.clone()).collect();
-    codes.dedup();
+    let mut findings: Vec<&Finding> = view.findings.iter().filter(affects_chain).collect();
+    findings.sort_by_key(|finding| Reverse(finding.level));
+
+    let cause = |finding: &&Finding| {
+        let cause = finding.caused_by.and_then(|at| view.findings.get(at)).unwrap_or(finding);
+        match (&cause.code, &chain.stopped) {
+            (Code::CeilingReached | Code::KeyStaged, Some(stop)) => stop.in_words(),
+            (code, _) => code.to_string(),
+        }
+    };
 
     let has_signed = view.chain_statuses(&chain.id).filter(|(_, status)| !status.is_staged());
     let heights = has_signed.filter_map(|(_, status)| Some(status.watermark?.height));
@@ -31,9 +54,10 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
 
     ChainRow {
         chain_id: chain.id.clone(),
-        level: findings.map(|finding| finding.level).max().unwrap_or_default(),
-        findings: codes,
-        state: chain.state().to_string(),
+        level: findings.first().map_or(Level::Well, |worst| worst.level),
+        findings: distinct(findings.iter().map(|finding| finding.code.clone())),
+        causes: distinct(findings.iter().map(cause)),
+        state: chain.describe_state(),
         height: heights.max(),
         able: chain.able.len(),
         threshold: chain.threshold,
@@ -41,6 +65,12 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         votes: votes.clone().count(),
         missed_votes: votes.filter(|vote| vote.missed).count(),
     }
+}
+
+/// Drops repetitions, and keeps the order.
+fn distinct<T: Ord + Clone>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| seen.insert(item.clone())).collect()
 }
 
 #[cfg(test)]
@@ -55,12 +85,13 @@ mod tests {
         let mut own = status(1, &[1, 2, 3], &json!({}));
         let quiet = ChainStatus { id: "a".to_owned(), ..own.chains[0].clone() };
         own.chains.insert(0, quiet);
-        let votes = vec![vote(1, "signed"), vote(2, "forgotten"), vote(3, "never_asked")];
+        let votes = (1..).zip(["signed", "forgotten", "absent", "absent", "absent"]);
+        let votes = votes.map(|(height, verdict)| vote(height, verdict)).collect();
 
         let rows = overview(&view(vec![own], votes));
         let summary: Vec<_> =
             rows.iter().map(|row| (row.chain_id.as_str(), row.votes, row.missed_votes)).collect();
-        assert_eq!(summary, [("c", 2, 1), ("a", 0, 0)]);
+        assert_eq!(summary, [("c", 4, 3), ("a", 0, 0)]);
         assert_eq!(rows[0].findings, ["votes_missed".into()]);
         assert_eq!(rows[1].level, Level::Well);
     }

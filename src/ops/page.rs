@@ -14,8 +14,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
+use super::findings::group;
 use super::source::Source;
-use super::status::Status;
+use super::status::{Finding, Status};
 use super::view::View;
 
 const STYLE: &str = include_str!("page/style.css");
@@ -65,9 +66,10 @@ fn text(view: &View) -> String {
         text.push_str("all is well\n");
         text.extend(view.own().and_then(Status::margin).map(|margin| margin + "\n"));
     }
-    for finding in &view.findings {
-        let age = finding.age(view.now.0 / 1000);
-        let _ = writeln!(text, "{} ({age})\n  {}", finding.text, finding.remedy);
+    for group in group(&view.findings) {
+        let Finding { text: found, remedy, .. } = &group.cause;
+        let age = group.cause.age(view.now.0 / 1000);
+        let _ = write!(text, "{found} ({age})\n  {remedy}\n{}", group.symptom_lines());
     }
 
     text.push_str(

@@ -18,6 +18,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::findings::group;
 use super::live::{self, LiveUpdates};
 use super::source::Source;
 use super::status::Status;
@@ -101,10 +102,13 @@ async fn livez<S: Source>(State(source): State<S>) -> Result<&'static str, Unava
 async fn readyz<S: Source>(State(source): State<S>) -> Response {
     match with_timeout(source.status()).await {
         Ok(status) if status.ready => {
-            let lines = status.findings.iter().map(|finding| format!("{finding}\n"));
+            let lines = group(&status.findings).into_iter().map(|finding| format!("{finding}\n"));
             format!("ready\n{}", lines.collect::<String>()).into_response()
         }
-        Ok(status) => (StatusCode::SERVICE_UNAVAILABLE, status.why_not_ready()).into_response(),
+        Ok(status) => {
+            let lines = status.not_ready_lines.iter().map(|line| format!("{}\n", line.text));
+            (StatusCode::SERVICE_UNAVAILABLE, lines.collect::<String>()).into_response()
+        }
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_alive\n").into_response(),
     }
 }

@@ -1,15 +1,15 @@
 //! The JSON types of `/status`. Operators and scripts rely on the field names.
 
 mod codes;
+mod derived;
 pub(super) mod finding;
-pub(super) mod ready;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
-pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState};
+pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop};
 
 /// Instructions for a cosigner that has no key yet.
 pub const NO_KEY_REMEDY: &str = "generate a new key with `cosigner keygen`, or split an existing \
@@ -32,6 +32,9 @@ pub struct Status {
     pub ready: bool,
     /// The reason codes that `/readyz` reports.
     pub not_ready: Vec<Code>,
+    /// The lines in which `/readyz` explains them. Older releases do not report them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub not_ready_lines: Vec<ReadinessLine>,
     /// The progress of state recovery. Absent once the disk is known to be current (I8).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "fence")]
@@ -39,7 +42,7 @@ pub struct Status {
     /// Why too few cosigners can sign, and the remedy. Absent if enough can sign.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_sign: Option<String>,
-    /// The findings for the whole cluster, most severe first.
+    /// The findings for the whole cluster: the causes, most severe first, and then their symptoms.
     #[serde(default)]
     pub findings: Vec<Finding>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,6 +66,9 @@ pub struct Status {
     /// backup was made.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_obsolete: Option<String>,
+    /// Whether a backup of this home directory was ever made. Older releases do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub has_backup: Option<bool>,
     /// Whether the other cosigners have removed this cosigner from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
@@ -94,6 +100,14 @@ pub struct Status {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadinessLine {
+    #[serde(rename = "word")]
+    pub code: Code,
+    /// The whole line, which starts with the code.
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeStatus {
     pub text: String,
     pub remedy: String,
@@ -115,6 +129,9 @@ pub struct ChainRow {
     pub level: Level,
     /// The codes of the chain's findings, most severe first.
     pub findings: Vec<Code>,
+    /// What causes those findings, as display text. Older releases do not report it.
+    #[serde(default)]
+    pub causes: Vec<String>,
     /// The state of the key on this cosigner, as display text.
     pub state: String,
     /// The height of the highest watermark.
@@ -293,6 +310,9 @@ pub struct ChainStatus {
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<KeyStateCode>,
+    /// Why the cluster deliberately does not sign for this chain. Absent if it should be signing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<Stop>,
     /// The height above which nothing is signed. It is 1 if the key is not active.
     pub ceiling: Option<i64>,
     /// The last signature for one of this cosigner's nodes.
@@ -480,9 +500,9 @@ pub enum Level {
     /// No action is needed.
     #[default]
     Well,
-    /// Votes are being signed, but an operator should investigate.
+    /// An operator should take a look, but no vote is being lost by accident.
     Warning,
-    /// Votes are not being signed.
+    /// Votes are not being signed, because of this finding.
     Problem,
 }
 
@@ -498,7 +518,13 @@ pub struct Finding {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<u16>,
     pub text: String,
+    /// For a finding about a chain: the part of the text that equal findings on other chains share.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
     pub remedy: String,
+    /// The position in the list of the finding that explains this one. Absent for a cause.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caused_by: Option<usize>,
     /// When this process first saw the finding, in seconds since the Unix epoch.
     #[serde(default)]
     pub since: u64,

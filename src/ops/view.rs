@@ -17,6 +17,8 @@ pub struct View {
     pub now: UnixMillis,
     /// Each member's status, or the reason why it did not respond.
     pub members: BTreeMap<MemberId, Result<Status, String>>,
+    /// Whether the peers have been asked for their status since the first of them connected.
+    pub has_asked_peers: bool,
     /// The recent votes, by chain ID.
     pub votes: Arc<BTreeMap<String, Vec<Vote>>>,
     /// Filled in by [`super::evaluate`].
@@ -45,9 +47,7 @@ impl View {
         &'v self,
         id: &'v str,
     ) -> impl Iterator<Item = (u16, &'v ChainStatus)> + Clone {
-        self.statuses().filter_map(move |status| {
-            Some((status.node_id, status.chains.iter().find(|chain| chain.id == id)?))
-        })
+        self.statuses().filter_map(move |status| Some((status.node_id, status.chain(id)?)))
     }
 
     /// The cosigner that polls a chain's RPC: the one that reports the lowest rank (`turn`), with
@@ -77,7 +77,7 @@ impl View {
 pub(super) mod tests {
     use serde_json::{Value, json};
 
-    use super::super::{assess, evaluate};
+    use super::super::evaluate;
     use super::*;
 
     /// The status of member `id` in a cluster of three. `overrides` replaces top-level fields.
@@ -109,8 +109,7 @@ pub(super) mod tests {
     pub(in crate::ops) fn view(statuses: Vec<Status>, votes: Vec<Vote>) -> View {
         let offline = |id| (MemberId::new(id).unwrap(), Err("no route".to_owned()));
         let mut members: BTreeMap<_, _> = (1..=3).map(offline).collect();
-        for mut status in statuses {
-            assess(&mut status);
+        for status in statuses {
             members.insert(MemberId::new(status.node_id.into()).unwrap(), Ok(status));
         }
 
@@ -119,6 +118,7 @@ pub(super) mod tests {
             me: MemberId::FIRST,
             now: UnixMillis(600_000),
             members,
+            has_asked_peers: true,
             votes,
             findings: vec![],
         };

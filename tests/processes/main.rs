@@ -82,6 +82,7 @@ mod membership {
 
 /// Status, findings, metrics, reload and drain.
 mod ops {
+    pub mod diagnosis;
     pub mod doctor;
     pub mod drain;
     pub mod explain;

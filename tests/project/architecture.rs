@@ -235,7 +235,7 @@ const BINARY: [Module; 28] = [
     Module {
         name: "doctor",
         holds: "read-only diagnostics",
-        uses: &["protocol", "peer", "validator", "rpc", "ops", "config"],
+        uses: &["code", "protocol", "peer", "validator", "rpc", "ops", "config"],
     },
     Module {
         name: "cli",

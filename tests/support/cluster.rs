@@ -466,12 +466,13 @@ impl Cluster {
         wait::some(TIMEOUT, || format!("/status of member {id}"), || self.try_status(id))
     }
 
-    /// The reason codes for which a cosigner is not ready, or `None` if it does not answer.
+    /// Whether a cosigner is ready and has something to sign for.
     /// `no_validator` is ignored, because a standby cosigner waits in the node's accept backlog.
-    fn not_ready(&self, id: usize) -> Option<Vec<String>> {
-        let status = self.try_status(id)?;
-        let codes = status["not_ready"].as_array()?.iter().filter_map(Value::as_str);
-        Some(codes.filter(|code| *code != "no_validator").map(str::to_owned).collect())
+    fn can_sign(&self, id: usize) -> bool {
+        self.try_status(id).is_some_and(|status| {
+            let mut codes = status["not_ready"].as_array().unwrap().iter();
+            codes.all(|code| code == "no_validator") && has_no_stopped_key(&status)
+        })
     }
 
     /// Waits until the cosigner is able to sign, and knows a leader.
@@ -485,8 +486,7 @@ impl Cluster {
         };
         wait::until(TIMEOUT, what, || {
             self.assert_running();
-            self.not_ready(id).is_some_and(|reasons| reasons.is_empty())
-                && self.leader_seen_by(id).is_some()
+            self.can_sign(id) && self.leader_seen_by(id).is_some()
         });
     }
 
@@ -582,4 +582,12 @@ impl Drop for Cluster {
 pub fn edit(cluster: &Cluster, id: usize, change: impl FnOnce(String) -> String) {
     let path = cluster.home(id).join("cosigner.toml");
     fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
+}
+
+/// Whether no chain in a status is stopped, apart from staged keys beside an active one. A stopped
+/// chain leaves a cosigner ready, so readiness does not show that an activation has finished.
+pub fn has_no_stopped_key(status: &Value) -> bool {
+    let stops = || status["chains"].as_array().unwrap().iter().map(|chain| &chain["stopped"]);
+    let has_active_key = stops().any(Value::is_null);
+    stops().all(|stop| stop.is_null() || (stop == "staged" && has_active_key))
 }

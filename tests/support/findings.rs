@@ -49,3 +49,12 @@ pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
     assert!(doctor["findings"].as_array().unwrap().iter().any(is_problem), "{doctor}");
     finding
 }
+
+/// Finds the first `cosigner` command in `text` that starts with `words`, and returns its
+/// arguments.
+pub fn command_in(text: &str, words: &str) -> Vec<String> {
+    let mut commands =
+        text.split(['`', '\n']).filter_map(|part| part.trim().strip_prefix("cosigner "));
+    let found = commands.find(|arguments| arguments.starts_with(words));
+    found.unwrap_or_else(|| panic!("no {words} in {text}")).split(' ').map(str::to_owned).collect()
+}

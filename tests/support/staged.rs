@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use serde_json::Value;
+
 use super::cli::run_ok;
 use super::cluster::Cluster;
 use super::wait::{self, TIMEOUT};
@@ -12,15 +14,18 @@ pub fn has_staged_key(home: &Path) -> bool {
         .contains("until you activate the key with `cosigner begin`")
 }
 
-/// Waits until a cosigner with a staged key has finished state recovery and has a quorum.
+/// Waits until a cosigner with an inactive key has finished state recovery and has a quorum.
 pub fn wait_recovered(cluster: &Cluster, id: usize) {
-    let is_recovered = || {
-        let readyz = cluster.get(id, "/readyz").map(|answer| answer.body);
-        readyz.is_some_and(|readyz| {
-            (readyz.contains("ceiling_reached") || readyz.contains("the key is staged"))
-                && !readyz.contains("state_fenced")
-                && !readyz.contains("below_threshold")
-        })
-    };
+    let is_recovered = || cluster.try_status(id).is_some_and(|status| awaits_activation(&status));
     wait::until(TIMEOUT, || cluster.log(id), is_recovered);
+}
+
+/// Whether a status has a key that does not sign, although the cosigner has a quorum.
+pub fn awaits_activation(status: &Value) -> bool {
+    let has_reason = |code: &str| status["not_ready"].as_array().unwrap().contains(&code.into());
+    let chains = status["chains"].as_array().unwrap();
+    let is_stopped = chains.iter().any(|chain| !chain["stopped"].is_null());
+    (is_stopped || has_reason("ceiling_reached"))
+        && !has_reason("state_fenced")
+        && !has_reason("below_threshold")
 }

@@ -86,24 +86,17 @@ pub enum Denial {
     },
 }
 
-/// Explains a ceiling denial, and how to continue without repeating another signer's heights. An
-/// inactive key has an effective ceiling of height 1.
+/// Explains a ceiling denial. An inactive key has an effective ceiling of height 1.
 fn above_ceiling(asked: Height, ceiling: Height) -> String {
+    const ADVICE: &str = "`cosigner status` shows how to continue";
     if ceiling == Height::FIRST {
-        return "this chain is suspended or was handed over to another signer, so later signatures \
-            are unknown. If it is suspended, see `cosigner resume --help`. To sign with this \
-            cluster again after a handover, stop and disable the other signer, then stop all \
-            cosigners. Before you start any of them, run `cosigner state raise --height H` on \
-            each, with a height that the chain has not reached"
-            .to_owned();
+        return format!(
+            "the key is staged, suspended or was handed over to another signer, so later \
+             signatures are unknown. {ADVICE}"
+        );
     }
 
-    format!(
-        "height {asked} is above the ceiling {ceiling}, which was set with \
-         `cosigner state ceiling` or `cosigner chain pause`. To continue signing with this \
-         cluster, stop and disable every signer that was set up to take over, then run \
-         `cosigner resume`"
-    )
+    format!("signing is paused, and height {asked} is above the ceiling {ceiling}. {ADVICE}")
 }
 
 impl Denial {

@@ -31,10 +31,13 @@ impl Display for ChainTable<'_> {
 }
 
 fn cells(row: &ChainRow) -> [String; 7] {
+    // An older release reports no causes.
+    let causes =
+        if row.causes.is_empty() { join(&row.findings, ", ") } else { row.causes.join(", ") };
     let findings = match row.level {
         Level::Well => "-".to_owned(),
-        Level::Warning => format!("warning: {}", join(&row.findings, ", ")),
-        Level::Problem => format!("PROBLEM: {}", join(&row.findings, ", ")),
+        Level::Warning => format!("warning: {causes}"),
+        Level::Problem => format!("PROBLEM: {causes}"),
     };
     [
         row.chain_id.clone(),

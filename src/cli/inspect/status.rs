@@ -12,8 +12,8 @@ use crate::cli::common::values::now;
 use crate::code::join;
 use crate::home::Home;
 use crate::ops::{
-    ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, NotReady,
-    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus,
+    ChainStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
+    ServiceStatus, Status, ValidatorStatus, group, group_for_chain,
 };
 use crate::types::ChainId;
 
@@ -72,7 +72,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn render_screen(status: &Status, chain: Option<&ChainId>) -> Result<String, Failure> {
-    let is_served = |id: &ChainId| status.chains.iter().any(|served| served.id == id.as_str());
+    let is_served = |id: &ChainId| status.chain(id.as_str()).is_some();
     match chain {
         Some(id) if !is_served(id) => Err(Failure::usage(format!(
             "this cosigner does not serve chain {id}. Run `cosigner chain list` to see its chains"
@@ -94,6 +94,24 @@ impl Screen<'_> {
         let are_few = self.status.overview.len() <= MAX_DETAILED_CHAINS;
         self.chain.map_or(are_few, |requested| requested.as_str() == chain)
     }
+
+    fn write_findings(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        let groups = match self.chain {
+            Some(chain) => group_for_chain(&self.status.findings, chain.as_str()),
+            None => group(&self.status.findings),
+        };
+        for group @ FindingGroup { cause, .. } in &groups {
+            let level = if cause.level == Level::Problem { "PROBLEM" } else { "WARNING" };
+            let age = cause.age(now().0 / 1000);
+            write!(out, "\n{level}  {cause} ({age})\n{}", group.symptom_lines())?;
+        }
+
+        // The first line has the reason codes. Explain those that are not a cause above.
+        let lines = self.status.not_ready_lines.iter();
+        let mut lines =
+            lines.filter(|line| groups.iter().all(|group| group.cause.code != line.code));
+        lines.try_for_each(|line| writeln!(out, "\nNOT READY  {}", line.text))
+    }
 }
 
 impl Display for Screen<'_> {
@@ -112,24 +130,7 @@ impl Display for Screen<'_> {
             write_member_table(status, out)?;
         }
 
-        // The first line has the reason codes, and these lines explain them. An unavailable key is
-        // reported under its chain instead.
-        let mut explained = status.not_ready_lines();
-        explained.retain(|line| {
-            line.explanation.is_some() && line.reason() != Some(NotReady::KeyUnavailable)
-        });
-        for line in &explained {
-            writeln!(out, "\nNOT READY  {line}")?;
-        }
-
-        let is_shown = |finding: &Finding| {
-            finding.is_not_ready_reason_for(*node_id)
-                && explained.iter().any(|line| *line.code == finding.code)
-        };
-        for finding in status.findings.iter().filter(|finding| !is_shown(finding)) {
-            let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };
-            writeln!(out, "\n{level}  {finding} ({})", finding.age(now().0 / 1000))?;
-        }
+        self.write_findings(out)?;
 
         if status.overview.len() > 1 && self.chain.is_none() {
             write!(out, "\n{}", ChainTable(&status.overview))?;
@@ -151,7 +152,7 @@ impl Display for Screen<'_> {
 
 fn write_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
     let ChainStatus { id, backend, threshold, members, counts, address, valcons, .. } = chain;
-    write!(out, "\n{id}  {backend}, {threshold}-of-{members}  {}", chain.state())?;
+    write!(out, "\n{id}  {backend}, {threshold}-of-{members}  {}", chain.describe_state())?;
     match chain.watermark {
         _ if chain.is_staged() => {}
         Some(mark) => write!(out, "  watermark {}/{}/{}", mark.height, mark.round, mark.step)?,

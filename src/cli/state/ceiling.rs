@@ -16,7 +16,7 @@ use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 ///
 /// The cosigner denies every request above the ceiling, including repeated ones. To hand over to
 /// another signer without a gap, set the ceiling to N here and have the new signer start at N + 1.
-/// /readyz reports `ceiling_reached` after the first signature at height N, but that height is only
+/// The status shows `ceiling_reached` after the first signature at height N, but that height is only
 /// finished when the log shows `denied` for N + 1. A restart, `state raise` and `state import` do
 /// not change the ceiling. For running cosigners, use `cosigner chain pause` and `cosigner resume`
 /// instead.

@@ -19,8 +19,8 @@ Examples:
   cosigner localnet
   cosigner localnet --blocks 20 --kill-leader
 
-The \"shares of\" column lists the cosigners that signed the block's precommit, and
-\"precommit in\" shows how long they took.")]
+The \"signers\" column lists the cosigners that signed the block's precommit, and
+\"precommit\" shows how long they took.")]
 pub(in crate::cli) struct Args {
     /// Exit after N blocks and print a summary
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..1_000_000_000))]

@@ -59,8 +59,10 @@ impl Keepers {
         let entry = |action: Action| {
             let command = match action {
                 Action::Membership(_) => return None,
-                Action::Reshare(_) => "the same command",
-                Action::Activate(..) | Action::Chain(_) => "`cosigner approve`",
+                Action::Reshare(_) => "the same command".to_owned(),
+                Action::Activate(..) | Action::Chain(_) => {
+                    format!("`cosigner approve --chain-id {}`", action.chain()?)
+                }
             };
             Some(PendingAction {
                 chain_id: action.chain().map(ToString::to_string),

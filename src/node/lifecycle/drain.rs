@@ -94,9 +94,7 @@ fn chain_obstacle(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Optio
             .map(|(member, reason)| format!("Cosigner {member} cannot sign: {reason}"))
             .collect();
         let remedy = if unable.is_empty() {
-            "Start the other cosigners, or wait until `cosigner status` shows them as \
-                 up"
-            .to_owned()
+            "All cosigners must be up in `cosigner status`".to_owned()
         } else {
             unable.join(". ")
         };

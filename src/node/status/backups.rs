@@ -87,6 +87,7 @@ pub fn changes_since_backup(home: &Home) -> Option<InventoryChanges> {
 pub(in crate::node) struct BackupFacts {
     pub(in crate::node) inventory: Option<Inventory>,
     pub(in crate::node) obsolete: Option<String>,
+    pub(in crate::node) has_backup: Option<bool>,
 }
 
 /// Rereads the home directory whenever one of its files changes. A hung disk stalls only this task.
@@ -106,6 +107,7 @@ pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts>
                     sender.send_replace(BackupFacts {
                         inventory: inventory_of(&home).ok(),
                         obsolete,
+                        has_backup: Some(BackupRecord::read(&home).is_some()),
                     });
                 }
                 stamps

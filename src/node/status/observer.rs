@@ -4,15 +4,17 @@
 //! results. It therefore uses the same data, and never waits for a peer.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::history::LiveReport;
+use crate::node::runtime::event::EngineStatus;
 use crate::node::status::explainer::Explainer;
 use crate::node::status::peer_status::parse_status;
 use crate::node::status::responder::{RECENT_VOTES_WINDOW, combine_recent_votes};
@@ -22,6 +24,7 @@ use crate::protocol::Misbehaviour;
 use crate::types::{MemberId, Refusal};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a peer is reported as misbehaving after its last fault.
 const MISBEHAVIOUR_RETENTION: Duration = Duration::from_secs(600);
 
@@ -45,8 +48,14 @@ impl Observer {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
-            ticker.tick().await;
+            let is_connected = tokio::select! {
+                biased;
+                () = self.first_connection() => true,
+                _ = ticker.tick() => false,
+            };
             self.poll_peers().await;
+            self.observed.send_modify(|observed| observed.has_asked_peers |= is_connected);
+
             let Some(engine) = self.source.engine_status().await else { return };
             self.note_faults(&engine.snapshot.faults);
 
@@ -56,6 +65,18 @@ impl Observer {
                 .into_iter()
                 .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
             self.source.chains.values().for_each(|facts| facts.watched.observe(&view));
+        }
+    }
+
+    /// Resolves when a peer is connected, unless the peers have been asked since the first one was.
+    /// This cosigner is not ready until then, so it should not wait for the next regular poll.
+    async fn first_connection(&self) {
+        if self.source.cluster.is_none() || self.observed.borrow().has_asked_peers {
+            return pending().await;
+        }
+        let is_alone = |engine: EngineStatus| engine.snapshot.reachable.is_empty();
+        while self.source.engine_status().await.is_some_and(is_alone) {
+            sleep(CONNECTION_CHECK_INTERVAL).await;
         }
     }
 

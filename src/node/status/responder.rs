@@ -31,8 +31,8 @@ pub(in crate::node) async fn answer(mut requests: StatusRequests, source: Status
             Some(cached) => cached,
             None => {
                 let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
-                let status =
-                    engine.and_then(|state| serde_json::to_string(&source.assemble(&state)).ok());
+                let status = engine.and_then(|engine| source.status_for_peers(&engine));
+                let status = status.and_then(|status| serde_json::to_string(&status).ok());
                 let chains = source.explainer.memory.history().newest();
                 (
                     Instant::now(),

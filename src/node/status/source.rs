@@ -116,24 +116,41 @@ impl StatusSource {
         status.await.ok()
     }
 
-    /// Combines this cosigner's current status with the peers' last polled status, and derives the
-    /// findings. `engine` is `None` if the signing engine did not answer.
+    /// The diagnosis of the cluster. `engine` is `None` if the signing engine did not answer.
     pub(in crate::node) fn view_of(&self, engine: Option<&EngineStatus>) -> View {
+        let mut view = self.reports(engine);
+        evaluate(&mut view);
+        self.observed.borrow().timeline.annotate(&mut view);
+        view
+    }
+
+    /// This cosigner's status for its peers, which derive their own findings.
+    pub(in crate::node) fn status_for_peers(&self, engine: &EngineStatus) -> Option<Status> {
+        let mut view = self.reports(Some(engine));
+        assess(&mut view);
+        view.members.remove(&self.me)?.ok()
+    }
+
+    /// Combines this cosigner's current status with the peers' last polled status.
+    fn reports(&self, engine: Option<&EngineStatus>) -> View {
         let own = engine.map(|engine| self.assemble(engine));
         let observed = self.observed.borrow();
         let mut members = observed.others.clone();
         members
             .insert(self.me, own.ok_or_else(|| "its signing engine is not responding".to_owned()));
 
-        let votes = Arc::clone(&observed.votes);
-        let mut view = View { me: self.me, now: wall(), members, votes, findings: Vec::new() };
-        evaluate(&mut view);
-        observed.timeline.annotate(&mut view);
-        view
+        View {
+            me: self.me,
+            now: wall(),
+            members,
+            has_asked_peers: observed.has_asked_peers,
+            votes: Arc::clone(&observed.votes),
+            findings: Vec::new(),
+        }
     }
 
-    /// Builds this cosigner's own status.
-    pub(in crate::node) fn assemble(&self, engine: &EngineStatus) -> Status {
+    /// Builds this cosigner's own status, without the derived fields.
+    fn assemble(&self, engine: &EngineStatus) -> Status {
         // A standalone signer is its own leader. Until Raft is running, a cluster's leader is
         // unknown.
         let raft = self.raft.borrow().clone();
@@ -151,9 +168,9 @@ impl StatusSource {
 
         let chains: Vec<ChainStatus> =
             self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
-        let BackupFacts { inventory, obsolete } = self.backup.borrow().clone();
+        let BackupFacts { inventory, obsolete, has_backup } = self.backup.borrow().clone();
 
-        let mut status = Status {
+        Status {
             version: VERSION.to_owned(),
             node_id: self.me.get(),
             role: role.to_owned(),
@@ -163,6 +180,7 @@ impl StatusSource {
             leader_addr: leader.and_then(|leader| self.address_of(leader)),
             ready: false,
             not_ready: Vec::new(),
+            not_ready_lines: Vec::new(),
             recovery: engine.snapshot.recovery.as_ref().map(recovery_status),
             cannot_sign: engine.snapshot.quorum_shortfall.as_ref().map(ToString::to_string),
             get_key: self.key_advice(engine),
@@ -182,13 +200,11 @@ impl StatusSource {
             pending: self.pending(),
             inventory,
             backup_obsolete: obsolete,
+            has_backup,
             removed: self.is_removed(),
             overview: Vec::new(),
             findings: Vec::new(),
-        };
-
-        assess(&mut status);
-        status
+        }
     }
 
     pub(in crate::node) fn address_of(&self, member: MemberId) -> Option<String> {
@@ -330,6 +346,7 @@ impl StatusSource {
         ChainStatus {
             holders: holders.iter().map(|member| member.get()).collect(),
             able: Vec::new(),
+            stopped: None,
             coordinator: coordinator.map(MemberId::get),
             state_failed: stopped,
             settings: facts.settings.clone(),
@@ -423,6 +440,8 @@ fn recovery_status(recovery: &RecoverySnapshot) -> RecoveryStatus {
 #[derive(Clone, Default)]
 pub(in crate::node) struct Observed {
     pub(in crate::node) others: BTreeMap<MemberId, Result<Status, String>>,
+    /// As in [`View`].
+    pub(in crate::node) has_asked_peers: bool,
     pub(in crate::node) votes: Arc<BTreeMap<String, Vec<Vote>>>,
     pub(in crate::node) refusals: BTreeMap<MemberId, Refusal>,
     pub(in crate::node) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,

@@ -1,9 +1,5 @@
 //! Findings about what the chain check has detected, and about gaps in its protection.
-//!
-//! The *chain check* searches a node's RPC for *foreign votes*: votes by this key that the
-//! cosigners have no record of. They suggest a second signer, and so the risk of a double sign. A
-//! *suspended* key signs nothing until an operator activates it. A *held* height blocks only that
-//! height.
+//! `node::chain_check` describes the check.
 
 use super::{Code, Finding};
 use crate::ops::status::{ChainStatus, CheckMode};
@@ -26,10 +22,11 @@ pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
         unverified(view, chain),
         blind(view, own),
         backlog(view, chain),
+        rpc_failing(view, chain),
     ];
     let unchecked =
         view.chain_statuses(chain).filter_map(|(member, status)| unchecked(member, status));
-    found.into_iter().flatten().chain(unchecked).map(|finding| finding.with_chain(chain)).collect()
+    found.into_iter().flatten().chain(unchecked).collect()
 }
 
 /// The highest height that any cosigner reports.
@@ -53,57 +50,77 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
         .map(|latest| format!(". The latest such vote is in block {latest}"))
         .unwrap_or_default();
     let text = format!(
-        "chain {chain}: the key is suspended{place}, because block {height} contains a vote by \
+        "the key is suspended{place}, because block {height} contains a vote by \
          this key that the cosigners have no record of{latest}"
     );
 
     let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
-    Some(Finding::warning(Code::KeySuspended, text, remedy).problem_if(true))
+    Some(
+        Finding::warning(Code::KeySuspended, text, remedy)
+            .with_summary(
+                "the key is suspended, because of a vote that the cosigners have no record of",
+            )
+            .problem_if(true),
+    )
 }
 
 fn foreign(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.foreign_height)?;
     let text = format!(
-        "chain {chain}: block {height} contains a vote by this key that the cosigners have no \
+        "block {height} contains a vote by this key that the cosigners have no \
          record of, and the key is not suspended"
     );
     let remedy =
         format!("stop the validator's node now. Then {FIND_THE_SIGNER}. See docs/chain-check.md");
-    Some(Finding::warning(Code::ForeignVote, text, remedy).problem_if(true))
+    Some(
+        Finding::warning(Code::ForeignVote, text, remedy)
+            .with_summary("a block contains a vote that the cosigners have no record of")
+            .problem_if(true),
+    )
 }
 
 fn unexplained(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.unexplained_height)?;
     let text = format!(
-        "chain {chain}: block {height} contains a vote by this key, and too few cosigners have \
+        "block {height} contains a vote by this key, and too few cosigners have \
          answered whether they signed it"
     );
     let remedy = "stop any other signer that uses this key before you start or reconnect the \
                   missing cosigners. Signing continues if the vote is theirs, and the key is \
                   suspended if it is not";
-    Some(Finding::warning(Code::VoteUnexplained, text, remedy).problem_if(true))
+    Some(
+        Finding::warning(Code::VoteUnexplained, text, remedy)
+            .with_summary("too few cosigners have answered whether they signed a vote")
+            .problem_if(true),
+    )
 }
 
 fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.unconfirmed_height)?;
     let text = format!(
-        "chain {chain}: the cosigners cannot confirm that they signed the vote in block {height}, \
+        "the cosigners cannot confirm that they signed the vote in block {height}, \
          and are signing only above it"
     );
     let remedy = "this is expected after several cosigners have restarted, or while one runs an \
                   earlier release. Otherwise make sure that no other signer uses this key";
-    Some(Finding::warning(Code::VoteUnconfirmed, text, remedy))
+    Some(
+        Finding::warning(Code::VoteUnconfirmed, text, remedy)
+            .with_summary("the cosigners cannot confirm that they signed a vote"),
+    )
 }
 
 fn unverified(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.unverified_height)?;
     let text = format!(
-        "chain {chain}: block {height} lists a vote from this validator that no cosigner signed. \
+        "block {height} lists a vote from this validator that no cosigner signed. \
          It has no signature that can be verified, so the key is not suspended"
     );
     let remedy = "make sure that no other signer uses this key. If there is none, check `rpc` and \
                   `vote_encoding` in cosigner.toml";
-    Some(Finding::warning(Code::VoteUnverified, text, remedy))
+    Some(
+        Finding::warning(Code::VoteUnverified, text, remedy)
+            .with_summary("a block lists a vote that no cosigner signed"),
+    )
 }
 
 /// Reports that another signer would currently go unnoticed.
@@ -143,26 +160,30 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
             format!("{judges} of the required {} cosigners can judge a vote", own.threshold);
         (
             reason,
-            "make sure that no other signer uses this key, then start or upgrade the other cosigners",
+            "make sure that no other signer uses this key, then bring the other cosigners online or upgrade them",
         )
     } else {
         let height = highest(view, chain, |status| status.chain_check.unread_height)?;
         (format!("the commit of block {height} cannot be read"), CHECK_THE_RPC)
     };
 
-    let text =
-        format!("chain {chain}: the chain check could miss another signer, because {reason}");
-    Some(Finding::warning(Code::ChainCheckBlind, text, remedy))
+    let text = format!("the chain check could miss another signer, because {reason}");
+    Some(
+        Finding::warning(Code::ChainCheckBlind, text, remedy)
+            .with_summary("the chain check could miss another signer"),
+    )
 }
 
 fn evidence(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.evidence_height)?;
-    let text = format!(
-        "chain {chain}: a block contains evidence that this key double-signed at height {height}"
-    );
+    let text = format!("a block contains evidence that this key double-signed at height {height}");
     let remedy = "stop every signer that uses this key, keep their logs and state, and check \
                   whether the validator was slashed";
-    Some(Finding::warning(Code::DoubleSignEvidence, text, remedy).problem_if(true))
+    Some(
+        Finding::warning(Code::DoubleSignEvidence, text, remedy)
+            .with_summary("a block contains evidence that the key double-signed")
+            .problem_if(true),
+    )
 }
 
 /// Reports a held height until its block has been checked or a watermark has passed it.
@@ -172,14 +193,35 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
     let is_passed = highest(view, chain, |status| Some(status.watermark?.height)) > Some(height);
 
     let text = format!(
-        "chain {chain}: height {height} is not being signed, because the RPC shows a vote by this \
+        "height {height} is not being signed, because the RPC shows a vote by this \
          key at that height that the cosigners have no record of"
     );
 
     let remedy = "make sure that no other signer is running. Signing continues at the next height. \
                   If the chain has halted, see docs/chain-halts.md";
-    (!has_block && !is_passed)
-        .then(|| Finding::warning(Code::HeightHeld, text, remedy).problem_if(true))
+    (!has_block && !is_passed).then(|| {
+        Finding::warning(Code::HeightHeld, text, remedy)
+            .with_summary("a height is not being signed, because the RPC shows an unknown vote")
+            .problem_if(true)
+    })
+}
+
+/// Reports the RPC only if it is failing for every cosigner that has `rpc` set.
+fn rpc_failing(view: &View, chain: &str) -> Option<Finding> {
+    let all = view.chain_statuses(chain).filter_map(|(_, status)| status.rpc.as_ref());
+    let failures: Vec<_> =
+        all.map(|rpc| Some((&rpc.url, rpc.silent.as_ref()?))).collect::<Option<_>>()?;
+    let (url, reason) = failures.first()?;
+
+    let text = format!(
+        "votes are not being compared with blocks, because requests to {url} are \
+         failing ({reason})"
+    );
+    let remedy = "make that RPC reachable from the cosigners, or correct `rpc` in cosigner.toml";
+    Some(
+        Finding::warning(Code::RpcSilent, text, remedy)
+            .with_summary("votes are not being compared with blocks, because the RPC is failing"),
+    )
 }
 
 fn backlog(view: &View, chain: &str) -> Option<Finding> {
@@ -187,11 +229,13 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
     let (_, status) = view.chain_statuses(chain).find(|(member, _)| *member == caller)?;
     let rpc = status.rpc.as_ref().filter(|rpc| rpc.backlog > MAX_BACKLOG_BLOCKS)?;
 
-    let text =
-        format!("chain {chain}: {} blocks have not been fetched from {} yet", rpc.backlog, rpc.url);
+    let text = format!("{} blocks have not been fetched from {} yet", rpc.backlog, rpc.url);
     let remedy = "wait if the backlog is shrinking. Otherwise set `rpc` to a closer node, or to \
                   one without a rate limit";
-    Some(Finding::warning(Code::RpcBehind, text, remedy))
+    Some(
+        Finding::warning(Code::RpcBehind, text, remedy)
+            .with_summary("many blocks have not been fetched yet"),
+    )
 }
 
 /// Reports an active key for which the check before the first signature has not succeeded.
@@ -202,7 +246,6 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     }
 
     let check = &status.chain_check;
-    let chain = &status.id;
     let reason = check.unchecked.as_ref()?;
     let is_required = status.chain_check_mode() == Some(CheckMode::Required);
 
@@ -213,10 +256,11 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
         (true, false) => return None,
     };
 
-    let text = format!("chain {chain}: cosigner {member} {effect} ({reason})");
-    let remedy = "start the RPC node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
+    let text = format!("cosigner {member} {effect} ({reason})");
+    let remedy = "make the RPC reachable from the cosigners, or correct `rpc` in cosigner.toml and run `cosigner reload`";
     Some(
         Finding::warning(Code::ChainUnchecked, text, remedy)
+            .with_summary(format!("cosigner {member} {effect}"))
             .problem_if(check.is_waiting)
             .with_member(member),
     )

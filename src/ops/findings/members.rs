@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Code, Finding};
+use super::stops::before_starting_a_cosigner;
+use super::{Code, Finding, Stop};
 use crate::ops::status::{MemberStatus, PendingAction, RefusalStatus, Status};
 use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
@@ -16,8 +17,10 @@ const MAX_CLOCK_SKEW_MS: u64 = 2_000;
 pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in own.members.iter().filter(|member| member.id != own.node_id) {
-        let found =
-            link(own, member).into_iter().chain(clock(member)).chain(misbehaves(view, member.id));
+        let found = link(view, own, member)
+            .into_iter()
+            .chain(clock(member))
+            .chain(misbehaves(view, member.id));
         findings.extend(found.map(|finding| finding.with_member(member.id)));
     }
 
@@ -120,10 +123,14 @@ pub fn refusal_status(
 }
 
 /// Reports a peer that is offline, or whose connection either side is rejecting.
-fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
+fn link(view: &View, own: &Status, member: &MemberStatus) -> Option<Finding> {
     let MemberStatus { id, address, connected, refusal, .. } = member;
     if let Some(RefusalStatus { word, text, remedy }) = refusal {
         return Some(Finding::warning(word.clone(), text, remedy));
+    }
+
+    if *connected {
+        return None;
     }
 
     let redundancy = match own.spare_cosigners() {
@@ -132,14 +139,22 @@ fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
                     signing. Until this is fixed, do not reboot another machine"
             .to_owned(),
         Some(spare) => format!(
-            ". The other cosigners are still signing, and the cluster can lose \
-                                {spare} more"
+            ". The other cosigners are still signing, and the cluster can lose {spare} more"
         ),
+    };
+    let has_left = view.statuses().any(|peer| {
+        peer.member_list_version > own.member_list_version
+            && peer.members.iter().all(|listed| listed.id != *id)
+    });
+    let remedy = if has_left {
+        "do not start it, because it has left the cluster".to_owned()
+    } else {
+        let advice = format!("start it, or check the network if it is already running{redundancy}");
+        before_starting_a_cosigner(view, &advice)
     };
 
     let text = format!("cosigner {id} at {address} is offline or unreachable");
-    let remedy = format!("start it, or check the network if it is already running{redundancy}");
-    (!connected).then(|| Finding::warning(Code::MemberAway, text, remedy))
+    Some(Finding::warning(Code::MemberAway, text, remedy))
 }
 
 /// Reports members that are online but cannot sign for a chain. For chains that this cosigner does
@@ -160,14 +175,15 @@ fn unable(view: &View, own: &Status) -> Vec<Finding> {
     let finding = |((member, chain), reason): ((u16, &String), &String)| {
         let Inability { cause, remedy } = Inability::parse(reason);
         let remedy = remedy.unwrap_or("check its log");
-        let text = format!("chain {chain}: cosigner {member} cannot sign, because {cause}");
+        let text = format!("cosigner {member} cannot sign, because {cause}");
         Finding::warning(Code::MemberUnable, text, remedy).with_chain(chain).with_member(member)
     };
-    let is_listed = |((member, _), _): &((u16, &String), &String)| {
+    let is_needed = |((member, chain), _): &((u16, &String), &String)| {
         own.members.iter().any(|listed| listed.id == *member)
+            && view.chain_statuses(chain).all(|(_, status)| status.stopped != Some(Stop::Removed))
     };
 
-    all.into_iter().filter(is_listed).map(finding).collect()
+    all.into_iter().filter(is_needed).map(finding).collect()
 }
 
 fn clock(member: &MemberStatus) -> Option<Finding> {
@@ -231,7 +247,9 @@ fn pending(status: &Status) -> impl Iterator<Item = Finding> {
             format!("cosigner {}: {text}", status.node_id),
             remedy,
         );
-        Finding { chain_id: chain_id.clone(), ..finding.with_member(status.node_id) }
+        let summary = format!("cosigner {} has an unfinished action", status.node_id);
+        let summary = chain_id.is_some().then_some(summary);
+        Finding { chain_id: chain_id.clone(), summary, ..finding.with_member(status.node_id) }
     })
 }
 

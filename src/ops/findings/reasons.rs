@@ -1,134 +1,145 @@
-//! Turns the `/readyz` reasons of all cosigners into findings.
+//! Turns the reasons why cosigners are not ready into findings.
 
 use std::collections::BTreeMap;
 
-use super::{Code, Finding};
-use crate::ops::status::ready::{NotReady, ReadinessLine};
+use super::readiness::{Reason, reasons, shortfall};
+use super::stops::{node_advice, resume_advice};
+use super::{Code, Finding, Stop};
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
 use crate::wire_text;
 
-/// A reason that every responding cosigner reports becomes one cluster-wide finding, which is
-/// usually a problem. Otherwise each cosigner that reports it gets its own warning.
-pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
-    let mut reports: BTreeMap<_, BTreeMap<u16, ReadinessLine<'_>>> = BTreeMap::new();
-    for status in view.statuses() {
-        // For chains that this cosigner serves, `member_unable` already covers these reasons.
-        let seen = own.members.iter().find(|member| member.id == status.node_id);
-        let is_covered =
-            |line: &ReadinessLine<'_>| match (NotReady::from_code(line.code), line.chain, seen) {
-                (
-                    Some(NotReady::FormerShare | NotReady::StateFailed | NotReady::CeilingReached),
-                    Some(chain),
-                    Some(seen),
-                ) => seen.unable.contains_key(&chain.id),
-                // `chain_check` reports this, with the height.
-                (Some(NotReady::KeySuspended), ..) => true,
-                (Some(NotReady::NoKey), _, Some(seen)) => !seen.unable.is_empty(),
-                _ => false,
-            };
+const TOO_FEW: &str = "too few cosigners can sign (below_threshold)";
 
-        for mut line in status.lines().into_iter().filter(|line| !is_covered(line)) {
-            let key = (NotReady::from_code(line.code), line.chain.map(|chain| &chain.id));
-            // `/readyz` names the missing cosigners only once, but this finding must stand alone.
-            if key.0 == Some(NotReady::BelowThreshold) {
-                line.explanation.clone_from(&status.cannot_sign);
+/// A reason that every responding cosigner has becomes one cluster-wide finding, which is usually a
+/// problem. Otherwise each cosigner that has it gets its own warning.
+pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
+    let mut reports: BTreeMap<_, BTreeMap<u16, (&Status, Reason<'_>)>> = BTreeMap::new();
+    for status in view.statuses() {
+        for reason in reasons(view, status) {
+            if !is_reported_elsewhere(own, status, &reason) {
+                let key = (reason.code.clone(), reason.chain);
+                reports.entry(key).or_default().insert(status.node_id, (status, reason));
             }
-            reports.entry(key).or_default().insert(status.node_id, line);
         }
     }
 
     let responding = view.statuses().count();
-    let findings = reports.values().flat_map(|lines| match lines.get(&own.node_id) {
-        Some(line) if lines.len() == responding => vec![finding(line, None)],
-        _ => lines.iter().map(|(member, line)| finding(line, Some(*member))).collect(),
+    let findings = reports.values().flat_map(|reasons| match reasons.get(&own.node_id) {
+        Some((status, reason)) if reasons.len() == responding => {
+            vec![finding(view, status, reason, None)]
+        }
+        _ => (reasons.iter())
+            .map(|(member, (status, reason))| finding(view, status, reason, Some(*member)))
+            .collect(),
     });
-    findings.collect()
+    findings.chain(below_threshold(view, own)).collect()
 }
 
-/// `reporter` is the cosigner that reports the reason, or `None` if all of them do.
-fn finding(line: &ReadinessLine<'_>, reporter: Option<u16>) -> Finding {
-    let reason = NotReady::from_code(line.code);
-    let (meaning, remedy) =
-        reason.map_or(("the cosigner is not ready", "check its log"), meaning_and_remedy);
-    // This matches any inactive key. A staged key gets its own text and remedy below.
-    let handed_over = line.chain.filter(|chain| !chain.state().is_active());
-    let is_staged =
-        reason == Some(NotReady::CeilingReached) && line.chain.is_some_and(ChainStatus::is_staged);
-    let meaning = if is_staged {
-        "the key is staged and signs nothing until `cosigner begin` activates it"
-    } else {
-        meaning
-    };
+fn is_reported_elsewhere(own: &Status, status: &Status, reason: &Reason<'_>) -> bool {
+    // `member_unable` reports what the signing engine knows of a peer.
+    let seen = own.members.iter().find(|member| member.id == status.node_id);
+    let unable = seen.map(|member| &member.unable);
+    match reason.code {
+        Code::BelowThreshold | Code::KeySuspended | Code::ShareMissing => true,
+        Code::FormerShare | Code::StateFailed | Code::CeilingReached => {
+            unable.zip(reason.chain).is_some_and(|(unable, chain)| unable.contains_key(chain))
+        }
+        Code::NoKey => unable.is_some_and(|unable| !unable.is_empty()),
+        _ => false,
+    }
+}
 
-    let remedy = match (&line.explanation, handed_over) {
+/// Reports the chains for which no cosigner reaches the threshold. If there are none, reports the
+/// cosigners that are cut off from a working cluster.
+fn below_threshold(view: &View, own: &Status) -> Vec<Finding> {
+    let reports = [own].into_iter().chain(view.statuses());
+    let Some(remedy) = reports.into_iter().find_map(|status| shortfall(view, status)) else {
+        return Vec::new();
+    };
+    let outage = Finding::warning(Code::BelowThreshold, TOO_FEW, remedy);
+
+    let chains = own.chains.iter().filter(|chain| chain.stopped != Some(Stop::Removed));
+    let is_short = |chain: &&ChainStatus| {
+        view.chain_statuses(&chain.id).all(|(_, seen)| seen.able.len() < seen.threshold.into())
+    };
+    let short: Vec<&ChainStatus> = chains.clone().filter(is_short).collect();
+
+    if short.is_empty() {
+        let cut_off = |status: &Status| {
+            let text = format!("cosigner {}: {TOO_FEW}", status.node_id);
+            let finding = Finding::warning(Code::BelowThreshold, text, shortfall(view, status)?);
+            Some(finding.with_member(status.node_id))
+        };
+        let unready = |status: &&Status| status.not_ready.contains(&Code::BelowThreshold);
+        view.statuses().filter(unready).filter_map(cut_off).collect()
+    } else if short.len() == chains.count() {
+        vec![outage.problem_if(true)]
+    } else {
+        let on_chain = |chain: &ChainStatus| {
+            outage.clone().problem_if(chain.stopped.is_none()).with_chain(&chain.id)
+        };
+        short.into_iter().map(on_chain).collect()
+    }
+}
+
+/// `reporter` is the cosigner that has the reason, or `None` if all of them do.
+fn finding(view: &View, status: &Status, reason: &Reason<'_>, reporter: Option<u16>) -> Finding {
+    let chain = reason.chain.and_then(|id| status.chain(id));
+    let remedy = match (&reason.explanation, &reason.code, chain) {
         // Every cosigner reports a mismatch, even if only one cosigner's node sent the request.
-        (Some(explanation), _) => wire_text::without_observer(explanation).to_owned(),
-        (None, Some(_)) if is_staged => {
-            "stop the old signer permanently, then run `cosigner begin` with its final state on \
-             one cosigner and `cosigner approve` on the others"
-                .to_owned()
+        (Some(explanation), ..) => wire_text::without_observer(explanation).to_owned(),
+        (_, Code::NoValidator, _) => {
+            node_advice(view, status.running_chains().map(|chain| chain.id.as_str()))
         }
-        (None, Some(ChainStatus { id, .. })) if reason == Some(NotReady::CeilingReached) => {
-            format!(
-                "the key was handed over, so run `cosigner chain remove --chain-id {id}`. To take \
-                 the key back instead, first stop the other signer permanently. Then run `cosigner \
-                 begin --chain-id {id} --state-height H` on each cosigner, where H is a height \
-                 that the chain has not reached yet"
-            )
+        (_, Code::StateFailed, _) => {
+            "repair the disk or free up space, then restart the cosigner".to_owned()
         }
-        (None, _) => remedy.to_owned(),
+        (_, Code::CeilingReached, Some(chain)) if chain.state().is_active() => format!(
+            "run `cosigner chain pause --chain-id {}` to pause all cosigners. Or, {}",
+            chain.id,
+            resume_advice(&chain.id, chain.rpc.is_some(), ", and approve it on another cosigner")
+        ),
+        _ => "check the log".to_owned(),
     };
 
     let member = reporter.map(|member| format!("cosigner {member}: ")).unwrap_or_default();
-    let chain = line.chain.filter(|_| line.explanation.is_none());
-    let chain = chain.map(|chain| format!("chain {}: ", chain.id)).unwrap_or_default();
-    let text = format!("{member}{chain}{meaning} ({})", line.heading());
+    let text = format!("{member}{} ({})", meaning(&reason.code, chain), reason.heading());
+    let code = match &reason.code {
+        Code::Other(_) => Code::NotReady,
+        known => known.clone(),
+    };
 
     // These two are only warnings: `below_threshold` reports the problem behind `no_quorum`, and a
     // mismatch at a single node is reported by every cosigner.
-    let is_mild = matches!(reason, Some(NotReady::NoQuorum | NotReady::ValidatorMismatch));
-    let code = reason.map_or(Code::NotReady, NotReady::code);
-    let finding = Finding::warning(code, text, remedy)
-        .problem_if(reporter.is_none() && !is_mild && !is_staged);
-    Finding { member: reporter, chain_id: line.chain.map(|chain| chain.id.clone()), ..finding }
+    let is_mild = matches!(code, Code::NoQuorum | Code::ValidatorMismatch);
+    let finding = Finding::warning(code, text, remedy).problem_if(reporter.is_none() && !is_mild);
+    let finding = Finding { member: reporter, ..finding };
+    match reason.chain {
+        Some(chain) => finding.with_chain(chain),
+        None => finding,
+    }
 }
 
-/// Returns the meaning of a reason, and the remedy to use if its `/readyz` line has none.
-const fn meaning_and_remedy(reason: NotReady) -> (&'static str, &'static str) {
-    match reason {
-        NotReady::NoQuorum => (
-            "no leader is known",
-            "wait a few seconds. If no leader is elected, check the logs of all cosigners",
-        ),
-        NotReady::BelowThreshold => (
-            "too few cosigners can sign",
-            "start the cosigners that are \
-            offline",
-        ),
-        NotReady::KeyUnavailable => ("a key cannot be used", "check the log"),
-        NotReady::StateFailed => (
-            "a watermark could not be written, so the cosigner has stopped signing for this chain",
-            "repair the disk or free up space, then restart the cosigner",
-        ),
-        NotReady::StateFenced => {
-            ("signing is blocked until state recovery completes", "check the log")
+fn meaning(code: &Code, chain: Option<&ChainStatus>) -> &'static str {
+    match code {
+        Code::NoQuorum => "no leader is known",
+        Code::KeyUnavailable => "the key cannot be used",
+        Code::StateFailed => {
+            "a watermark could not be written, so the cosigner has stopped signing"
         }
-        NotReady::CeilingReached => (
-            "the ceiling has been reached, and nothing above it is signed",
-            "this is expected while the chain is paused or migrating. Run `cosigner chain resume` \
-             only if no other signer has taken over or has been set up to take over",
-        ),
-        NotReady::NoValidator => {
-            ("no node is reachable", "start the node, or check the network connection to it")
-        }
-        NotReady::ValidatorMismatch => {
-            ("a node's request does not match the configuration", "check the log")
-        }
-        NotReady::NoKey => ("there is no key to sign with yet", "check the log"),
-        NotReady::KeySuspended => ("a key is suspended", "see `cosigner resume --help`"),
-        NotReady::FormerShare => {
-            ("a key share cannot be used for signing", "run `cosigner reshare` on another cosigner")
-        }
+        Code::StateFenced => "signing is blocked until state recovery completes",
+        Code::CeilingReached => match chain {
+            Some(chain) if chain.is_staged() => "the key is staged, but active on other cosigners",
+            Some(chain) if chain.state().is_active() => {
+                "signing is paused, but not on the other cosigners"
+            }
+            _ => "the key was handed over, but is active on other cosigners",
+        },
+        Code::NoValidator => "no node is reachable",
+        Code::ValidatorMismatch => "a node's request does not match the configuration",
+        Code::NoKey => "there is no key to sign with yet",
+        Code::FormerShare => "the key share cannot be used for signing",
+        _ => "the cosigner is not ready",
     }
 }

@@ -1,10 +1,11 @@
 //! Checks that each finding appears exactly while its condition holds.
 
+mod whole;
+
 use serde_json::{Value, json};
 
 use super::*;
 use crate::history::Vote;
-use crate::ops::NotReady;
 use crate::ops::status::{MemberStatus, RpcStatus, Status};
 use crate::ops::view::tests::{status, view, vote};
 use crate::types::{CertificatePin, MemberId, Refusal, UnixMillis};
@@ -30,6 +31,10 @@ fn healthy() -> Vec<Status> {
         status
     };
     (1..=3).map(member).collect()
+}
+
+fn readyz(status: &Status) -> String {
+    status.not_ready_lines.iter().map(|line| format!("{}\n", line.text)).collect()
 }
 
 fn render_findings(view: &View) -> Vec<String> {
@@ -89,12 +94,12 @@ fn healthy_cluster_has_no_findings_and_reports_its_redundancy() {
 }
 
 #[test]
-fn every_not_ready_reason_has_a_code_and_a_finding() {
+fn every_not_ready_reason_has_a_line_and_a_finding() {
     type Change = fn(&mut Status);
     fn fence() -> Value {
         json!({ "needed": 2, "answered": [2], "missing": [{ "id": 3 }], "failed": false })
     }
-    let table: [(Change, &str); NotReady::ALL.len()] = [
+    let table: [(Change, &str); Code::REASONS.len()] = [
         (
             |status| (status.leader_id, status.cannot_sign) = (None, Some("why".into())),
             "no_quorum: why\nbelow_threshold\n",
@@ -124,26 +129,27 @@ fn every_not_ready_reason_has_a_code_and_a_finding() {
         ),
         (
             |status| (status.chains, status.get_key) = (vec![], Some("get one".into())),
-            "no_key: get one\n",
+            "no_key: get one\nshare_missing: chains c and d: it is not serving this chain\n",
         ),
         (|status| status.chains[0].unable = Some("renew".into()), "former_share: chain c: renew\n"),
         (|status| status.chains[0].suspended_height = Some(7), "key_suspended\n"),
+        (
+            |status| drop(status.chains.pop()),
+            "share_missing: chain d: it is not serving this chain\n",
+        ),
     ];
 
-    for ((change, expected), reason) in table.into_iter().zip(NotReady::ALL) {
+    for ((change, expected), reason) in table.into_iter().zip(Code::REASONS) {
         let mut all = healthy();
         change(&mut all[0]);
         let view = view(all, vec![]);
         let own = view.own().unwrap();
-        assert_eq!((own.ready, own.why_not_ready().as_str()), (false, expected));
+        assert_eq!((own.ready, readyz(own).as_str()), (false, expected));
         assert_eq!(own.not_ready.len(), expected.lines().count());
-        assert_eq!(own.not_ready[0], reason.code());
-        assert!(
-            view.findings
-                .iter()
-                .any(|finding| finding.code == reason.code() && finding.is_not_ready_reason_for(1)),
-            "{reason:?}"
-        );
+        assert_eq!(own.not_ready[0], reason);
+        // The peers report a missing share, as `member_unable`.
+        let is_found = view.findings.iter().any(|finding| finding.code == reason);
+        assert!(is_found || reason == Code::ShareMissing, "{reason}");
     }
 }
 
@@ -179,7 +185,7 @@ fn connection_that_cannot_be_handed_over_is_a_warning_about_its_holder() {
 fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
     assert_one_finding(
         |all| all[1].chains[1].state_failed = true,
-        &["Warning state_failed: cosigner 2: chain d: a watermark"],
+        &["Warning state_failed: chain d: cosigner 2: a watermark"],
     );
 
     let handed_over = |all: &mut Vec<Status>| {
@@ -187,7 +193,10 @@ fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
     };
     assert_one_finding(
         handed_over,
-        &["Problem ceiling_reached: chain d: ", "`cosigner begin --chain-id d --state-height H`"],
+        &[
+            "Warning ceiling_reached: chain d: the key was handed over",
+            "`cosigner begin --chain-id d --state-height H`",
+        ],
     );
 
     let mismatch = |all: &mut Vec<Status>| {
@@ -278,7 +287,7 @@ fn cosigner_refused_by_all_peers_is_told_only_to_rotate_its_certificate() {
     own.members[2].refusal = refusal(3, Refusal::FormerThere);
     let view = view(vec![own], vec![]);
 
-    let output = view.own().unwrap().why_not_ready() + &render_findings(&view).concat();
+    let output = readyz(view.own().unwrap()) + &render_findings(&view).concat();
     assert!(
         output.contains("certificate renew")
             && !output.contains("trust-disk")
@@ -339,7 +348,7 @@ fn chain_without_a_node_is_reported_even_if_another_has_one() {
     );
     assert_one_finding(
         |all| unreachable(&mut all[2]),
-        &["Warning validator_away: cosigner 3: chain d"],
+        &["Warning validator_away: chain d: cosigner 3"],
     );
     let none =
         |all: &mut Vec<Status>| all.iter_mut().for_each(|status| status.validators.truncate(1));
@@ -349,11 +358,18 @@ fn chain_without_a_node_is_reported_even_if_another_has_one() {
 #[test]
 fn missed_denied_and_stopped_votes_are_reported() {
     let check = |votes, parts: &[&str]| assert_findings(|_| {}, votes, &[parts]);
-    let gap = vec![vote(1, "signed"), vote(2, "never_asked"), vote(3, "signed")];
+    let with_gaps = |heights: i64, gaps: i64| -> Vec<Vote> {
+        let verdict =
+            |height| if height % 2 == 0 && height <= 2 * gaps { "absent" } else { "signed" };
+        (1..=heights).map(|height| vote(height, verdict(height))).collect()
+    };
     check(
-        gap,
-        &["Warning votes_missed", "1 of the last 3 votes", "`cosigner explain 2 --chain-id c`"],
+        with_gaps(100, 6),
+        &["Warning votes_missed", "6 of the last 100 votes", "`cosigner explain 12 --chain-id c`"],
     );
+    for occasional in [with_gaps(100, 5), with_gaps(5, 2), with_gaps(2, 1)] {
+        assert_findings(|_| {}, occasional, &[]);
+    }
     check(vec![vote(1, "signed"), vote(2, "no_quorum")], &["Problem votes_missed"]);
 
     let old = || Vote { at: Some(1), ..vote(1, "signed") };
@@ -389,7 +405,7 @@ fn signed_votes_absent_from_the_latest_blocks_are_a_problem() {
         let verdicts = [first, "absent", "absent", "signed", "signed"];
         (1..).zip(verdicts).map(|(height, verdict)| vote(height, verdict)).collect()
     };
-    assert_findings(compared, votes("signed"), &[&["Warning votes_missed"]]);
+    assert_findings(compared, votes("signed"), &[]);
     assert_findings(compared, votes("absent"), &[&["Problem votes_missed"]]);
 }
 

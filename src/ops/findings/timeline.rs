@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tracing::{error, info, warn};
 
-use super::{Code, Finding, Level};
+use super::readiness::shortfall;
+use super::{Code, Finding, FindingGroup, Level, group};
+use crate::code::join;
 use crate::history::Vote;
 use crate::ops::status::Status;
 use crate::ops::view::View;
@@ -23,8 +25,10 @@ type FindingKey = (Code, Option<String>, Option<u16>);
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     open: BTreeMap<FindingKey, OpenFinding>,
+    /// The findings as the log shows them: merged, and without symptoms.
+    logged: BTreeMap<FindingKey, LogTimer>,
     /// Set while too few cosigners can sign.
-    quorum_shortfall: Option<OpenFinding>,
+    quorum_shortfall: Option<LogTimer>,
     missed: BTreeMap<String, MissedVoteCounter>,
     /// The time of the first update, in milliseconds since the Unix epoch.
     started: Option<u64>,
@@ -35,7 +39,12 @@ struct OpenFinding {
     since: u64,
     /// The missed-vote count of the affected chains when the finding first appeared.
     missed: u64,
-    /// When the finding was last logged. Like `since`, in seconds since the Unix epoch.
+}
+
+/// When a finding appeared and when it was last logged, in seconds since the Unix epoch.
+#[derive(Clone, Copy, Debug)]
+struct LogTimer {
+    since: u64,
     logged: Option<u64>,
 }
 
@@ -71,7 +80,7 @@ impl MissedVoteCounter {
     }
 }
 
-impl OpenFinding {
+impl LogTimer {
     /// Whether the finding should be logged now. If so, records that it was logged.
     fn is_due(&mut self, now: u64, is_urgent: bool) -> bool {
         let is_due = match self.logged {
@@ -89,34 +98,51 @@ impl Timeline {
     /// Records the current findings. Logs a finding once it has persisted, and again when it ends.
     pub fn update(&mut self, view: &View) {
         let now = view.now.0 / 1000;
-        let cannot_sign = view.own().and_then(|own| own.cannot_sign.as_ref());
-        self.log_quorum_shortfall(cannot_sign, view.own().is_some_and(is_isolated), now);
+        let cannot_sign = view.own().and_then(|own| shortfall(view, own));
+        self.log_quorum_shortfall(cannot_sign.as_ref(), view.own().is_some_and(is_isolated), now);
 
         let mut resolved = std::mem::take(&mut self.open);
         for finding in &view.findings {
-            let Finding { code, chain_id: chain, member, .. } = finding;
-            let new = OpenFinding { since: now, missed: self.missed(chain.as_ref()), logged: None };
-            let open = self
-                .open
-                .entry(finding_key(finding))
-                .or_insert(resolved.remove(&finding_key(finding)).unwrap_or(new));
+            let missed = self.missed(finding.chain_id.as_ref());
+            let open = resolved.remove(&finding_key(finding));
+            let open = open.unwrap_or(OpenFinding { since: now, missed });
+            self.open.entry(finding_key(finding)).or_insert(open);
+        }
 
-            let is_already_logged = cannot_sign.is_some_and(|reason| *reason == finding.remedy);
-            let is_urgent = finding.level == Level::Problem;
-            if is_already_logged || !open.is_due(now, is_urgent) {
+        // A merged finding has no chain in its key, so it is not logged again for each new chain.
+        let mut ended = std::mem::take(&mut self.logged);
+        for FindingGroup { cause, symptoms, .. } in group(&view.findings) {
+            let key = finding_key(&cause);
+            let timer = ended.remove(&key).unwrap_or(LogTimer { since: now, logged: None });
+            let is_urgent = cause.level == Level::Problem;
+            let is_already_logged = cannot_sign.as_ref() == Some(&cause.remedy);
+            if is_already_logged || !self.logged.entry(key).or_insert(timer).is_due(now, is_urgent)
+            {
                 continue;
             }
 
+            let Finding { code, chain_id: chain, member, .. } = &cause;
+            let codes: BTreeSet<_> = symptoms.iter().map(|symptom| &symptom.code).collect();
+            let symptoms = (!codes.is_empty()).then(|| join(&Vec::from_iter(codes), ","));
             if is_urgent {
-                error!(finding = code.to_string(), chain, member, "{finding}");
+                error!(finding = code.to_string(), chain, member, symptoms, "{cause}");
             } else {
-                warn!(finding = code.to_string(), chain, member, "{finding}");
+                warn!(finding = code.to_string(), chain, member, symptoms, "{cause}");
             }
         }
 
-        for ((code, chain, member), _) in
-            resolved.into_iter().filter(|(_, open)| open.logged.is_some())
+        for ((code, chain, member), timer) in
+            ended.into_iter().filter(|(_, timer)| timer.logged.is_some())
         {
+            // It may only have been merged with others, or become a symptom.
+            let is_same = |(known, known_chain, known_member): &FindingKey| {
+                (known, *known_member) == (&code, member)
+                    && (chain.is_none() || *known_chain == chain)
+            };
+            if self.open.keys().any(is_same) {
+                self.logged.insert((code, chain, member), timer);
+                continue;
+            }
             info!(finding = code.to_string(), chain, member, "this finding is over");
         }
 
@@ -150,7 +176,7 @@ impl Timeline {
             return;
         };
 
-        let new = OpenFinding { since: now, missed: 0, logged: None };
+        let new = LogTimer { since: now, logged: None };
         if self.quorum_shortfall.get_or_insert(new).is_due(now, true) {
             error!("nothing can be signed: {reason}");
             if is_isolated {

@@ -8,10 +8,9 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 
 use super::{Labels, Metric, Row, Sample, Value};
 use crate::history::InBlock;
-use crate::ops::NotReady;
 use crate::ops::log_queue::lost_log_lines;
 use crate::ops::request_stats::{ChainStats, KindStats};
-use crate::ops::status::{ChainStatus, Finding, Level, MemberStatus, ValidatorStatus};
+use crate::ops::status::{ChainStatus, Code, Finding, Level, MemberStatus, ValidatorStatus};
 use crate::signing::Misbehaviour;
 use crate::types::ChainId;
 
@@ -19,7 +18,7 @@ const CHAIN: Labels = &["chain_id"];
 
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
-pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
+pub(super) static TABLE: LazyLock<[Metric; 48]> = LazyLock::new(|| {
     [
         metric(
             "cosigner_build_info",
@@ -181,6 +180,14 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "cosigner_ceiling_height",
             "Height above which nothing is signed. Absent if no ceiling is set",
             |chain| chain.ceiling,
+        ),
+        metric(
+            "cosigner_chain_state",
+            Gauge,
+            &["chain_id", "state"],
+            "1 for the chain's current state in the cluster: active, paused, staged, handed_over, \
+             suspended or removed",
+            chain_states,
         ),
         chain_gauge(
             "cosigner_nonces_ready",
@@ -423,10 +430,9 @@ fn peers(sample: &Sample) -> impl Iterator<Item = &MemberStatus> {
 
 fn ready_states(sample: &Sample) -> Vec<Row> {
     let status = &sample.status;
-    let reason =
-        |reason: NotReady| row([reason.code()], flag(status.not_ready.contains(&reason.code())));
+    let reason = |code: Code| row([&code], flag(status.not_ready.contains(&code)));
     let ready = row(["ready"], flag(status.ready));
-    std::iter::once(ready).chain(NotReady::ALL.map(reason)).collect()
+    std::iter::once(ready).chain(Code::REASONS.map(reason)).collect()
 }
 
 /// Returns the series for each chain and request kind. `values` supplies each series' last label
@@ -559,6 +565,14 @@ fn faults(sample: &Sample) -> Vec<Row> {
     kinds
         .map(|(id, kind)| row([&id.to_string(), kind.name()], Value::Count(count(id, kind))))
         .collect()
+}
+
+fn chain_states(sample: &Sample) -> Vec<Row> {
+    let to_row = |chain: &ChainStatus| {
+        let state = chain.stopped.as_ref().map_or("active".to_owned(), ToString::to_string);
+        row([&chain.id, &state], Value::Number(1))
+    };
+    sample.status.chains.iter().map(to_row).collect()
 }
 
 fn key_faults(sample: &Sample) -> Vec<Row> {

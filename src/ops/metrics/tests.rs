@@ -24,6 +24,8 @@ fn status(chain: &str, validator: &str) -> Status {
         leader_addr: None,
         ready: false,
         not_ready: vec!["no_validator".into()],
+        not_ready_lines: Vec::new(),
+        has_backup: None,
         recovery: None,
         cannot_sign: None,
         get_key: None,
@@ -53,6 +55,7 @@ fn status(chain: &str, validator: &str) -> Status {
             compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
             key_state: None,
+            stopped: None,
             ceiling: None,
             last_signed: Some(LastSigned {
                 height: 7,

@@ -4,16 +4,9 @@
 // that chain's votes change. Strings may come from peers and nodes, so they are always inserted as
 // text nodes, never as markup.
 
-const HEADLINES = {
-  well: "All is well",
-  warning: "Signing, with warnings",
-  problem: "Votes are not being signed",
-};
-// Maps an `explain` verdict to its CSS class in the vote strip. Any other verdict is a missed vote.
+// Maps an `explain` verdict to its CSS class in the vote strip. A missed vote has its own class.
 const KINDS = {
-  signed: "signed", late: "late", asked_late: "late", nil: "nil", denied: "denied",
-  forgotten: "unknown", not_reached: "unknown", not_in_set: "unknown", behind: "late",
-  other_signer: "unknown", unconfirmed: "unknown",
+  signed: "signed", late: "late", asked_late: "late", behind: "late", nil: "nil", denied: "denied",
 };
 const NAMES = {
   missed: "missed", denied: "denied", late: "late", nil: "nil",
@@ -59,6 +52,8 @@ function show(element, ...children) {
     else if (node.nodeType === Node.TEXT_NODE) {
       if (now.data !== node.data) now.data = node.data;
     } else {
+      // The reader decides whether a `details` element is open.
+      if (now.open) node.setAttribute("open", "");
       for (const { name } of [...now.attributes]) if (!node.hasAttribute(name)) now.removeAttribute(name);
       for (const { name, value } of node.attributes) {
         if (now.getAttribute(name) !== value) now.setAttribute(name, value);
@@ -120,8 +115,10 @@ function summary({ own, all }, margin) {
   if (!own) return "";
   if (all.length === 1) return "This is a standalone signer.";
   const connected = `${all.filter((member) => member.connected).length} of ${all.length} cosigners are connected`;
+  const recovering = all.filter((member) => member.proven === false).length;
+  const present = recovering ? `${connected}, and ${recovering} of them cannot sign yet` : connected;
   const needed = Math.max(...own.chains.map((chain) => chain.threshold));
-  return own.chains.length ? `${connected}. The threshold is ${needed}${margin ? ` (${margin})` : ""}.` : `${connected}.`;
+  return own.chains.length ? `${present}. The threshold is ${needed}${margin ? ` (${margin})` : ""}.` : `${present}.`;
 }
 
 // Describes the route of a signing request from each node to the leader.
@@ -237,19 +234,28 @@ function showCluster(message) {
   byId("who").textContent = view.own
     ? `cosigner ${view.own.version}${view.all.length > 1 ? ` · member ${message.me} of ${view.all.length}` : ""}`
     : "cosigner";
-  show(byId("headline"), HEADLINES[message.level]);
+  show(byId("headline"), message.headline);
   show(byId("summary"), summary(view, message.margin));
-  showFindings(message.concerns.map(({ level, text, remedy, since, missed_votes: missed }) =>
-    html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy),
-      html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`))));
+  showFindings(message.concerns.map(finding));
   show(byId("way"), describeRoute(view));
   show(byId("drawing"), drawing(view));
   show(byId("members"), view.all.map((member) => row(member, view)));
-  for (const status of view.own?.chains ?? []) showFacts(status, message.now);
   rows = message.overview;
+  for (const status of view.own?.chains ?? []) showFacts(status, message.now);
   showOverview();
-  updateTab(message.level, `${HEADLINES[message.level]} – cosigner ${message.me}`);
+  updateTab(message.level, `${message.headline} – cosigner ${message.me}`);
   byId("main").removeAttribute("aria-busy");
+}
+
+// A cause, with its symptoms and the chains' own texts folded under it.
+function finding({ level, text, remedy, since, missed_votes: missed, symptoms, details }) {
+  const folded = (title, items) =>
+    items.length ? html("details", {}, html("summary", {}, title), html("ul", {}, items)) : null;
+  return html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy),
+    html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`),
+    folded("Each chain", details.map((detail) => html("li", {}, sentence(detail)))),
+    folded(`${symptoms.length} consequence${symptoms.length === 1 ? "" : "s"}`, symptoms.map((symptom) =>
+      html("li", {}, html("strong", {}, sentence(symptom.text)), sentence(symptom.remedy)))));
 }
 
 function showFindings(items) {
@@ -266,8 +272,8 @@ function showOverview() {
   show(byId("rows"), rows.map((row) => html("tr", { class: row.level },
     html("td", {}, html("button", { type: "button", "aria-pressed": String(row.chain_id === selectedChain) }, row.chain_id)),
     cell(row.state, "wide"), cell(row.height ?? "–", "wide"), cell(`${row.able}, need ${row.threshold}`, "wide"),
-    cell(`${row.missed_votes} of ${row.votes}`),
-    cell(row.level === "well" ? "–" : `${row.level}: ${row.findings.join(", ")}`))));
+    cell(`${row.missed_votes} of ${row.votes}`, "count"),
+    cell(row.level === "well" ? "–" : `${row.level}: ${row.causes.join(", ")}`))));
   byId("overview").hidden = rows.length < 2;
 
   for (const { id, section } of chains.values()) {
@@ -337,16 +343,10 @@ function chainPanel(id) {
   return panel;
 }
 
-function stateInWords(state, ceiling) {
-  if (state === "handed_over") return "handed over";
-  if (state === "suspended") return "suspended";
-  return ceiling === null ? "active" : `active up to height ${ceiling}`;
-}
-
-function showFacts({ id, address, watermark, key_state: state, ceiling, threshold, members: memberCount, last_denied: denied, compared_height: compared }, now) {
+function showFacts({ id, address, watermark, key_state: state, threshold, members: memberCount, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chainPanel(id);
-  const facts = state === "staged" ? ["staged"] : [mark, stateInWords(state, ceiling)];
+  const facts = state === "staged" ? ["staged"] : [mark, rows.find((row) => row.chain_id === id).state];
   if (memberCount > 1) facts.push(`threshold ${threshold}-of-${memberCount}`);
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);
@@ -355,7 +355,7 @@ function showFacts({ id, address, watermark, key_state: state, ceiling, threshol
 }
 
 const kindOf = (vote) => {
-  const kind = KINDS[vote.verdict] ?? "missed";
+  const kind = KINDS[vote.verdict] ?? "unknown";
   return vote.missed && kind !== "denied" ? "missed" : kind;
 };
 
@@ -451,8 +451,7 @@ async function explain(panel, height) {
   let content;
   try {
     const answer = await fetch(`explain?${new URLSearchParams({ chain_id: panel.id, height })}`);
-    const isOpen = panel.story.querySelector("details")?.open;
-    content = answer.ok ? renderExplanation(await answer.json(), isOpen) : [html("p", {}, await answer.text())];
+    content = answer.ok ? renderExplanation(await answer.json()) : [html("p", {}, await answer.text())];
   } catch {
     content = [html("p", {}, "The cosigner is not responding.")];
   }
@@ -460,7 +459,7 @@ async function explain(panel, height) {
 }
 
 // Like `cosigner explain`: the verdict, then each cosigner's events.
-function renderExplanation({ height, text, members: parts }, isOpen) {
+function renderExplanation({ height, text, members: parts }) {
   const lines = parts.flatMap(({ member, events, unreachable }) => unreachable
     ? [{ at: Infinity, time: "", text: `no response: ${unreachable}` }]
     : events.map((event) => ({
@@ -469,7 +468,7 @@ function renderExplanation({ height, text, members: parts }, isOpen) {
   lines.sort((one, other) => one.at - other.at);
   return [
     html("p", {}, html("strong", {}, `Height ${height}: `), withCodeSpans(text)),
-    html("details", isOpen ? { open: "" } : {}, html("summary", {}, "What each cosigner did"),
+    html("details", {}, html("summary", {}, "What each cosigner did"),
       html("ol", {}, lines.map(({ time, text: line }) => html("li", {}, html("time", {}, time), line)))),
   ];
 }

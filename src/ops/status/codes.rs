@@ -4,7 +4,7 @@ use crate::code::code_enum;
 
 code_enum! {
     /// What a finding is about, or why a cosigner is not ready. Findings of equal severity are
-    /// listed in this order.
+    /// listed in this order, and a cause comes before everything that it can explain.
     pub enum Code {
         NotAlive,
         Removed,
@@ -30,6 +30,7 @@ code_enum! {
         KeyUnavailable,
         NoKey,
         FormerShare,
+        ShareMissing,
         MemberUnable,
         WatermarkAhead,
         BelowThreshold,
@@ -54,18 +55,61 @@ code_enum! {
         VoteUnverified,
         VoteUnconfirmed,
 
-        VotesStopped,
-        VotesMissed,
-
         // Maintenance.
         DiskSpace,
         ClockDiffers,
         SettingsDiffer,
         ActionPending,
-        Placement,
         CeilingReached,
         KeyStaged,
         BackupObsolete,
+        Placement,
+
+        // Symptoms of almost anything above.
+        VotesStopped,
+        VotesMissed,
+    }
+}
+
+impl Code {
+    /// The codes that `/readyz` can report, in its order.
+    pub const REASONS: [Self; 12] = [
+        Self::NoQuorum,
+        Self::BelowThreshold,
+        Self::KeyUnavailable,
+        Self::StateFailed,
+        Self::StateFenced,
+        Self::CeilingReached,
+        Self::NoValidator,
+        Self::ValidatorMismatch,
+        Self::NoKey,
+        Self::FormerShare,
+        Self::KeySuspended,
+        Self::ShareMissing,
+    ];
+
+    /// Whether this says that a peer is offline or cannot be connected to.
+    pub const fn is_connection_issue(&self) -> bool {
+        matches!(self, Self::MemberAway | Self::LinkRefused | Self::WrongAddress)
+    }
+}
+
+code_enum! {
+    /// Why the cluster deliberately does not sign for a chain. If cosigners differ, the last applies.
+    pub enum Stop {
+        /// The chain has reached its ceiling.
+        Paused,
+        Staged,
+        HandedOver,
+        Suspended,
+        /// Too few cosigners serve the chain, and the key is inactive on those that do.
+        Removed,
+    }
+}
+
+impl Stop {
+    pub fn in_words(&self) -> String {
+        self.to_string().replace('_', " ")
     }
 }
 

@@ -1,11 +1,34 @@
 //! Constructors and helpers for [`Finding`].
 
-use super::ready::NotReady;
+use std::fmt;
+
 use super::{Code, Finding, Level};
 use crate::types::printable;
 
 /// Limits the text and remedy of a finding, because parts of them come from peers.
 const MAX_TEXT_BYTES: usize = 1000;
+
+/// A list with more chains is cut short.
+const MAX_NAMED_CHAINS: usize = 3;
+
+/// Names chains as in "chain a", "chains a and b" or "20 chains (a, b, c and 17 more)".
+pub fn name_chains(chains: &[&str]) -> String {
+    match (chains.split_at_checked(MAX_NAMED_CHAINS), chains) {
+        (Some((named, rest @ [_, ..])), _) => {
+            format!("{} chains ({} and {} more)", chains.len(), named.join(", "), rest.len())
+        }
+        (_, [others @ .., last]) if !others.is_empty() => {
+            format!("chains {} and {last}", others.join(", "))
+        }
+        _ => format!("chain {}", chains.concat()),
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.text, self.remedy)
+    }
+}
 
 impl Finding {
     pub(in crate::ops) fn warning(
@@ -20,6 +43,8 @@ impl Finding {
             level: Level::Warning,
             chain_id: None,
             member: None,
+            summary: None,
+            caused_by: None,
             text,
             remedy,
             since: 0,
@@ -35,19 +60,17 @@ impl Finding {
         Self { member: Some(member), ..self }
     }
 
+    /// Names the chain at the start of the text. The text so far becomes the summary, unless there
+    /// is one.
     pub(in crate::ops) fn with_chain(self, chain: &str) -> Self {
-        Self { chain_id: Some(chain.to_owned()), ..self }
+        let chain_text = printable(&format!("chain {chain}: {}", self.text), MAX_TEXT_BYTES);
+        let summary = self.summary.or(Some(self.text));
+        Self { chain_id: Some(chain.to_owned()), text: chain_text, summary, ..self }
     }
 
-    /// Whether this finding is a reason why `member` is not ready.
-    pub fn is_not_ready_reason_for(&self, member: u16) -> bool {
-        NotReady::from_code(&self.code).is_some()
-            && self.member.is_none_or(|affected| affected == member)
-    }
-
-    /// Whether this finding says that a peer is offline or cannot be connected to.
-    pub fn is_connection_issue(&self) -> bool {
-        matches!(self.code, Code::MemberAway | Code::LinkRefused | Code::WrongAddress)
+    /// Sets the summary of a text that differs between chains.
+    pub(in crate::ops) fn with_summary(self, summary: impl AsRef<str>) -> Self {
+        Self { summary: Some(printable(summary.as_ref(), MAX_TEXT_BYTES)), ..self }
     }
 
     /// Describes how long the finding has lasted and how many votes were missed meanwhile. `now` is

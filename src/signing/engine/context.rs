@@ -20,6 +20,7 @@ use crate::signing::distance::RoundTrips;
 use crate::signing::placement::ChainRoute;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
+use crate::watermark::KeyState;
 use crate::watermark::{Mark, Record, Transition};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
@@ -33,13 +34,21 @@ const STALE_WHOLE_KEY_REASON: &str = "it still uses the whole key, which has sin
     whole key's file. Then restore the cosigner.toml, cluster.toml and keys/ that contain the \
     share, or replace the cosigner (see docs/membership.md)";
 
-const HANDED_OVER_ONLY_HERE: &str = "it has the chain marked as another signer's, but other \
-    cosigners do not: if you are handing the chain over, stop those cosigners too. If the other \
-    signer is permanently stopped, run `cosigner approve` on the affected cosigner, or \
-    `cosigner begin --state-height H` with a height that the chain has not reached";
-
-const SUSPENDED_ONLY_HERE: &str = "its key is suspended while other cosigners are active: make \
-    sure that no other signer uses the key, then run `cosigner resume`";
+/// Status text for a key that is inactive on this cosigner, but active on others.
+fn inactive_only_here(chain: &ChainId, state: KeyState) -> String {
+    if matches!(state, KeyState::Suspended(_)) {
+        return format!(
+            "its key is suspended while other cosigners are active: make sure that no other signer \
+             uses the key, then run `cosigner resume --chain-id {chain}`"
+        );
+    }
+    format!(
+        "its key is {state} while other cosigners are active: if you are handing the chain over, \
+         stop those cosigners too. If the other signer is permanently stopped, run `cosigner \
+         approve --chain-id {chain}` on the affected cosigner, or `cosigner begin --chain-id \
+         {chain} --state-height H` with a height that the chain has not reached"
+    )
+}
 
 /// One cosigner's state, as every part of its engine sees it.
 pub(crate) struct Context {
@@ -358,11 +367,17 @@ impl Context {
     /// Whether the key is inactive here, while it is active on a peer with a proven disk. A key
     /// that is inactive on all cosigners is not a fault.
     fn is_inactive_only_here(&self, chain: &ChainId) -> bool {
-        let is_inactive =
-            self.participant.record(chain).is_some_and(|record| !record.state().is_active());
         let is_signing =
             |peer: &Peer| peer.status.state_current && peer.status.active_chains.contains(chain);
-        is_inactive && self.peers.values().any(is_signing)
+        self.is_inactive(chain) && self.peers.values().any(is_signing)
+    }
+
+    fn is_inactive_everywhere(&self, chain: &ChainId) -> bool {
+        self.is_inactive(chain) && !self.is_inactive_only_here(chain)
+    }
+
+    fn is_inactive(&self, chain: &ChainId) -> bool {
+        self.participant.record(chain).is_some_and(|record| !record.state().is_active())
     }
 
     /// Why this cosigner cannot sign for a chain that it serves, with any coordinator, and the
@@ -375,13 +390,12 @@ impl Context {
         }
 
         let is_retired = self.participant.is_key_retired(chain);
-        let is_suspended = self.participant.record(chain).and_then(Record::suspended_at).is_some();
         let reason = if is_retired && self.is_whole(chain) {
             STALE_WHOLE_KEY_REASON
         } else if is_retired || self.coordinator.has_stale_shares(chain) {
             STALE_SHARE_REASON
         } else if self.is_inactive_only_here(chain) {
-            if is_suspended { SUSPENDED_ONLY_HERE } else { HANDED_OVER_ONLY_HERE }
+            return Some(inactive_only_here(chain, self.participant.record(chain)?.state()));
         } else {
             return None;
         };
@@ -465,12 +479,16 @@ impl Context {
         let unable = key.into_iter().flat_map(|key| {
             unable.clone().filter_map(|&member| Some((member, self.inability(&key.chain, member)?)))
         });
-        let unable: BTreeMap<MemberId, String> = unable.collect();
+        let mut unable: BTreeMap<MemberId, String> = unable.collect();
 
         let is_unserved = |member: &MemberId| {
             let peer = self.peers.get(member).zip(key);
             peer.is_some_and(|(peer, key)| peer.status.unserved.contains(&key.chain))
         };
+        // Peers need not serve a chain that nobody signs for. They may have removed it.
+        if key.is_some_and(|key| self.is_inactive_everywhere(&key.chain)) {
+            unable.retain(|member, _| !is_unserved(member));
+        }
         // The chain is being added or removed, which is not a fault.
         if absent.is_empty() && unproven.is_empty() && unable.keys().all(is_unserved) {
             return None;

@@ -173,6 +173,5 @@ fn wait_replicated(cluster: &Cluster) {
 }
 
 fn has_reached_ceiling(status: &Value) -> bool {
-    let reasons = status["not_ready"].as_array().cloned().unwrap_or_default();
-    reasons.iter().any(|reason| reason == "ceiling_reached")
+    status["findings"].as_array().unwrap().iter().any(|found| found["word"] == "ceiling_reached")
 }

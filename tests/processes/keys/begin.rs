@@ -175,9 +175,9 @@ fn cosigner_with_a_staged_key_restarts_while_a_peer_is_offline() {
 #[test]
 fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     let mut migration = Migration::new(ClusterSpec::new(2, 3));
-    let finding = wait_finding(&migration.cluster, 3, "ceiling_reached");
+    let finding = wait_finding(&migration.cluster, 3, "key_staged");
     assert!(
-        finding.contains("the key is staged") && finding.contains("run `cosigner begin`"),
+        finding.contains("the key is staged") && finding.contains("`cosigner begin --chain-id"),
         "{finding}"
     );
 
@@ -319,7 +319,7 @@ fn repairing_a_rolled_back_disk_does_not_activate_a_staged_key() {
     run_ok(cluster.home(1), &["begin", "--state-height", &LAST_HEIGHT.to_string()], "");
     // The command returns at the approval, and after `state raise` the cosigner is already
     // connected.
-    let is_lifted = || !cluster.get(1, "/readyz").unwrap().body.contains("ceiling_reached");
+    let is_lifted = || cluster.status(1)["chains"][0]["key_state"] == "active";
     wait::until(TIMEOUT, || cluster.log(1), is_lifted);
     migration.assert_active();
 }
@@ -525,10 +525,7 @@ fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
     assert!(run_ok(cluster.home(3), &["state", "show"], "").contains("handed over"));
 
     // Cosigner 3 does not count towards the threshold, and does not deny what its peers sign.
-    assert!(
-        wait_finding(&cluster, 1, "member_unable")
-            .contains("has the chain marked as another signer's")
-    );
+    assert!(wait_finding(&cluster, 1, "member_unable").contains("its key is handed over"));
     let (code, output) = run(cluster.home(1), &["drain"], "");
     assert!(code != 0 && output.contains("Cosigner 3 cannot sign"), "{output}");
 

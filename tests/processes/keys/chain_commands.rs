@@ -327,7 +327,7 @@ fn a_suspended_or_staged_key_is_not_exported() {
 
     let mut staged = Cluster::new(ClusterSpec::file(1).state_later());
     staged.start(1);
-    wait_finding(&staged, 1, "ceiling_reached");
+    wait_finding(&staged, 1, "key_staged");
     assert_exit(&staged, 1, &["chain", "export"], 3, "the key is staged");
 }
 

@@ -254,7 +254,7 @@ fn cutover_at_a_ceiling_lets_only_one_signer_sign_each_height() {
     let mut new = Cluster::new(spec.shared_node(&old.mock_node.address()));
     new.start_all();
     old.assert_refuses(Kind::Proposal, 5_002, BLOCK);
-    assert_eq!(old.cluster.status(1)["not_ready"][0], "ceiling_reached");
+    assert_eq!(old.cluster.status(1)["findings"][0]["word"], "ceiling_reached");
     old.cluster.terminate(1);
     old.assert_refuses(Kind::Precommit, 5_001, OTHER_BLOCK);
     old.assert_signs(Kind::Proposal, 5_002, BLOCK);

@@ -17,7 +17,9 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::page;
+use crate::support::cluster::has_no_stopped_key;
 use crate::support::process::{Process, tail};
+use crate::support::staged::awaits_activation;
 use crate::support::wait::TIMEOUT;
 use crate::support::{cluster, http, ports, secret, wait};
 
@@ -249,9 +251,9 @@ impl Machines {
     /// Waits until a cosigner is ready to sign.
     #[track_caller]
     pub fn wait_ready(&self, machine: &str) {
-        let answer = || http::get(self.ops[machine], "/readyz");
-        let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
-        wait::until(TIMEOUT, log, || answer().is_ok_and(|answer| answer.status == 200));
+        self.wait_status(machine, |status| {
+            Some(status["ready"] == true && has_no_stopped_key(status))
+        });
     }
 
     /// Waits until a cosigner has restarted with `chain`, and is ready.
@@ -266,17 +268,7 @@ impl Machines {
     /// Waits until a cosigner has a staged key, has finished state recovery and reaches the
     /// threshold.
     pub fn wait_for_begin(&self, machine: &str) {
-        let readyz = || http::get(self.ops[machine], "/readyz").map(|answer| answer.body);
-        let is_staged = |body: String| {
-            (body.contains("ceiling_reached") || body.contains("the key is staged"))
-                && !body.contains("state_fenced")
-                && !body.contains("below_threshold")
-        };
-        wait::until(
-            TIMEOUT,
-            || tail(&self.path(machine, "log"), 30),
-            || readyz().is_ok_and(is_staged),
-        );
+        self.wait_status(machine, |status| Some(awaits_activation(status)));
     }
 
     /// Waits until `/readyz` reports no reason other than `no_key`.

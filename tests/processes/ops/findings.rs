@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::cli::{output_of, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
-use crate::support::findings::{get, wait_finding};
+use crate::support::findings::{command_in, get, wait_finding};
 use crate::support::holders::{admit, reload, reshare, without_reload};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::staged::wait_recovered;
@@ -26,15 +26,6 @@ struct Scenario {
     cluster: Cluster,
     mock_node: MockNode,
     height: i64,
-}
-
-/// Finds the first `cosigner` command in `text` that starts with `words`, and returns its
-/// arguments.
-fn command_in(text: &str, words: &str) -> Vec<String> {
-    let mut commands =
-        text.split(['`', '\n']).filter_map(|part| part.trim().strip_prefix("cosigner "));
-    let found = commands.find(|arguments| arguments.starts_with(words));
-    found.unwrap_or_else(|| panic!("no {words} in {text}")).split(' ').map(str::to_owned).collect()
 }
 
 impl Scenario {

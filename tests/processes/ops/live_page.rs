@@ -108,7 +108,7 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     );
     browser.screenshot("light");
 
-    (72..=80).for_each(|height| vote(&mut mock_node, height));
+    (76..=80).for_each(|height| vote(&mut mock_node, height));
     browser.wait_shown(&["votes were missed", "Run cosigner explain", "of 80 votes signed"]);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
 
@@ -171,15 +171,15 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     cluster.start_all();
 
     for (number, node) in (1..).zip(&mut nodes) {
-        // The node of the seventh chain skips a height.
-        let heights = (1..=8).filter(|height| number != 7 || *height != 3);
+        // The node of the seventh chain skips three heights.
+        let heights = (1..=8).filter(|height| number != 7 || !(3..=5).contains(height));
         heights.for_each(|height| signs(node, height));
     }
 
     let mut browser = Browser::start();
     browser.emulate_screen(1100, false);
     browser.open(&format!("http://{}/", cluster.ops(1)));
-    browser.wait_shown(&["Chains", "warning: votes_missed", "1 of 8"]);
+    browser.wait_shown(&["Chains", "warning: votes_missed", "3 of 8"]);
     let names =
         browser.eval("[...document.querySelectorAll('#rows button')].map((it) => it.textContent)");
     assert_eq!(names.as_array().unwrap().len(), 20);
@@ -188,7 +188,7 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     let shown =
         "[...document.querySelectorAll('.chain:not([hidden]) h2')].map((it) => it.textContent)";
     browser.eval("document.querySelectorAll('#rows button')[1].click()");
-    browser.wait_shown(&["7 of 8 votes signed"]);
+    browser.wait_shown(&["5 of 8 votes signed"]);
     assert_eq!(browser.eval(shown), json!(["chain-07"]));
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
     browser.screenshot("twenty-chains");
@@ -196,5 +196,25 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     browser.emulate_screen(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
     browser.screenshot("twenty-chains-phone");
+
+    // In an outage, the cause comes first, and its consequences stay open across updates.
+    cluster.kill(3);
+    cluster.kill(2);
+    cluster.reboot(2);
+    cluster.start(2);
+    browser.wait_shown(&[
+        "Votes are not being signed",
+        "1 of them cannot sign yet",
+        "consequences",
+    ]);
+    let first =
+        "document.querySelector('#concerns strong').textContent.startsWith('Cosigner 3 at')";
+    wait::until(TIMEOUT, || "the cause to come first".into(), || browser.eval(first) == true);
+    browser.eval("document.querySelector('#concerns summary').click()");
+    let updated = browser.eval("lastUpdateTime");
+    wait::until(TIMEOUT, || "an update".into(), || browser.eval("lastUpdateTime") != updated);
+    browser.wait_shown(&["Too few cosigners can sign"]);
+    assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
+    browser.screenshot("twenty-chains-outage");
     assert_eq!(browser.requests_and_complaints().1, [""; 0]);
 }

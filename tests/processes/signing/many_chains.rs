@@ -436,11 +436,7 @@ fn chain_removed_before_its_first_start_is_handed_over_when_added_back() {
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
 
     for id in cluster.ids() {
-        let readiness =
-            || cluster.get(id, "/readyz").map(|response| response.body).unwrap_or_default();
-        wait::until(VOTE_TIMEOUT, readiness, || {
-            readiness().lines().next() == Some("ceiling_reached")
-        });
+        wait_handed_over(&cluster, id);
     }
     let reason = refused(&mut removed_chain_node, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
     assert!(reason.contains("handed over to another signer"), "{reason}");
@@ -474,12 +470,7 @@ fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() 
         fs::write(settings_path(&cluster, id), text).unwrap();
         cluster.start(id);
         // Another signer may have used the key while nobody served the chain.
-        let is_handed_over = || {
-            cluster
-                .get(id, "/readyz")
-                .is_some_and(|response| response.body.trim() == "ceiling_reached")
-        };
-        wait::until(VOTE_TIMEOUT, || cluster.log(id), is_handed_over);
+        wait_handed_over(&cluster, id);
     }
 
     background.stop_and_check();
@@ -495,4 +486,14 @@ fn chain_is_removed_and_added_back_one_cosigner_at_a_time_while_another_signs() 
     let reason = refused(&mut removed_chain_node, &NodeRequest::new(Kind::Prevote, 12, BLOCK));
     assert!(reason.contains("height regression"), "the watermark must be kept: {reason}");
     sign(&mut removed_chain_node, 21);
+}
+
+/// Waits until a cosigner is ready, and has a key that is handed over.
+fn wait_handed_over(cluster: &Cluster, id: usize) {
+    let is_handed_over = |status: serde_json::Value| {
+        let mut chains = status["chains"].as_array().unwrap().iter();
+        status["ready"] == true && chains.any(|chain| chain["key_state"] == "handed_over")
+    };
+    let holds = || cluster.try_status(id).is_some_and(is_handed_over);
+    wait::until(VOTE_TIMEOUT, || cluster.log(id), holds);
 }

@@ -13,7 +13,8 @@ use crate::types::{ChainId, Height, name_members};
 /// Pause signing for a chain, now or after a given height
 ///
 /// Sets the same ceiling (max height) on all running cosigners. The ceiling survives restarts until
-/// `cosigner resume` removes it. Once the ceiling is reached, /readyz reports `ceiling_reached`.
+/// `cosigner resume` removes it. Once the ceiling is reached, `cosigner status` shows the chain as
+/// paused, with the finding `ceiling_reached`. The cosigners stay ready.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

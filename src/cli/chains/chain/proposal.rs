@@ -163,8 +163,8 @@ pub(super) fn check_quorum(holders: &HolderReports) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed(format!(
-        "{} not responding, and this command needs approvals from {} cosigners. Nothing was \
-         changed",
+        "{} not responding, recovering or on an earlier release, and this command needs \
+         approvals from {} cosigners. Nothing was changed",
         members_and_verb(&holders.unreachable(), "is", "are"),
         holders.threshold
     )))

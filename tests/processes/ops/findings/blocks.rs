@@ -116,7 +116,7 @@ fn validator_outside_the_active_set_is_reported_without_missed_votes() {
 fn hanging_rpc_endpoint_is_reported_and_delays_no_vote() {
     let (mut scenario, chain) = start_with_rpc();
     chain.lock().unwrap().hangs = true;
-    assert!(wait_finding(&scenario.cluster, 1, "rpc_silent").contains("start that node"));
+    assert!(wait_finding(&scenario.cluster, 1, "rpc_silent").contains("make that RPC reachable"));
 
     // The mock node sends no pings, so its connection may have been closed in the meantime.
     scenario.sign_next();

@@ -1,5 +1,5 @@
 ---
-# /readyz is of no use here. It also answers 503 for a paused chain, for staged keys, and without a key or a node.
+# /readyz also answers 503 without a key or a node, which is normal while a cluster is being set up.
 - name: Wait until the cosigner is ready
   ansible.builtin.command: "{{ cosigner_as_user }} status --json --home {{ cosigner_home }}"
   register: cosigner_status

@@ -1,0 +1,102 @@
+//! Decides which finding explains which, and puts the causes first.
+
+use std::cmp::Reverse;
+
+use super::{Code, Finding, Level};
+
+/// Limits the number of findings, regardless of what peers report.
+const MAX_FINDINGS: usize = 1000;
+
+/// Returns the causes, most severe first, and then their symptoms. A cause becomes as severe as the
+/// worst finding that it explains.
+pub(super) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
+    findings.sort_by_key(|finding| (Reverse(finding.level), finding.code.clone()));
+    findings.truncate(MAX_FINDINGS);
+    findings.sort_by(|one, other| one.code.cmp(&other.code));
+
+    // A cause comes before its symptoms in this order, so no finding can explain itself.
+    let mut linked: Vec<Linked> = Vec::new();
+    for (position, symptom) in findings.iter().enumerate() {
+        let causes = findings.iter().zip(&linked).filter(|(cause, _)| explains(cause, symptom));
+        let mut roots: Vec<usize> = causes.flat_map(|(_, cause)| cause.roots.clone()).collect();
+        roots.sort_unstable();
+        roots.dedup();
+
+        for root in &roots {
+            if let Some(root) = linked.get_mut(*root) {
+                root.level = root.level.max(symptom.level);
+            }
+        }
+        let is_symptom = !roots.is_empty();
+        let roots = if is_symptom { roots } else { vec![position] };
+        linked.push(Linked { position, is_symptom, level: symptom.level, roots });
+    }
+
+    let mut all: Vec<(Linked, Finding)> = linked.into_iter().zip(findings).collect();
+    all.sort_by_key(|(linked, _)| (linked.is_symptom, Reverse(linked.level)));
+    let order: Vec<usize> = all.iter().map(|(linked, _)| linked.position).collect();
+
+    let finish = |(linked, finding): (Linked, Finding)| {
+        let first_root = order.iter().position(|position| linked.roots.contains(position));
+        Finding {
+            level: linked.level,
+            caused_by: first_root.filter(|_| linked.is_symptom),
+            ..finding
+        }
+    };
+    all.into_iter().map(finish).collect()
+}
+
+struct Linked {
+    position: usize,
+    is_symptom: bool,
+    level: Level,
+    /// The positions of the causes that nothing else explains. A cause lists itself.
+    roots: Vec<usize>,
+}
+
+fn explains(cause: &Finding, symptom: &Finding) -> bool {
+    let is_other_chain = cause.chain_id.is_some()
+        && symptom.chain_id.is_some()
+        && cause.chain_id != symptom.chain_id;
+    if is_other_chain {
+        return false;
+    }
+
+    let is_same_member = cause.member == symptom.member;
+    let is_unreachable = cause.code.is_connection_issue() || cause.code == Code::MembersApart;
+    match symptom.code {
+        Code::ForeignVote | Code::KeySuspended | Code::NotInSet => {
+            cause.code == Code::DoubleSignEvidence
+        }
+        Code::EarlierList => cause.code == Code::HomeObsolete && is_same_member,
+        Code::StateFenced => {
+            let is_outdated = matches!(cause.code, Code::HomeObsolete | Code::EarlierList);
+            is_unreachable || (is_outdated && is_same_member)
+        }
+        // Joining and leaving members have no share for a while.
+        Code::NoKey | Code::FormerShare | Code::MemberUnable => match cause.code {
+            Code::ChangeWaits => true,
+            Code::HomeObsolete | Code::StateFailed => is_same_member,
+            _ => false,
+        },
+        Code::BelowThreshold => is_unreachable || disables_a_cosigner(&cause.code),
+        Code::NoQuorum => is_unreachable || cause.code == Code::BelowThreshold,
+        Code::ChainUnchecked => cause.code == Code::RpcSilent,
+        Code::ChainCheckBlind => {
+            matches!(cause.code, Code::RpcSilent | Code::RpcBehind | Code::BelowThreshold)
+        }
+        Code::VotesStopped | Code::VotesMissed => stops_votes(cause),
+        _ => false,
+    }
+}
+
+const fn disables_a_cosigner(code: &Code) -> bool {
+    matches!(code, Code::StateFailed | Code::StateFenced | Code::FormerShare | Code::MemberUnable)
+}
+
+/// A mismatch is only a warning, because another node of the chain may be voting.
+fn stops_votes(cause: &Finding) -> bool {
+    let is_problem = cause.level == Level::Problem && cause.code != Code::VotesMissed;
+    is_problem || cause.code == Code::ValidatorMismatch
+}

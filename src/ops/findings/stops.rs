@@ -1,0 +1,216 @@
+//! Chains that the cluster deliberately does not sign for, and advice that is safe around them.
+
+use std::collections::BTreeSet;
+
+use super::votes::is_recent;
+use super::{Code, Finding, Stop};
+use crate::ops::status::finding::name_chains;
+use crate::ops::status::{ChainStatus, DenialCode, Status};
+use crate::ops::view::View;
+use crate::watermark::KeyState;
+
+/// What the cosigners that responded know about one chain.
+pub(super) struct ChainReports<'v> {
+    /// The cosigners that serve the chain. A recovering cosigner's state may be stale, so it counts
+    /// only if there is no other.
+    servers: Vec<(u16, &'v ChainStatus)>,
+    /// How many holders are known not to serve the chain.
+    unserved: usize,
+    /// The highest height that the chain is known to have reached.
+    height: Option<i64>,
+}
+
+impl<'v> ChainReports<'v> {
+    pub(super) fn new(view: &'v View, id: &'v str) -> Self {
+        let current = || view.statuses().filter(|status| status.recovery.is_none());
+        let mut servers: Vec<_> =
+            current().filter_map(|status| Some((status.node_id, status.chain(id)?))).collect();
+        if servers.is_empty() {
+            servers.extend(view.chain_statuses(id));
+        }
+
+        let heights = servers.iter().flat_map(|(_, chain)| {
+            let denied = chain.last_denied.as_ref();
+            let denied = denied.filter(|denied| denied.reason == DenialCode::CeilingReached);
+            let signed = chain.watermark.map(|mark| mark.height);
+            [signed, chain.compared_height, denied.map(|denied| denied.height)]
+        });
+        let mut reports = Self { height: heights.flatten().max(), servers, unserved: 0 };
+
+        let lacks_chain = |status: &&Status| status.chain(id).is_none();
+        let unserved = current().filter(lacks_chain).filter(|it| reports.is_holder(it.node_id));
+        reports.unserved = unserved.count();
+        reports
+    }
+
+    pub(super) fn is_holder(&self, member: u16) -> bool {
+        self.servers.iter().any(|(_, chain)| chain.holders.contains(&member))
+    }
+
+    /// Why one cosigner does not sign, whatever its peers do.
+    pub(super) fn local_stop(&self, chain: &ChainStatus) -> Option<Stop> {
+        match chain.state() {
+            KeyState::Active => None,
+            KeyState::ActiveUpTo(last) => (self.height >= Some(last.get())).then_some(Stop::Paused),
+            KeyState::Staged => Some(Stop::Staged),
+            KeyState::LeftOut | KeyState::HandedOver => Some(Stop::HandedOver),
+            KeyState::Suspended(_) => Some(Stop::Suspended),
+        }
+    }
+
+    fn local_stops(&self) -> impl Iterator<Item = Stop> {
+        self.servers.iter().filter_map(|(_, chain)| self.local_stop(chain))
+    }
+
+    /// Whether the holders still reach the threshold without `count` of them.
+    fn can_sign_without(&self, count: usize) -> bool {
+        let mut chains = self.servers.iter().map(|(_, chain)| chain);
+        chains.any(|chain| chain.holders.len().saturating_sub(count) >= chain.threshold.into())
+    }
+
+    /// Whether enough holders serve the chain, or may. Otherwise it is being added or removed.
+    pub(super) fn is_served(&self) -> bool {
+        self.unserved == 0 || self.can_sign_without(self.unserved)
+    }
+
+    /// Whether the holders that have not stopped, including the offline ones, could sign.
+    fn others_could_sign(&self) -> bool {
+        self.can_sign_without(self.unserved + self.local_stops().count())
+    }
+
+    /// Why the cluster does not sign. `None` if the others can do without those that have stopped.
+    pub(super) fn stop(&self) -> Option<Stop> {
+        let stop = self.local_stops().max()?;
+        if !self.is_served() && self.servers.iter().all(|(_, chain)| !chain.state().is_active()) {
+            return Some(Stop::Removed);
+        }
+
+        let is_unanimous = self.local_stops().count() == self.servers.len();
+        (is_unanimous || !self.others_could_sign()).then_some(stop)
+    }
+}
+
+/// The chains that any cosigner serves.
+pub(super) fn all_chains(view: &View) -> BTreeSet<&str> {
+    view.statuses().flat_map(|status| &status.chains).map(|chain| chain.id.as_str()).collect()
+}
+
+pub(super) fn findings(view: &View) -> Vec<Finding> {
+    let of_chain = |id| {
+        let found: Vec<Finding> = match view.chain_statuses(id).next() {
+            Some((_, ChainStatus { stopped: Some(Stop::Removed), .. })) => {
+                view.chain_statuses(id).map(|(member, _)| leftover(id, member)).collect()
+            }
+            Some((_, chain)) => stopped(view, chain).into_iter().collect(),
+            None => Vec::new(),
+        };
+        found.into_iter().map(move |finding| finding.with_chain(id))
+    };
+    all_chains(view).into_iter().flat_map(of_chain).collect()
+}
+
+/// A cosigner has a chain that the others lack, for example after a restore.
+fn leftover(chain: &str, member: u16) -> Finding {
+    let text = format!("cosigner {member} has this chain in its settings, but the others do not");
+    let remedy = format!(
+        "if the chain was removed, run `cosigner chain remove --chain-id {chain}` on cosigner \
+         {member}. If you are adding it, continue on the other cosigners"
+    );
+    Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member)
+}
+
+/// The chain check reports a suspension, with its height.
+fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
+    let id = &chain.id;
+    let all = || view.chain_statuses(id).map(|(_, chain)| chain);
+    let approval = match view.members.len() {
+        1 => String::new(),
+        _ => format!(", and `cosigner approve --chain-id {id}` on the other cosigners"),
+    };
+    let has_rpc = all().all(|chain| chain.rpc.is_some());
+
+    Some(match chain.stopped.as_ref()? {
+        Stop::Staged => Finding::warning(
+            Code::KeyStaged,
+            "the key is staged and signs nothing until `cosigner begin` activates it",
+            format!(
+                "stop the old signer permanently, and copy its final state to FILE. Then run \
+                 `cosigner begin --chain-id {id} --state-file FILE`{approval}"
+            ),
+        ),
+        Stop::Paused => {
+            let ceiling = all().filter_map(|chain| chain.ceiling).min()?;
+            let text = format!("signing is paused at height {ceiling} (ceiling_reached)");
+            Finding::warning(Code::CeilingReached, text, resume_advice(id, has_rpc, &approval))
+                .with_summary("signing is paused (ceiling_reached)")
+        }
+        Stop::HandedOver => {
+            let text = "the key was handed over to another signer (ceiling_reached)";
+            let (state, note) = if has_rpc {
+                ("--from-chain", "")
+            } else {
+                ("--state-height H", ", where H is a height that the chain has not reached yet")
+            };
+            let remedy = format!(
+                "to sign here again, permanently stop any other signer of the key. Then run \
+                 `cosigner begin --chain-id {id} {state}` on each cosigner{note}. If the key has \
+                 moved for good, run `cosigner chain remove --chain-id {id}`"
+            );
+            // A node that is still sending requests has no other signer.
+            let mut denials = all().filter_map(|chain| chain.last_denied.as_ref());
+            let is_needed = denials.any(|denied| is_recent(view, denied.at));
+            Finding::warning(Code::CeilingReached, text, remedy).problem_if(is_needed)
+        }
+        Stop::Suspended | Stop::Removed | Stop::Other(_) => return None,
+    })
+}
+
+pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> String {
+    if has_rpc {
+        return format!(
+            "to resume, first stop every other signer of the key. Then run `cosigner resume \
+             --chain-id {chain}`{approval}"
+        );
+    }
+    format!(
+        "to resume, make sure that no other signer has used the key since the pause, or is set up \
+         to. Then run `cosigner resume --chain-id {chain} --no-other-signer`{approval}"
+    )
+}
+
+/// Whether the chain check suspects another signer.
+fn is_contested(chain: &ChainStatus) -> bool {
+    let check = &chain.chain_check;
+    check.foreign_height.or(check.evidence_height).or(check.unexplained_height).is_some()
+}
+
+/// Puts a precondition before advice to start a cosigner, if that cosigner could then sign while
+/// another signer has a key. An offline cosigner may have missed a pause, handover or suspension.
+pub(super) fn before_starting_a_cosigner(view: &View, advice: &str) -> String {
+    let is_at_risk = |id: &&str| {
+        let reports = ChainReports::new(view, id);
+        let is_stopped = matches!(reports.stop(), Some(stop) if stop != Stop::Staged);
+        (is_stopped && reports.others_could_sign())
+            || view.chain_statuses(id).any(|(_, chain)| is_contested(chain))
+    };
+    with_precondition(all_chains(view).into_iter().filter(is_at_risk), advice)
+}
+
+/// The advice for the unreachable nodes of `chains`.
+pub(super) fn node_advice<'c>(view: &View, chains: impl Iterator<Item = &'c str>) -> String {
+    const ADVICE: &str = "if the node is running, check the network connection to it. Otherwise \
+                          make sure that its priv_validator_laddr is set, so that it cannot sign \
+                          with a key file, and start it";
+    let is_at_risk = |id: &&str| view.chain_statuses(id).any(|(_, chain)| is_contested(chain));
+    with_precondition(chains.filter(is_at_risk), ADVICE)
+}
+
+fn with_precondition<'c>(chains: impl Iterator<Item = &'c str>, advice: &str) -> String {
+    match chains.collect::<Vec<_>>().as_slice() {
+        [] => advice.to_owned(),
+        chains => format!(
+            "FIRST make sure that no other signer is using the key of {}. Only then: {advice}",
+            name_chains(chains)
+        ),
+    }
+}

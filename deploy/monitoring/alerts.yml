@@ -6,6 +6,16 @@
 groups:
   - name: cosigner
     rules:
+      # Chains that nobody expects to sign: paused, staged, or removed from the cosigners that are up.
+      - record: cosigner:chain_idle
+        expr: |
+          max by (job, chain_id) (cosigner_chain_state{state=~"paused|staged|removed"})
+            unless on (job, chain_id) cosigner_chain_state{state="active"}
+          or
+          max by (job, chain_id) (max_over_time(cosigner_validators_connected[1d]))
+            unless on (job, chain_id) cosigner_validators_connected
+            and on (job) cosigner_ready
+
       # The range keeps the last value when all cosigners are down.
       - alert: CosignerVotesStopped
         expr: |
@@ -16,6 +26,7 @@ groups:
               cosigner_validators_connected * 0 + on (job, instance) group_left cosigner_start_timestamp_seconds
             )
           ) > 60
+          unless on (job, chain_id) cosigner:chain_idle
         for: 1m
         labels:
           severity: critical
@@ -29,11 +40,14 @@ groups:
       # comparison covers chains without `rpc`.
       - alert: CosignerVotesMissed
         expr: |
-          sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit="absent"}[5m]))
-            > sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit=~"commit|nil"}[5m]))
-          or
-          sum by (job, chain_id) (increase(cosigner_missed_precommits_total[5m]))
-            > sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="precommit", result="signed"}[5m]))
+          (
+            sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit="absent"}[5m]))
+              > sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit=~"commit|nil"}[5m]))
+            or
+            sum by (job, chain_id) (increase(cosigner_missed_precommits_total[5m]))
+              > sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="precommit", result="signed"}[5m]))
+          )
+          unless on (job, chain_id) cosigner:chain_idle
         for: 10m
         labels:
           severity: critical
@@ -45,6 +59,7 @@ groups:
         expr: |
           sum by (job, chain_id) (increase(cosigner_missed_precommits_total[15m]))
             > 0.05 * sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="precommit", result="signed"}[15m]))
+          unless on (job, chain_id) cosigner:chain_idle
         for: 20m
         labels:
           severity: warning
@@ -117,7 +132,9 @@ groups:
           runbook: docs/alerts.md#cosignerlinkdown
 
       - alert: CosignerValidatorAway
-        expr: max by (job, chain_id, addr) (cosigner_validator_connected) == 0
+        expr: |
+          max by (job, chain_id, addr) (cosigner_validator_connected) == 0
+          unless on (job, chain_id) cosigner:chain_idle
         for: 5m
         labels:
           severity: warning
@@ -126,12 +143,13 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervalidatoraway
 
-      # A few denials are normal after a restart, or when several nodes use one key.
+      # A few denials are normal after a restart, or when several nodes use one key. A pause causes many.
       - alert: CosignerRequestsDenied
         expr: |
-          sum by (job, chain_id, reason) (increase(cosigner_sign_denied_total[30m]))
+          sum by (job, chain_id, reason) (increase(cosigner_sign_denied_total{reason!="ceiling_reached"}[30m]))
             > on (job, chain_id) group_left
           0.05 * sum by (job, chain_id) (increase(cosigner_sign_requests_total[30m]))
+          unless on (job, chain_id) cosigner:chain_idle
         for: 10m
         labels:
           severity: warning
@@ -144,6 +162,7 @@ groups:
         expr: |
           sum by (job, chain_id) (increase(cosigner_nil_votes_total{kind="prevote"}[30m]))
             > 0.2 * sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="prevote", result="signed"}[30m]))
+          unless on (job, chain_id) cosigner:chain_idle
         for: 10m
         labels:
           severity: warning
@@ -157,6 +176,7 @@ groups:
           histogram_quantile(0.99, sum by (job, chain_id, le) (
             rate(cosigner_sign_duration_seconds_bucket{phase="total"}[10m])
           )) > 0.5
+          unless on (job, chain_id) cosigner:chain_idle
         for: 10m
         labels:
           severity: warning
@@ -182,7 +202,7 @@ groups:
       - alert: CosignerFinding
         expr: |
           max by (job, finding, chain_id, peer) (
-            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence|chain_check_blind|vote_unexplained|vote_unconfirmed"}
+            cosigner_finding{finding!~"votes_.*|key_staged|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence|chain_check_blind|vote_unexplained|vote_unconfirmed"}
               unless on (job, finding) label_replace(cosigner_ready_state, "finding", "$1", "state", "(.*)")
           )
         for: 5m

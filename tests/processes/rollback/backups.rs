@@ -9,9 +9,12 @@ use std::path::PathBuf;
 
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use crate::support::findings::command_in;
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::script::changes_all;
 use crate::support::second_chain::SecondChain;
+use crate::support::second_chain::add_chains;
 use crate::support::secret;
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -127,9 +130,63 @@ fn reshare_or_new_chain_makes_a_backup_obsolete_and_restore_names_the_fix() {
         text.contains("chain second-1 was added") && text.contains("propose --replace"),
         "{text}"
     );
+
+    // The cosigner can sign for the first chain, but it is never ready.
+    cluster.start(2);
+    let lacks_share = || {
+        let Some(readyz) = cluster.get(2, "/readyz") else { return false };
+        assert_eq!(readyz.status, 503, "{}", readyz.body);
+        readyz.body.starts_with("share_missing: chain second-1")
+    };
+    wait::until(TIMEOUT, || cluster.log(2), lacks_share);
+    for id in cluster.ids() {
+        assert!(wait_finding(&cluster, id, "home_obsolete").contains("chain second-1 was added"));
+    }
+    assert!(!output_of(&cluster, 2, &["status"]).contains("can lose"));
+
+    // It also names the cause while its state recovery is stuck.
     cluster.kill(3);
+    cluster.kill(2);
+    cluster.reboot(2);
     cluster.start(2);
     assert!(wait_finding(&cluster, 2, "home_obsolete").contains("chain second-1 was added"));
+}
+
+#[test]
+fn cosigner_restored_from_before_a_removal_is_ready_and_one_command_removes_the_chain() {
+    let mut node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&node.address()));
+    node.verify_with(cluster.public_key());
+    let mut retired = add_chains(&cluster, &["retired-1"]).remove(0);
+    cluster.start_all();
+    signs(&mut retired, 1);
+    backup(&cluster, 2, "2.backup");
+
+    changes_all(&cluster, "chain remove --chain-id retired-1");
+    let wait_removed = |cluster: &Cluster, id| {
+        let is_done = |status: serde_json::Value| {
+            status["chains"].as_array().unwrap().len() == 1
+                && status["ready"] == true
+                && status["findings"] == serde_json::json!([])
+        };
+        let holds = || cluster.try_status(id).is_some_and(is_done);
+        wait::until(TIMEOUT, || output_of(cluster, id, &["status"]), holds);
+    };
+    cluster.ids().into_iter().for_each(|id| wait_removed(&cluster, id));
+
+    lose_machine(&mut cluster, 2);
+    let (code, text) = restore(&cluster, 2, "2.backup", &[]);
+    assert!(code == 0 && !text.contains("current"), "{text}");
+    cluster.start(2);
+    wait::until(TIMEOUT, || cluster.log(2), || cluster.status(2)["ready"] == true);
+
+    let command = command_in(&text, "chain remove");
+    for id in cluster.ids() {
+        assert_eq!(command_in(&wait_finding(&cluster, id, "settings_differ"), "chain"), command);
+    }
+    run_ok(cluster.home(2), &command.iter().map(String::as_str).collect::<Vec<_>>(), "");
+    cluster.ids().into_iter().for_each(|id| wait_removed(&cluster, id));
+    signs(&mut node, 1);
 }
 
 #[test]

@@ -18,7 +18,8 @@ use crate::watermark::list;
 ///
 /// Each cosigner comments out the chain's tables in its cosigner.toml and reloads. The cosigners
 /// reload one at a time, so other chains keep signing. Shares and watermarks are kept. Removing an
-/// exported chain needs no further approval.
+/// exported chain needs no further approval. Neither does a chain that only this cosigner still has,
+/// for example after a restore.
 ///
 /// Removing a chain does not make it safe to start another signer. To migrate a chain, run
 /// `cosigner chain export` first.
@@ -59,7 +60,12 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return Outcome::Changed.report(&remove_on_all(home, &chain)?);
     }
 
+    // No peer reports on a chain that it has removed, as when this cosigner was restored afterwards.
     let unreachable = before.unreachable();
+    if !unreachable.is_empty() && before.reports().count() == 1 {
+        confirm_own(home, &chain, ChainAction::Remove)?;
+        return Outcome::Changed.report(&remove_on_all(home, &chain)?);
+    }
     if !unreachable.is_empty() {
         return Err(Failure::failed(format!(
             "{} not responding for chain {chain}, and all cosigners must be online. Nothing was \

@@ -263,8 +263,18 @@ fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) 
     let me = node.id;
 
     match compare_with_peers(home, node, inventory) {
-        Ok(None) => format!("Cosigner {me} is restored, and the backup is current. {START}\n"),
-        Ok(Some(changes)) => format!(
+        Ok(BackupAge::Current) => {
+            format!("Cosigner {me} is restored, and the backup is current. {START}\n")
+        }
+        Ok(BackupAge::HasRemovedChains(chains)) => {
+            chains.iter().fold(format!("Cosigner {me} is restored. {START}\n"), |text, chain| {
+                format!(
+                    "{text}The other cosigners no longer serve chain {chain}. After the start, run \
+                     `cosigner chain remove --chain-id {chain}` here.\n"
+                )
+            })
+        }
+        Ok(BackupAge::Obsolete(changes)) => format!(
             "WARNING: cosigner {me} is restored, but the backup is OBSOLETE. Since it was made, \
              {changes}.\n\
              To continue, {}.\n",
@@ -278,12 +288,19 @@ fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) 
     }
 }
 
+enum BackupAge {
+    Current,
+    /// The backup works, but its settings have chains that no peer serves.
+    HasRemovedChains(Vec<ChainId>),
+    Obsolete(InventoryChanges),
+}
+
 /// Asks the peers what has changed in the cluster since the backup was made.
 fn compare_with_peers(
     home: &Home,
     node: &NodeSettings,
     inventory: &Inventory,
-) -> Result<Option<InventoryChanges>, Failure> {
+) -> Result<BackupAge, Failure> {
     let known = known_members(home)?
         .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
     let identity = match read_certificate_key(&home.certificate_key()).map_err(Failure::failed)? {
@@ -313,13 +330,25 @@ fn compare_with_peers(
         .iter()
         .any(|answer| matches!(answer, Err(Some(Refusal::FormerThere | Refusal::UnknownThere(_)))));
     match peers.iter().find_map(|peer| peer.changes_since(inventory)) {
-        Some(changes) => Ok(Some(changes)),
-        None if is_refused => {
-            Ok(Some(InventoryChanges { certificates: true, ..InventoryChanges::default() }))
-        }
+        Some(changes) => Ok(BackupAge::Obsolete(changes)),
+        None if is_refused => Ok(BackupAge::Obsolete(InventoryChanges {
+            certificates: true,
+            ..InventoryChanges::default()
+        })),
         None if peers.is_empty() => Err(Failure::failed(
             "the other cosigners are unreachable or are running an older release",
         )),
-        None => Ok(None),
+        None => {
+            let chains = home.settings(&Overrides::default())?.chains.into_iter();
+            let is_removed = |id: &ChainId| {
+                answers.iter().flatten().all(|status| status.chain(id.as_str()).is_none())
+            };
+            let removed: Vec<ChainId> = chains.map(|chain| chain.id).filter(is_removed).collect();
+            Ok(if removed.is_empty() {
+                BackupAge::Current
+            } else {
+                BackupAge::HasRemovedChains(removed)
+            })
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each *holder* (a cosigner that signs with the chain's key) decides for itself. It requires
 //! either the operators' approvals, or that the key is *handed over*: deactivated for another
-//! signer's use.
+//! signer's use. The last cosigner that has a chain needs only its own operator's command.
 
 use std::time::{Duration, Instant};
 
@@ -45,7 +45,8 @@ impl ChainActions {
         let mut results = join_all(self.peers.others().into_iter().map(ask)).await;
 
         // Remove the chain here last, because the reload ends this process.
-        results.push((self.me, self.remove_here(call).await));
+        let is_last = results.iter().all(|(_, result)| *result == Ok(Ok(())));
+        results.push((self.me, self.try_to_remove(&call.0, is_last).await));
         if self.reloader.is_restarting() && !results.iter().all(|(_, result)| *result == Ok(Ok(())))
         {
             return Err(peer_calls::stopping());
@@ -61,15 +62,23 @@ impl ChainActions {
         &self,
         RemoveHere(chain): RemoveHere,
     ) -> Result<Result<(), String>, CallError> {
-        match self.remove(&chain).await {
+        self.try_to_remove(&chain, false).await
+    }
+
+    async fn try_to_remove(
+        &self,
+        chain: &ChainId,
+        is_last: bool,
+    ) -> Result<Result<(), String>, CallError> {
+        match self.remove(chain, is_last).await {
             Err(_) if self.reloader.is_restarting() => Err(CallError::NotReady),
             result => Ok(result.map_err(|error| error.to_string())),
         }
     }
 
     /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain
-    /// needs no approvals.
-    async fn remove(&self, chain: &ChainId) -> Result<(), CallError> {
+    /// needs no approvals. Neither does a chain that no peer has any more.
+    async fn remove(&self, chain: &ChainId, is_last: bool) -> Result<(), CallError> {
         // This lock also keeps two removals from editing the file at the same time.
         let _applying = self.applying.lock().await;
         let home = self.home.clone();
@@ -84,7 +93,7 @@ impl ChainActions {
         let record = self.snapshot(chain).await?.record;
         let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
         let is_approved = self.approvals().take_removal(chain, Instant::now());
-        if !is_handed_over && !is_approved {
+        if !is_handed_over && !is_approved && !is_last {
             return Err(CallError::rejected(
                 "its key is not handed over, and the removal is not approved",
             ));

@@ -36,7 +36,7 @@ pub use new_home::{
     with_tables,
 };
 pub use read::PublicKeyText;
-pub use remove_chain::without_chain;
+pub use remove_chain::{commented_out_chains, without_chain};
 pub use settings::{
     Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,

@@ -6,15 +6,18 @@
 groups:
   - name: cosigner
     rules:
-      # Chains that nobody expects to sign: paused, staged, or removed from the cosigners that are up.
+      # Chains that nobody expects to sign. A cosigner that is not ready may have missed a resume. A chain that merely
+      # vanishes from the settings may be an accident, so it becomes idle only after 30 minutes.
       - record: cosigner:chain_idle
         expr: |
-          max by (job, chain_id) (cosigner_chain_state{state=~"paused|staged|removed"})
+          max by (job, chain_id) (
+            cosigner_chain_state{state=~"paused|staged|removed"} and on (job, instance) cosigner_ready == 1
+          )
             unless on (job, chain_id) cosigner_chain_state{state="active"}
           or
           max by (job, chain_id) (max_over_time(cosigner_validators_connected[1d]))
-            unless on (job, chain_id) cosigner_validators_connected
-            and on (job) cosigner_ready
+            unless on (job, chain_id) max_over_time(cosigner_validators_connected[30m])
+            and on (job) cosigner_ready == 1
 
       # The range keeps the last value when all cosigners are down.
       - alert: CosignerVotesStopped

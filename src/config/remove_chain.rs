@@ -29,6 +29,20 @@ pub fn without_chain(text: &str, chain: &ChainId) -> Option<Zeroizing<String>> {
         .then_some(next)
 }
 
+/// The chains whose `[[chain]]` table is commented out, as [`without_chain`] leaves it. An outdated
+/// file lacks the table altogether.
+pub fn commented_out_chains(text: &str) -> Vec<ChainId> {
+    let id_in = |line: &str| {
+        let setting: Table = line.parse().ok()?;
+        ChainId::new(setting.get("id")?.as_str()?).ok()
+    };
+    let id_of = |table: &str| {
+        let comments = table.lines().skip(1).map_while(|line| line.strip_prefix('#'));
+        comments.map(str::trim_start).filter(|line| line.starts_with("id")).find_map(id_in)
+    };
+    text.split("# [[chain]]").skip(1).filter_map(id_of).collect()
+}
+
 /// The lines of each table. A sub-table such as `[chain.key]` stays with its chain.
 fn tables(text: &str) -> Vec<Vec<&str>> {
     let mut tables = vec![Vec::new()];
@@ -74,6 +88,8 @@ mod tests {
                         # [[validator]]\n# chain_id = 'a'\n[log]\nlevel = 'a'\n";
         assert_eq!(without_a(text).unwrap(), expected);
         assert_eq!(without_a(expected).unwrap(), expected);
+        assert_eq!(commented_out_chains(text), []);
+        assert_eq!(commented_out_chains(expected), [ChainId::new("a").unwrap()]);
     }
 
     #[test]

@@ -73,10 +73,16 @@ impl InventoryChanges {
             );
         }
 
+        let import = if self.members || self.certificates || !self.reshared.is_empty() {
+            String::new()
+        } else {
+            format!(
+                "if you have the missing share files, import them on cosigner {member}. Otherwise "
+            )
+        };
         format!(
-            "empty the home directory of cosigner {member} while it is stopped, and restore a newer \
-             backup. If you \
-             have none, run `cosigner join` there and pass its join request to `cosigner propose \
+            "{import}empty the home directory of cosigner {member} while it is stopped, and restore a \
+             newer backup. If you have none, run `cosigner join` there and pass its join request to `cosigner propose \
              --replace` on another cosigner. Do not start a cosigner that has been removed or \
              replaced. See docs/backups.md"
         )

@@ -31,6 +31,8 @@ pub struct Sample {
     pub request_stats: RequestStats,
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
     pub started: UnixMillis,
+    /// The chains whose tables `cosigner chain remove` has commented out.
+    pub removed_chains: Vec<ChainId>,
     pub writes: BTreeMap<ChainId, Durations>,
     /// For each chain with `rpc`, how many blocks this cosigner has compared, by outcome.
     pub compared: BTreeMap<ChainId, BTreeMap<InBlock, u64>>,

@@ -467,7 +467,7 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     machines.run("10.0.0.11", &page::block("docs/restarts.md", "cosigner share export"));
     let restore = page::block("docs/backups.md", "cosigner restore");
     machines.run("desk", &with_passphrase(&restore.replace("cosigner-2", "cosigner-1")));
-    machines.wait_ready("desk");
+    machines.wait_reasons("desk", |codes| codes == ["share_missing"]);
     machines.stop("desk");
 
     machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
@@ -476,7 +476,7 @@ fn documented_steps_add_chains_to_a_running_cluster() {
         &page::block("docs/restarts.md", "cosigner share import").replace("21000000", "600"),
     );
     machines.start("desk");
-    machines.wait_ready("desk");
+    machines.wait_reasons("desk", |codes| codes.iter().all(|code| code == "watermark_ahead"));
 
     // Until the chain passes that height, the other two cosigners are both needed for it. Neither
     // would restart to load the next chain, and that chain would never sign.

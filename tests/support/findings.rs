@@ -22,11 +22,13 @@ pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
             status["findings"].as_array()?.iter().find(|finding| finding["word"] == code)?;
         let [text, remedy] = ["text", "remedy"].map(|field| finding[field].as_str().unwrap());
 
-        // `/readyz` lists findings only while the cosigner is ready. Otherwise it lists reason
-        // codes.
-        let readyz = (status["ready"] == true).then(|| get(cluster, id, "/readyz"));
+        // A symptom is shown without its remedy. `/readyz` lists only causes, and only while the
+        // cosigner is ready. Otherwise it lists reason codes.
+        let is_cause = finding["caused_by"].is_null();
+        let expected = if is_cause { remedy } else { text };
+        let readyz = (is_cause && status["ready"] == true).then(|| get(cluster, id, "/readyz"));
         let surfaces = [get(cluster, id, "/"), output_of(cluster, id, &["status"])];
-        let is_shown = surfaces.iter().chain(&readyz).all(|body| body.contains(remedy))
+        let is_shown = surfaces.iter().chain(&readyz).all(|body| body.contains(expected))
             && get(cluster, id, "/metrics").contains(&format!("{{finding=\"{code}\""));
         is_shown.then(|| format!("{text}: {remedy}"))
     };

@@ -83,7 +83,10 @@ fn signers(cluster: &Cluster, address: &str) -> Vec<Value> {
 
 fn cannot_sign(status: &Value) -> bool {
     let mut codes = status["not_ready"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    // A staged key leaves the cosigner ready, but its node is not dialled.
+    let is_staged = |chain: &Value| chain["stopped"] == "staged";
     codes.any(|code| CANNOT_SIGN.contains(&code))
+        || status["chains"].as_array().unwrap().iter().all(is_staged)
 }
 
 /// Whether the last failure in `status` is this request, and failed because too few cosigners

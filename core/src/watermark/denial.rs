@@ -92,7 +92,7 @@ fn above_ceiling(asked: Height, ceiling: Height) -> String {
     if ceiling == Height::FIRST {
         return format!(
             "the key is staged, suspended or was handed over to another signer, so later \
-             signatures are unknown. {ADVICE}"
+             signatures are unknown (ceiling_reached). {ADVICE}"
         );
     }
 

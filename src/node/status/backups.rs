@@ -13,7 +13,7 @@ use tokio::runtime::Builder;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use crate::config::{ChainSettings, Overrides};
+use crate::config::{ChainSettings, Overrides, commented_out_chains};
 use crate::fs::{read_text, replace_private};
 use crate::home::{Home, KnownMembers, LoadError, known_members};
 use crate::node::runtime::command_channels::command_channels;
@@ -21,7 +21,7 @@ use crate::node::status::explainer::Explainer;
 use crate::node::status::peer_status::parse_status;
 use crate::ops::{Inventory, InventoryChanges, KeyVersion, Status};
 use crate::protocol::Identity;
-use crate::types::{ClusterKey, MemberId, Refusal};
+use crate::types::{ChainId, ClusterKey, MemberId, Refusal};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,17 +82,19 @@ pub fn changes_since_backup(home: &Home) -> Option<InventoryChanges> {
     inventory_of(home).ok()?.changes_since(&backup.inventory)
 }
 
-/// What `/status` shows about a home directory and its backup.
+/// What the status and the metrics show about a home directory and its backup.
 #[derive(Clone, Default)]
-pub(in crate::node) struct BackupFacts {
+pub(in crate::node) struct HomeFacts {
     pub(in crate::node) inventory: Option<Inventory>,
     pub(in crate::node) obsolete: Option<String>,
     pub(in crate::node) has_backup: Option<bool>,
+    /// The chains that were removed from `cosigner.toml` on purpose.
+    pub(in crate::node) removed_chains: Vec<ChainId>,
 }
 
 /// Rereads the home directory whenever one of its files changes. A hung disk stalls only this task.
-pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts> {
-    let (sender, facts) = watch::channel(BackupFacts::default());
+pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<HomeFacts> {
+    let (sender, facts) = watch::channel(HomeFacts::default());
     let home = home.clone();
 
     tokio::spawn(async move {
@@ -104,10 +106,14 @@ pub(in crate::node) fn watch_backup(home: &Home) -> watch::Receiver<BackupFacts>
                 let stamps = file_stamps(&home);
                 if stamps != previous_stamps {
                     let obsolete = changes_since_backup(&home).map(|changes| changes.to_string());
-                    sender.send_replace(BackupFacts {
+                    sender.send_replace(HomeFacts {
                         inventory: inventory_of(&home).ok(),
                         obsolete,
                         has_backup: Some(BackupRecord::read(&home).is_some()),
+                        removed_chains: (home
+                            .settings_text()
+                            .map(|text| commented_out_chains(&text)))
+                        .unwrap_or_default(),
                     });
                 }
                 stamps

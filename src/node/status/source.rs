@@ -21,7 +21,7 @@ use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, with_findings};
 use crate::node::runtime::event::{EngineStatus, Event};
 use crate::node::service::ServiceView;
-use crate::node::status::backups::BackupFacts;
+use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
 use crate::ops::{
     ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus, PendingAction,
@@ -51,7 +51,7 @@ pub(in crate::node) struct StatusSource {
     pub(in crate::node) explainer: Explainer,
     /// The disk space that is available to this user in the home directory, in bytes.
     pub(in crate::node) disk_free: watch::Receiver<Option<u64>>,
-    pub(in crate::node) backup: watch::Receiver<BackupFacts>,
+    pub(in crate::node) backup: watch::Receiver<HomeFacts>,
     pub(in crate::node) keepers: Keepers,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     pub(in crate::node) peer_id: Option<String>,
@@ -76,6 +76,7 @@ impl Source for StatusSource {
             faults: engine.snapshot.faults.clone(),
             request_stats: engine.request_stats,
             started: self.started,
+            removed_chains: self.backup.borrow().removed_chains.clone(),
             writes: self.chains.iter().map(writes).collect(),
         })
     }
@@ -168,7 +169,7 @@ impl StatusSource {
 
         let chains: Vec<ChainStatus> =
             self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
-        let BackupFacts { inventory, obsolete, has_backup } = self.backup.borrow().clone();
+        let HomeFacts { inventory, obsolete, has_backup, .. } = self.backup.borrow().clone();
 
         Status {
             version: VERSION.to_owned(),

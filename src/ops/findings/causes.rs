@@ -92,7 +92,14 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
 }
 
 const fn disables_a_cosigner(code: &Code) -> bool {
-    matches!(code, Code::StateFailed | Code::StateFenced | Code::FormerShare | Code::MemberUnable)
+    matches!(
+        code,
+        Code::StateFailed
+            | Code::StateFenced
+            | Code::FormerShare
+            | Code::MemberUnable
+            | Code::WatermarkAhead
+    )
 }
 
 /// A mismatch is only a warning, because another node of the chain may be voting.

@@ -1,6 +1,6 @@
 //! Findings about a chain's nodes, and about its settings on each cosigner.
 
-use super::stops::node_advice;
+use super::stops::{is_contested, node_advice};
 use super::{Code, Finding};
 use crate::ops::status::{
     ChainStatus, MisplacedStatus, NodeState, RawRefusal, Status, ValidatorStatus,
@@ -60,9 +60,11 @@ fn unreachable_nodes(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
     let serves_chain = |node: &&ValidatorStatus| node.chain_id == chain;
     let reaches_no_node = |status: &Status| status.not_ready.contains(&Code::NoValidator);
     let unreachable = |prefix: &str, node: &ValidatorStatus| {
+        // A merged finding shows only one chain's advice, so this must not merge with the others.
+        let risk = if is_contested(view, chain) { ", and another signer is suspected" } else { "" };
         let text = format!("{prefix}the node at {} is unreachable", node.address);
         Finding::warning(Code::ValidatorAway, text, node_advice(view, [chain].into_iter()))
-            .with_summary(format!("{prefix}the node is unreachable"))
+            .with_summary(format!("{prefix}the node is unreachable{risk}"))
     };
 
     let all = view.statuses().flat_map(|status| &status.validators);

@@ -94,7 +94,7 @@ pub(super) fn reasons<'v>(view: &'v View, status: &'v Status) -> Vec<Reason<'v>>
     });
 
     let mut all: Vec<Reason<'v>> = general.collect();
-    all.extend(status.chains.iter().flat_map(|chain| chain_reasons(view, chain)));
+    all.extend(status.chains.iter().flat_map(|chain| chain_reasons(view, status.node_id, chain)));
     all.extend(all_chains(view).into_iter().filter_map(|id| missing_share(view, status, id)));
     all.sort_by_key(|reason| Code::REASONS.iter().position(|code| *code == reason.code));
     all
@@ -148,7 +148,7 @@ fn is_awaiting_reports(view: &View, status: &Status) -> bool {
     status.node_id == me && has_peer && !view.has_asked_peers && !status.chains.is_empty()
 }
 
-fn chain_reasons<'v>(view: &'v View, chain: &'v ChainStatus) -> Vec<Reason<'v>> {
+fn chain_reasons<'v>(view: &'v View, member: u16, chain: &'v ChainStatus) -> Vec<Reason<'v>> {
     let reason = |code, explanation: Option<&String>| Reason {
         code,
         chain: Some(&chain.id),
@@ -166,7 +166,8 @@ fn chain_reasons<'v>(view: &'v View, chain: &'v ChainStatus) -> Vec<Reason<'v>> 
     // The signing engine reports an inactive key as unable if it is active on a peer.
     let unable = chain.unable.as_ref();
     let is_left_behind = chain.stopped.is_none() || unable.is_some();
-    reasons.extend(match ChainReports::new(view, &chain.id).local_stop(chain) {
+    let reports = ChainReports::new(view, &chain.id);
+    reasons.extend(match reports.local_stop(chain) {
         _ if chain.state_failed => Some(reason(Code::StateFailed, None)),
         Some(Stop::Suspended) if is_left_behind => Some(reason(Code::KeySuspended, unable)),
         _ if unable.is_some() && chain.state().is_active() => {
@@ -175,12 +176,21 @@ fn chain_reasons<'v>(view: &'v View, chain: &'v ChainStatus) -> Vec<Reason<'v>> 
         Some(_) if is_left_behind => Some(reason(Code::CeilingReached, unable)),
         _ => None,
     });
+
+    // If too few are left to sign, the operator has raised the cluster's watermark.
+    let (_, ahead) = members_ahead(view, &chain.id).unwrap_or_default();
+    if chain.stopped.is_none() && ahead.contains(&member) && reports.can_sign_without(ahead.len()) {
+        let explanation = "it signs nothing until the chain has passed its watermark".to_owned();
+        reasons.push(reason(Code::WatermarkAhead, Some(&explanation)));
+    }
     reasons
 }
 
-/// Reports a chain that this cosigner should be signing for, but does not serve.
+/// Reports a chain that this cosigner should be signing for, but whose key its home directory lacks.
+/// A chain that is only missing from its settings is being removed, one cosigner at a time.
 fn missing_share<'v>(view: &'v View, status: &Status, id: &'v str) -> Option<Reason<'v>> {
-    if status.chain(id).is_some() {
+    let is_listed = status.inventory.as_ref().is_some_and(|home| home.keys.contains_key(id));
+    if is_listed || status.chain(id).is_some() {
         return None;
     }
     let reports = ChainReports::new(view, id);

@@ -41,7 +41,9 @@ fn is_reported_elsewhere(own: &Status, status: &Status, reason: &Reason<'_>) -> 
     let seen = own.members.iter().find(|member| member.id == status.node_id);
     let unable = seen.map(|member| &member.unable);
     match reason.code {
-        Code::BelowThreshold | Code::KeySuspended | Code::ShareMissing => true,
+        Code::BelowThreshold | Code::KeySuspended | Code::ShareMissing | Code::WatermarkAhead => {
+            true
+        }
         Code::FormerShare | Code::StateFailed | Code::CeilingReached => {
             unable.zip(reason.chain).is_some_and(|(unable, chain)| unable.contains_key(chain))
         }
@@ -53,15 +55,15 @@ fn is_reported_elsewhere(own: &Status, status: &Status, reason: &Reason<'_>) -> 
 /// Reports the chains for which no cosigner reaches the threshold. If there are none, reports the
 /// cosigners that are cut off from a working cluster.
 fn below_threshold(view: &View, own: &Status) -> Vec<Finding> {
-    let reports = [own].into_iter().chain(view.statuses());
-    let Some(remedy) = reports.into_iter().find_map(|status| shortfall(view, status)) else {
-        return Vec::new();
-    };
+    // The signing engines do not know of a peer's ceiling or raised watermark.
+    let reported = [own].into_iter().chain(view.statuses()).find_map(|it| shortfall(view, it));
+    let remedy = reported.as_deref().unwrap_or("see the other findings about this chain");
     let outage = Finding::warning(Code::BelowThreshold, TOO_FEW, remedy);
 
     let chains = own.chains.iter().filter(|chain| chain.stopped != Some(Stop::Removed));
     let is_short = |chain: &&ChainStatus| {
         view.chain_statuses(&chain.id).all(|(_, seen)| seen.able.len() < seen.threshold.into())
+            && (reported.is_some() || (chain.stopped.is_none() && is_served_by_all(view, chain)))
     };
     let short: Vec<&ChainStatus> = chains.clone().filter(is_short).collect();
 
@@ -81,6 +83,11 @@ fn below_threshold(view: &View, own: &Status) -> Vec<Finding> {
         };
         short.into_iter().map(on_chain).collect()
     }
+}
+
+/// Otherwise the chain is being added or removed.
+fn is_served_by_all(view: &View, chain: &ChainStatus) -> bool {
+    view.statuses().all(|status| status.chain(&chain.id).is_some())
 }
 
 /// `reporter` is the cosigner that has the reason, or `None` if all of them do.
@@ -132,7 +139,7 @@ fn meaning(code: &Code, chain: Option<&ChainStatus>) -> &'static str {
         Code::CeilingReached => match chain {
             Some(chain) if chain.is_staged() => "the key is staged, but active on other cosigners",
             Some(chain) if chain.state().is_active() => {
-                "signing is paused, but not on the other cosigners"
+                "signing is paused, but not on all cosigners"
             }
             _ => "the key was handed over, but is active on other cosigners",
         },

@@ -63,7 +63,7 @@ impl<'v> ChainReports<'v> {
     }
 
     /// Whether the holders still reach the threshold without `count` of them.
-    fn can_sign_without(&self, count: usize) -> bool {
+    pub(super) fn can_sign_without(&self, count: usize) -> bool {
         let mut chains = self.servers.iter().map(|(_, chain)| chain);
         chains.any(|chain| chain.holders.len().saturating_sub(count) >= chain.threshold.into())
     }
@@ -179,9 +179,10 @@ pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> Strin
 }
 
 /// Whether the chain check suspects another signer.
-fn is_contested(chain: &ChainStatus) -> bool {
-    let check = &chain.chain_check;
-    check.foreign_height.or(check.evidence_height).or(check.unexplained_height).is_some()
+pub(super) fn is_contested(view: &View, id: &str) -> bool {
+    view.chain_statuses(id).any(|(_, ChainStatus { chain_check: check, .. })| {
+        check.foreign_height.or(check.evidence_height).or(check.unexplained_height).is_some()
+    })
 }
 
 /// Puts a precondition before advice to start a cosigner, if that cosigner could then sign while
@@ -189,9 +190,8 @@ fn is_contested(chain: &ChainStatus) -> bool {
 pub(super) fn before_starting_a_cosigner(view: &View, advice: &str) -> String {
     let is_at_risk = |id: &&str| {
         let reports = ChainReports::new(view, id);
-        let is_stopped = matches!(reports.stop(), Some(stop) if stop != Stop::Staged);
-        (is_stopped && reports.others_could_sign())
-            || view.chain_statuses(id).any(|(_, chain)| is_contested(chain))
+        let is_stopped = reports.local_stops().any(|stop| stop != Stop::Staged);
+        (is_stopped && reports.others_could_sign()) || is_contested(view, id)
     };
     with_precondition(all_chains(view).into_iter().filter(is_at_risk), advice)
 }
@@ -201,8 +201,7 @@ pub(super) fn node_advice<'c>(view: &View, chains: impl Iterator<Item = &'c str>
     const ADVICE: &str = "if the node is running, check the network connection to it. Otherwise \
                           make sure that its priv_validator_laddr is set, so that it cannot sign \
                           with a key file, and start it";
-    let is_at_risk = |id: &&str| view.chain_statuses(id).any(|(_, chain)| is_contested(chain));
-    with_precondition(chains.filter(is_at_risk), ADVICE)
+    with_precondition(chains.filter(|id| is_contested(view, id)), ADVICE)
 }
 
 fn with_precondition<'c>(chains: impl Iterator<Item = &'c str>, advice: &str) -> String {

@@ -137,6 +137,17 @@ fn every_not_ready_reason_has_a_line_and_a_finding() {
             |status| drop(status.chains.pop()),
             "share_missing: chain d: it is not serving this chain\n",
         ),
+        (
+            |status| {
+                let at = |height, round| {
+                    json!({ "height": height, "round": round, "step": 3,
+                                                 "kind": "precommit", "at": 599 })
+                };
+                status.chains[0].watermark = from(at(90, i32::MAX));
+                status.chains[0].last_signed = from(at(7, 0));
+            },
+            "watermark_ahead: chain c: it signs nothing until the chain has passed its watermark\n",
+        ),
     ];
 
     for ((change, expected), reason) in table.into_iter().zip(Code::REASONS) {

@@ -10,7 +10,7 @@ use super::{Labels, Metric, Row, Sample, Value};
 use crate::history::InBlock;
 use crate::ops::log_queue::lost_log_lines;
 use crate::ops::request_stats::{ChainStats, KindStats};
-use crate::ops::status::{ChainStatus, Code, Finding, Level, MemberStatus, ValidatorStatus};
+use crate::ops::status::{ChainStatus, Code, Finding, Level, MemberStatus, Stop, ValidatorStatus};
 use crate::signing::Misbehaviour;
 use crate::types::ChainId;
 
@@ -568,11 +568,14 @@ fn faults(sample: &Sample) -> Vec<Row> {
 }
 
 fn chain_states(sample: &Sample) -> Vec<Row> {
-    let to_row = |chain: &ChainStatus| {
-        let state = chain.stopped.as_ref().map_or("active".to_owned(), ToString::to_string);
-        row([&chain.id, &state], Value::Number(1))
+    let removed = sample.removed_chains.iter().map(|chain| (chain.as_str(), Some(&Stop::Removed)));
+    let served = sample.status.chains.iter().map(|chain| (&*chain.id, chain.stopped.as_ref()));
+
+    let to_row = |(chain, stop): (&str, Option<&Stop>)| {
+        row([chain, &stop.map_or("active".to_owned(), ToString::to_string)], Value::Number(1))
     };
-    sample.status.chains.iter().map(to_row).collect()
+    // A served chain replaces a removed one with the same ID.
+    removed.chain(served).collect::<BTreeMap<_, _>>().into_iter().map(to_row).collect()
 }
 
 fn key_faults(sample: &Sample) -> Vec<Row> {

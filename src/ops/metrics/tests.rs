@@ -102,6 +102,7 @@ fn sample(chain: &str, validator: &str) -> Sample {
         request_stats: RequestStats::new([&id], &["height_jump"]),
         faults: BTreeMap::new(),
         started: UnixMillis(1_500),
+        removed_chains: Vec::new(),
         writes: BTreeMap::from([(id, took)]),
     }
 }

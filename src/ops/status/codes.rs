@@ -17,12 +17,12 @@ code_enum! {
         HeightHeld,
 
         // Cosigners and their connections.
+        MemberAway,
         HomeObsolete,
         EarlierList,
         WrongAddress,
         LinkRefused,
         MemberMisbehaves,
-        MemberAway,
         MembersApart,
         ChangeWaits,
         StateFailed,
@@ -73,7 +73,7 @@ code_enum! {
 
 impl Code {
     /// The codes that `/readyz` can report, in its order.
-    pub const REASONS: [Self; 12] = [
+    pub const REASONS: [Self; 13] = [
         Self::NoQuorum,
         Self::BelowThreshold,
         Self::KeyUnavailable,
@@ -86,6 +86,7 @@ impl Code {
         Self::FormerShare,
         Self::KeySuspended,
         Self::ShareMissing,
+        Self::WatermarkAhead,
     ];
 
     /// Whether this says that a peer is offline or cannot be connected to.

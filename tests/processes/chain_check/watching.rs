@@ -33,7 +33,10 @@ fn foreign_vote_suspends_the_key_until_resume() {
         finding.contains("block 3 contains a vote") && finding.contains("cosigner resume"),
         "{finding}"
     );
-    assert!(get(&rig.cluster, 3, "/readyz").contains("key_suspended"));
+    let readyz = || get(&rig.cluster, 3, "/readyz");
+    wait::until(TIMEOUT, readyz, || {
+        readyz().starts_with("ready\nchain cosigner-test-1: the key is suspended")
+    });
     assert!(get(&rig.cluster, 3, "/metrics").contains("cosigner_foreign_vote_height{"));
     assert!(rig.refuses(4).contains("suspended"));
 

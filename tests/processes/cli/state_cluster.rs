@@ -59,14 +59,13 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     let SignOutcome::Refused(text) = ending else { panic!("{ending:?}") };
     assert!(text.contains("above the ceiling 3"), "{text}");
 
-    // Only cosigners that signed at the ceiling report it. One may not have taken part.
     let at_ceiling = wait::some(
         TIMEOUT,
         || "a member that shows its ceiling".into(),
         || cluster.ids().into_iter().map(|id| cluster.status(id)).find(has_reached_ceiling),
     );
     assert_eq!(at_ceiling["chains"][0]["ceiling"], CEILING);
-    assert_eq!(at_ceiling["ready"], false);
+    assert_eq!(at_ceiling["chains"][0]["stopped"], "paused");
 
     wait_replicated(&cluster);
     for id in cluster.ids() {

@@ -182,7 +182,7 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     );
 
     let (_, output) = run(migration.cluster.home(1), &["doctor"], "");
-    assert!(output.contains("key is staged until `cosigner begin`"), "{output}");
+    assert!(output.contains("the key is staged and signs nothing"), "{output}");
 
     let never_signed_state = migration.cluster.directory().join("never.json");
     fs::write(&never_signed_state, r#"{"height":"0","round":0,"step":0}"#).unwrap();

@@ -248,6 +248,12 @@ impl Machines {
         wait::until(TIMEOUT, log, || answer() == Some(true));
     }
 
+    /// Waits until the reasons why a cosigner is not ready are as expected.
+    #[track_caller]
+    pub fn wait_reasons(&self, machine: &str, is_expected: impl Fn(&[Value]) -> bool) {
+        self.wait_status(machine, |status| Some(is_expected(status["not_ready"].as_array()?)));
+    }
+
     /// Waits until a cosigner is ready to sign.
     #[track_caller]
     pub fn wait_ready(&self, machine: &str) {

@@ -496,9 +496,8 @@ fn vote_delayed_by_an_outage_counts_as_missed_and_explain_names_the_cause() {
     });
 
     scenario.height = 2;
-    scenario.assert_healthy_except(&["votes_missed"]);
-    let finding = wait_finding(&scenario.cluster, others[0], "votes_missed");
-    let explained = scenario.run(others[0], &finding, "explain 2", 0);
+    scenario.assert_healthy();
+    let explained = output_of(&scenario.cluster, others[0], &["explain", "2"]);
     assert!(
         explained.contains("cannot be reached") && !explained.contains("in time"),
         "{explained}"

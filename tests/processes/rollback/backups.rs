@@ -16,6 +16,7 @@ use crate::support::script::changes_all;
 use crate::support::second_chain::SecondChain;
 use crate::support::second_chain::add_chains;
 use crate::support::secret;
+use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
 
@@ -162,6 +163,8 @@ fn cosigner_restored_from_before_a_removal_is_ready_and_one_command_removes_the_
     signs(&mut retired, 1);
     backup(&cluster, 2, "2.backup");
 
+    let earlier_settings =
+        [2, 3].map(|id| fs::read(cluster.home(id).join("cosigner.toml")).unwrap());
     changes_all(&cluster, "chain remove --chain-id retired-1");
     let wait_removed = |cluster: &Cluster, id| {
         let is_done = |status: serde_json::Value| {
@@ -185,6 +188,22 @@ fn cosigner_restored_from_before_a_removal_is_ready_and_one_command_removes_the_
         assert_eq!(command_in(&wait_finding(&cluster, id, "settings_differ"), "chain"), command);
     }
     run_ok(cluster.home(2), &command.iter().map(String::as_str).collect::<Vec<_>>(), "");
+    cluster.ids().into_iter().for_each(|id| wait_removed(&cluster, id));
+    let removed = "cosigner_chain_state{chain_id=\"retired-1\",state=\"removed\"} 1";
+    let metrics = || cluster.get(2, "/metrics").unwrap().body;
+    wait::until(TIMEOUT, metrics, || metrics().contains(removed));
+
+    // Two cosigners get their earlier settings back. They reach the threshold, so both approve.
+    for (id, settings) in [2, 3].into_iter().zip(earlier_settings) {
+        fs::write(cluster.home(id).join("cosigner.toml"), settings).unwrap();
+        run_ok(cluster.home(id), &["reload"], "");
+    }
+    for id in [2, 3] {
+        wait_recovered(&cluster, id);
+        assert_eq!(command_in(&wait_finding(&cluster, id, "ceiling_reached"), "chain"), command);
+    }
+    run_ok(cluster.home(2), &["chain", "remove", "--chain-id", "retired-1"], "");
+    run_ok(cluster.home(3), &["approve", "--chain-id", "retired-1"], "y\n");
     cluster.ids().into_iter().for_each(|id| wait_removed(&cluster, id));
     signs(&mut node, 1);
 }

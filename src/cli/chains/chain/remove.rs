@@ -8,7 +8,7 @@ use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::running::ask_across_restarts;
 use crate::cli::run::reload::reload;
 use crate::config::Overrides;
-use crate::custody::{ChainAction, HolderState};
+use crate::custody::{ChainAction, HolderReport, HolderState};
 use crate::home::Home;
 use crate::node::control::{Reload, RemoveChain};
 use crate::types::{ChainId, members_and_verb};
@@ -60,13 +60,19 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return Outcome::Changed.report(&remove_on_all(home, &chain)?);
     }
 
-    // No peer reports on a chain that it has removed, as when this cosigner was restored afterwards.
+    // A cosigner that has removed the chain does not report on it. The chain is left out on those
+    // that got their settings back afterwards, for example from a backup.
+    let is_leftover = |report: &HolderReport| {
+        matches!(report.state, HolderState::LeftOut | HolderState::HandedOver)
+    };
     let unreachable = before.unreachable();
-    if !unreachable.is_empty() && before.reports().count() == 1 {
+    if before.reports().count() < before.threshold.into()
+        && !before.reports().any(HolderReport::is_active)
+    {
         confirm_own(home, &chain, ChainAction::Remove)?;
         return Outcome::Changed.report(&remove_on_all(home, &chain)?);
     }
-    if !unreachable.is_empty() {
+    if !unreachable.is_empty() && !before.reports().all(is_leftover) {
         return Err(Failure::failed(format!(
             "{} not responding for chain {chain}, and all cosigners must be online. Nothing was \
              changed. To remove the chain manually on each cosigner, {MANUAL_REMOVAL}",

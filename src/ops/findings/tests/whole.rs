@@ -175,9 +175,12 @@ fn cosigner_without_a_share_is_not_ready_unless_the_chain_is_being_removed() {
     assert_eq!(own.margin(), None);
     assert_eq!(outline(&view), ["Warning home_obsolete(1) < member_unable"]);
 
-    let mut all = healthy();
-    all[..2].iter_mut().for_each(drop_first_chain);
-    assert!(diagnose(all, 0).statuses().all(|status| status.ready));
+    for removed_on in 1..=2 {
+        let mut all = healthy();
+        all.iter_mut().for_each(|status| status.inventory = inventory(CHAINS));
+        all[..removed_on].iter_mut().for_each(drop_first_chain);
+        assert!(diagnose(all, 0).statuses().all(|status| status.ready));
+    }
 }
 
 #[test]
@@ -248,4 +251,29 @@ fn only_cosigner_without_a_backup_is_named() {
     };
     assert_eq!(with([true, true, false]), ["Warning backup_obsolete(3)"]);
     assert_eq!([with([false; 3]), with([true, false, false])], [[""; 0]; 2]);
+}
+
+#[test]
+fn merged_advice_to_start_nodes_never_covers_a_contested_chain() {
+    let mut all = healthy();
+    for status in &mut all {
+        status.validators[..3].iter_mut().for_each(|node| node.state = NodeState::Dialling);
+    }
+    all[0].chains[2].chain_check.foreign_height = Some(50);
+
+    let groups = group(&diagnose(all, 0).findings);
+    let nodes = groups.iter().filter(|group| group.cause.code == Code::ValidatorAway);
+    let guarded: Vec<bool> = nodes.map(|group| group.cause.remedy.starts_with("FIRST")).collect();
+    assert_eq!(guarded, [false, true]);
+}
+
+#[test]
+fn offline_cosigner_is_the_cause_if_another_has_paused_alone() {
+    let mut all = healthy();
+    lose_third(&mut all);
+    all[1].chains[0].ceiling = Some(50);
+
+    let view = diagnose(all, 1);
+    assert_eq!(outline(&view)[0], "Problem member_away(3) < below_threshold, votes_missed");
+    assert!(view.findings[0].remedy.starts_with("FIRST"), "{}", view.findings[0]);
 }

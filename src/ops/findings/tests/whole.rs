@@ -58,8 +58,10 @@ fn drop_first_chain(status: &mut Status) {
     status.validators.remove(0);
 }
 
+type Change = fn(&mut ChainStatus);
+
 /// The ways to stop a chain on purpose.
-fn stops() -> [(Stop, fn(&mut ChainStatus)); 4] {
+fn stops() -> [(Stop, Change); 4] {
     [
         (Stop::Paused, |chain| chain.ceiling = Some(50)),
         (Stop::Staged, |chain| chain.key_state = Some("staged".into())),
@@ -207,7 +209,7 @@ fn leftover_of_a_removed_chain_is_the_only_finding_about_it() {
 
 #[test]
 fn advice_to_start_anything_has_a_precondition_if_another_signer_may_have_the_key() {
-    let advice = |change: fn(&mut ChainStatus)| {
+    let advice = |change: Change| {
         let mut all = healthy();
         all.truncate(1);
         all[0].members[1..].iter_mut().for_each(|peer| peer.connected = false);
@@ -225,7 +227,7 @@ fn advice_to_start_anything_has_a_precondition_if_another_signer_may_have_the_ke
     let plain: Vec<String> = advice(|_| {});
     assert!(plain.len() > 3 && !plain.iter().any(is_guarded), "{plain:#?}");
 
-    let contested: fn(&mut ChainStatus) = |chain| chain.chain_check.unexplained_height = Some(51);
+    let contested: Change = |chain| chain.chain_check.unexplained_height = Some(51);
     let stopped = stops().into_iter().filter(|(stop, _)| *stop != Stop::Staged);
     for change in stopped.map(|(_, change)| change).chain([contested]) {
         let texts = advice(change);

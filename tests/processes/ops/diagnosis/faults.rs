@@ -33,7 +33,7 @@ pub enum Fault {
     Rebooted,
 }
 
-const OTHER_SETTING: &str = "[[chain]]\ngive_up_after = \"9s\"";
+const OTHER_SETTING: &str = "[[chain]]\nbech32_prefix = \"osmo\"";
 
 impl Fault {
     pub const ALL: [Self; 11] = [

@@ -396,7 +396,8 @@ mod tests {
             "version": version, "node_id": 1, "role": "leader", "leader_id": 1, "term": 1,
             "is_leader": true, "leader_addr": null, "ready": not_ready.is_empty(),
             "not_ready": not_ready, "members": [member(1, true), member(2, connected)],
-            "findings": findings, "chains": [], "validators": [], "last_sign_state": null, "raft_applied": 1,
+            "findings": findings, "chains": [], "validators": [],
+            "last_sign_state": null, "raft_applied": 1,
         });
         serde_json::from_value(status).unwrap()
     }

@@ -108,6 +108,7 @@ impl Screen<'_> {
 
         // The first line has the reason codes. Explain those that are not a cause above.
         let lines = self.status.not_ready_lines.iter();
+        let lines = lines.filter(|line| line.text != line.code.to_string());
         let mut lines =
             lines.filter(|line| groups.iter().all(|group| group.cause.code != line.code));
         lines.try_for_each(|line| writeln!(out, "\nNOT READY  {}", line.text))

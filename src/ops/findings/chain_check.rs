@@ -160,7 +160,8 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
             format!("{judges} of the required {} cosigners can judge a vote", own.threshold);
         (
             reason,
-            "make sure that no other signer uses this key, then bring the other cosigners online or upgrade them",
+            "make sure that no other signer uses this key, then bring the other cosigners online \
+             or upgrade them",
         )
     } else {
         let height = highest(view, chain, |status| status.chain_check.unread_height)?;
@@ -257,7 +258,8 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     };
 
     let text = format!("cosigner {member} {effect} ({reason})");
-    let remedy = "make the RPC reachable from the cosigners, or correct `rpc` in cosigner.toml and run `cosigner reload`";
+    let remedy = "make the RPC reachable from the cosigners, or correct `rpc` in cosigner.toml \
+                  and run `cosigner reload`";
     Some(
         Finding::warning(Code::ChainUnchecked, text, remedy)
             .with_summary(format!("cosigner {member} {effect}"))

@@ -40,8 +40,8 @@ fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
 
     let remedy = if is_unreported {
         format!(
-            "cosigner {blocked_by} must be online and upgraded. Until then, a dead connection in the node's \
-             backlog cannot be ruled out, and a handover could stall the node for 5 s"
+            "cosigner {blocked_by} must be online and upgraded. Until then, a dead connection in \
+             the node's backlog cannot be ruled out, and a handover could stall the node for 5 s"
         )
     } else {
         format!(
@@ -103,9 +103,8 @@ pub(super) fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> 
 
     let remedy = if !status.state().is_active() {
         format!(
-            "the key is {} on that cosigner, so it signs nothing. Run `cosigner state show --chain-id {}` \
-             to see \
-             how to activate it",
+            "the key is {} on that cosigner, so it signs nothing. Run `cosigner status \
+             --chain-id {}` to see how to activate it",
             status.state(),
             status.id
         )

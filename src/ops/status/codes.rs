@@ -96,7 +96,8 @@ impl Code {
 }
 
 code_enum! {
-    /// Why the cluster deliberately does not sign for a chain. If cosigners differ, the last applies.
+    /// Why the cluster deliberately does not sign for a chain. If the cosigners differ, the variant
+    /// that is listed last applies.
     pub enum Stop {
         /// The chain has reached its ceiling.
         Paused,

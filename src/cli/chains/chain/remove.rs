@@ -18,8 +18,8 @@ use crate::watermark::list;
 ///
 /// Each cosigner comments out the chain's tables in its cosigner.toml and reloads. The cosigners
 /// reload one at a time, so other chains keep signing. Shares and watermarks are kept. Removing an
-/// exported chain needs no further approval. Neither does a chain that only this cosigner still has,
-/// for example after a restore.
+/// exported chain needs no further approval. Neither does a chain that only this cosigner still
+/// has, for example after a restore.
 ///
 /// Removing a chain does not make it safe to start another signer. To migrate a chain, run
 /// `cosigner chain export` first.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::stops::{ChainReports, all_chains, before_starting_a_cosigner};
 use super::votes::members_ahead;
 use super::{Code, Stop};
+use crate::ops::inventory::Inventory;
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{
     ChainStatus, MemberStatus, MissingStatus, NO_KEY_REMEDY, NodeState, ReadinessLine,
@@ -35,6 +36,8 @@ impl Reason<'_> {
 /// whether the cosigner is ready. What the peers have derived themselves is replaced, so that all
 /// releases are judged alike.
 pub fn assess(view: &mut View) {
+    attribute_stale_shares(view);
+
     let chain_facts = |id: &str| {
         let reports = ChainReports::new(view, id);
         let stop = reports.stop();
@@ -64,6 +67,24 @@ pub fn assess(view: &mut View) {
         status.not_ready.dedup();
         status.ready = lines.is_empty();
         status.not_ready_lines = lines;
+    }
+}
+
+/// With a single peer online, a signing engine sees that the shares differ, and blames the peer.
+/// The home directories show whose share is the older one.
+fn attribute_stale_shares(view: &mut View) {
+    let inventory = |status: &Status| Some((status.node_id, status.inventory.clone()?));
+    let inventories: BTreeMap<u16, Inventory> = view.statuses().filter_map(inventory).collect();
+    let generation =
+        |member, chain: &str| Some(inventories.get(&member)?.keys.get(chain)?.generation);
+
+    for Status { node_id, members, chains, .. } in view.members.values_mut().flatten() {
+        for chain in chains.iter_mut().filter(|chain| chain.unable.is_none()) {
+            let Some(own) = generation(*node_id, &chain.id) else { continue };
+            let newer =
+                members.iter_mut().filter(|peer| generation(peer.id, &chain.id) > Some(own));
+            chain.unable = newer.filter_map(|peer| peer.unable.remove(&chain.id)).last();
+        }
     }
 }
 

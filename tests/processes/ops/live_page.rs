@@ -180,14 +180,18 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     browser.emulate_screen(1100, false);
     browser.open(&format!("http://{}/", cluster.ops(1)));
     browser.wait_shown(&["Chains", "warning: votes_missed", "3 of 8"]);
-    let names =
-        browser.eval("[...document.querySelectorAll('#rows button')].map((it) => it.textContent)");
-    assert_eq!(names.as_array().unwrap().len(), 20);
-    assert_eq!([&names[0], &names[1], &names[2]], [CHAIN, "chain-07", "chain-01"]);
+    // The nodes are silent now, so a cosigner redials one now and then, which moves its row up.
+    let rows = "[...document.querySelectorAll('#rows button')]";
+    let is_sorted = || {
+        let names = browser.eval(&format!("{rows}.map((it) => it.textContent)"));
+        assert_eq!(names.as_array().unwrap().len(), 20);
+        [&names[0], &names[1], &names[2]] == [CHAIN, "chain-07", "chain-01"]
+    };
+    wait::until(TIMEOUT, || "the rows with findings to come first".into(), is_sorted);
 
     let shown =
         "[...document.querySelectorAll('.chain:not([hidden]) h2')].map((it) => it.textContent)";
-    browser.eval("document.querySelectorAll('#rows button')[1].click()");
+    browser.eval(&format!("{rows}.find((it) => it.textContent === 'chain-07').click()"));
     browser.wait_shown(&["5 of 8 votes signed"]);
     assert_eq!(browser.eval(shown), json!(["chain-07"]));
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));

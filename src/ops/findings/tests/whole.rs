@@ -279,3 +279,22 @@ fn offline_cosigner_is_the_cause_if_another_has_paused_alone() {
     assert_eq!(outline(&view)[0], "Problem member_away(3) < below_threshold, votes_missed");
     assert!(view.findings[0].remedy.starts_with("FIRST"), "{}", view.findings[0]);
 }
+
+#[test]
+fn stale_cosigner_with_one_peer_does_not_blame_that_peer() {
+    let mut all = healthy();
+    lose_third(&mut all);
+    for (status, generation) in all.iter_mut().zip([1, 2]) {
+        let keys = json!({ "c-0": { "key_id": "k", "generation": generation } });
+        status.inventory = from(json!({ "members": {}, "keys": keys }));
+        let other = usize::from(2 - status.node_id);
+        status.members[other].unable.insert("c-0".into(), "it is stale: reshare".into());
+    }
+
+    let view = diagnose(all, 0);
+    assert_eq!(
+        outline(&view),
+        ["Problem member_away(3) < below_threshold", "Problem former_share(1)"]
+    );
+    assert_eq!(view.own().unwrap().not_ready, [Code::FormerShare]);
+}

@@ -24,7 +24,9 @@ pub fn wait_recovered(cluster: &Cluster, id: usize) {
 pub fn awaits_activation(status: &Value) -> bool {
     let has_reason = |code: &str| status["not_ready"].as_array().unwrap().contains(&code.into());
     let chains = status["chains"].as_array().unwrap();
-    let is_stopped = chains.iter().any(|chain| !chain["stopped"].is_null());
+    // Earlier releases report only `key_state`.
+    let is_stopped =
+        chains.iter().any(|chain| !chain["stopped"].is_null() || chain["key_state"] == "staged");
     (is_stopped || has_reason("ceiling_reached"))
         && !has_reason("state_fenced")
         && !has_reason("below_threshold")

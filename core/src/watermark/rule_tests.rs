@@ -270,7 +270,7 @@ fn every_request_above_the_ceiling_is_denied() {
     }
 
     let text = Denial::CeilingReached { asked: above, ceiling: below }.to_string();
-    for word in ["11", "ceiling 10", "cosigner resume"] {
+    for word in ["11", "ceiling 10", "paused", "cosigner status"] {
         assert!(text.contains(word), "{text}");
     }
 }

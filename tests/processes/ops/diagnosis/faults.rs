@@ -241,7 +241,9 @@ impl Site {
     fn wait_linked(&self) {
         let is_linked = |status: Value| {
             let mut members = status["members"].as_array().unwrap().iter();
-            members.all(|member| member["proven"] == true) && !status["leader_id"].is_null()
+            // Raft stops on a full disk, until the cosigner restarts.
+            members.all(|member| member["proven"] == true)
+                && !(status["leader_id"].is_null() && status["raft_failed"].is_null())
         };
         for id in self.cluster.ids() {
             let holds = || self.cluster.try_status(id).is_some_and(is_linked);

@@ -16,7 +16,7 @@ argument_specs:
         description: The reason codes that do not keep a cosigner from counting as ready.
         type: list
         elements: str
-        default: [no_key, no_validator]
+        default: [ceiling_reached, no_key, no_validator]
       cosigner_hosts:
         description: The inventory names of all cosigners of the cluster. Defaults to the group C(cosigners).
         type: list

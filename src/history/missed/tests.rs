@@ -53,6 +53,8 @@ fn possibly_forgotten_votes_are_not_gaps_but_failed_votes_are() {
 #[test]
 fn known_blocks_override_the_history_when_finding_gaps() {
     let members = [part(1, signed([3, 7, 8, 9, 99].into_iter()))];
+    assert_eq!(missed(&members, &blocks(6, "c?c")).unknown, [HeightRange { from: 7, to: 7 }]);
+
     let blocks = blocks(6, "ccan--ca");
     assert_eq!(gaps(&members, &blocks), ["4-5 never_asked", "8-8 absent", "13-98 never_asked"]);
 

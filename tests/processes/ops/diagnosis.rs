@@ -42,6 +42,11 @@ fn findings(cluster: &Cluster, id: usize) -> Vec<Value> {
     status.map(|status| status["findings"].as_array().unwrap().clone()).unwrap_or_default()
 }
 
+/// Whether a cosigner's first finding has this code. It may not have any finding yet.
+fn starts_with(cluster: &Cluster, id: usize, code: &str) -> bool {
+    findings(cluster, id).first().is_some_and(|first| first["word"] == code)
+}
+
 impl Site {
     fn start() -> Self {
         let mut first = MockNode::listen();
@@ -113,7 +118,7 @@ impl Site {
         let remedies = self.wait_diagnosis(1, faults);
         self.wait_diagnosis(2, faults);
         if faults.contains(&Fault::CutOff) {
-            let is_alone = || findings(&self.cluster, 3)[0]["word"] == "member_away";
+            let is_alone = || starts_with(&self.cluster, 3, "member_away");
             wait::until(TIMEOUT, || get(&self.cluster, 3, "/"), is_alone);
         } else if !faults.iter().any(|fault| fault.cosigner() == Some(3)) {
             self.wait_diagnosis(3, faults);
@@ -221,7 +226,7 @@ fn suspension_comes_before_an_offline_cosigner_and_leaves_the_others_ready() {
     for id in [1, 2] {
         wait_finding(&rig.cluster, id, "member_away");
         let holds = || {
-            findings(&rig.cluster, id)[0]["word"] == "key_suspended"
+            starts_with(&rig.cluster, id, "key_suspended")
                 && rig.cluster.status(id)["ready"] == true
         };
         wait::until(TIMEOUT, || get(&rig.cluster, id, "/"), holds);

@@ -32,6 +32,11 @@ macro_rules! code_enum {
 
 pub(crate) use code_enum;
 
+/// The name of a code as it appears in a sentence, with spaces instead of underscores.
+pub(crate) fn in_words(code: &impl ToString) -> String {
+    code.to_string().replace('_', " ")
+}
+
 /// Joins the names of several codes.
 pub(crate) fn join(codes: &[impl ToString], separator: &str) -> String {
     codes.iter().map(ToString::to_string).collect::<Vec<_>>().join(separator)

@@ -33,7 +33,6 @@ pub use metrics::{CONTENT_TYPE as METRICS_CONTENT_TYPE, Metric, Sample, descript
 pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;
-pub use status::finding::name_chains;
 pub use status::{
     ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code, Counts, DenialCode,
     Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed, LastSignState, LastSigned,

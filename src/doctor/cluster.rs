@@ -273,7 +273,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     findings
 }
 
-/// Prints a finding of the running cosigner. The exit code of `doctor` says whether the cluster may
+/// Grades a finding of the running cosigner. The exit code of `doctor` says whether the cluster may
 /// go live, which needs every cosigner but no node yet.
 fn diagnosed(finding: ops::Finding) -> Finding {
     let ops::Finding { code, level, text, remedy, .. } = finding;

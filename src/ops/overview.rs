@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::status::{ChainRow, ChainStatus, Code, Finding, Level};
 use super::view::View;
+use crate::code::in_words;
 
 /// The chains with the worst findings come first.
 pub(super) fn overview(view: &View) -> Vec<ChainRow> {
@@ -42,7 +43,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
     let cause = |finding: &&Finding| {
         let cause = finding.caused_by.and_then(|at| view.findings.get(at)).unwrap_or(finding);
         match (&cause.code, &chain.stopped) {
-            (Code::CeilingReached | Code::KeyStaged, Some(stop)) => stop.in_words(),
+            (Code::CeilingReached | Code::KeyStaged, Some(stop)) => in_words(stop),
             (code, _) => code.to_string(),
         }
     };

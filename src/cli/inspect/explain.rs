@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use crate::cli::Failure;
 use crate::cli::common::running::{RunningArgs, StatusClient};
+use crate::code::in_words;
 use crate::history::{
     EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes, VoteVerdict,
 };
@@ -139,10 +140,6 @@ fn format_missed(missed: &MissedVotes, chain_flag: &str) -> String {
         );
     }
     text + &remedy(no_answer)
-}
-
-fn in_words(verdict: &VoteVerdict) -> String {
-    verdict.to_string().replace('_', " ")
 }
 
 fn heights(HeightRange { from, to }: &HeightRange) -> String {

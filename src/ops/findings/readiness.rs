@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::stops::{ChainReports, all_chains, before_starting_a_cosigner};
+use super::stops::{ChainSurvey, all_chains, before_starting_a_cosigner};
 use super::votes::members_ahead;
 use super::{Code, Stop};
 use crate::ops::inventory::Inventory;
@@ -39,7 +39,7 @@ pub fn assess(view: &mut View) {
     attribute_stale_shares(view);
 
     let chain_facts = |id: &str| {
-        let reports = ChainReports::new(view, id);
+        let reports = ChainSurvey::new(view, id);
         let stop = reports.stop();
         let mut idle = members_ahead(view, id).unwrap_or_default().1;
         if stop.is_none() {
@@ -126,7 +126,7 @@ fn general_reasons(view: &View, status: &Status) -> Vec<(Code, Option<String>)> 
     let mut reasons = Vec::new();
 
     if let Some(recovery) = &status.recovery {
-        // Raft starts only afterwards, so a missing leader is expected.
+        // Raft starts only after state recovery, so a missing leader is expected.
         let connected = members.iter().filter(|member| member.connected).count();
         if chains.iter().any(|chain| connected < chain.threshold.into()) {
             reasons.push((Code::BelowThreshold, shortfall(view, status)));
@@ -187,7 +187,7 @@ fn chain_reasons<'v>(view: &'v View, member: u16, chain: &'v ChainStatus) -> Vec
     // The signing engine reports an inactive key as unable if it is active on a peer.
     let unable = chain.unable.as_ref();
     let is_left_behind = chain.stopped.is_none() || unable.is_some();
-    let reports = ChainReports::new(view, &chain.id);
+    let reports = ChainSurvey::new(view, &chain.id);
     reasons.extend(match reports.local_stop(chain) {
         _ if chain.state_failed => Some(reason(Code::StateFailed, None)),
         Some(Stop::Suspended) if is_left_behind => Some(reason(Code::KeySuspended, unable)),
@@ -214,7 +214,7 @@ fn missing_share<'v>(view: &'v View, status: &Status, id: &'v str) -> Option<Rea
     if is_listed || status.chain(id).is_some() {
         return None;
     }
-    let reports = ChainReports::new(view, id);
+    let reports = ChainSurvey::new(view, id);
     let is_due = reports.is_holder(status.node_id)
         && reports.is_served()
         && reports.stop() != Some(Stop::HandedOver);

@@ -85,7 +85,7 @@ fn below_threshold(view: &View, own: &Status) -> Vec<Finding> {
     }
 }
 
-/// Otherwise the chain is being added or removed.
+/// A chain that only some cosigners serve is being added or removed.
 fn is_served_by_all(view: &View, chain: &ChainStatus) -> bool {
     view.statuses().all(|status| status.chain(&chain.id).is_some())
 }

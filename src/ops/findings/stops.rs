@@ -10,7 +10,7 @@ use crate::ops::view::View;
 use crate::watermark::KeyState;
 
 /// What the cosigners that responded know about one chain.
-pub(super) struct ChainReports<'v> {
+pub(super) struct ChainSurvey<'v> {
     /// The cosigners that serve the chain. A recovering cosigner's state may be stale, so it counts
     /// only if there is no other.
     servers: Vec<(u16, &'v ChainStatus)>,
@@ -20,7 +20,7 @@ pub(super) struct ChainReports<'v> {
     height: Option<i64>,
 }
 
-impl<'v> ChainReports<'v> {
+impl<'v> ChainSurvey<'v> {
     pub(super) fn new(view: &'v View, id: &'v str) -> Self {
         let current = || view.statuses().filter(|status| status.recovery.is_none());
         let mut servers: Vec<_> =
@@ -119,7 +119,7 @@ fn leftover(chain: &str, member: u16) -> Finding {
     Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member)
 }
 
-/// The chain check reports a suspension, with its height.
+/// Reports a staged, paused or handed-over key. `chain_check` reports a suspension.
 fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     let id = &chain.id;
     let all = || view.chain_statuses(id).map(|(_, chain)| chain);
@@ -154,9 +154,9 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let remedy = format!(
                 "to sign here again, permanently stop any other signer of the key. Then run \
                  `cosigner begin --chain-id {id} {state}` on each cosigner{note}. If the key has \
-                 moved for good, run `cosigner chain remove --chain-id {id}`"
+                 moved permanently, run `cosigner chain remove --chain-id {id}`"
             );
-            // A node that is still sending requests has no other signer.
+            // Votes are being lost if a node is still sending its requests here.
             let mut denials = all().filter_map(|chain| chain.last_denied.as_ref());
             let is_needed = denials.any(|denied| is_recent(view, denied.at));
             Finding::warning(Code::CeilingReached, text, remedy).problem_if(is_needed)
@@ -189,7 +189,7 @@ pub(super) fn is_contested(view: &View, id: &str) -> bool {
 /// another signer has a key. An offline cosigner may have missed a pause, handover or suspension.
 pub(super) fn before_starting_a_cosigner(view: &View, advice: &str) -> String {
     let is_at_risk = |id: &&str| {
-        let reports = ChainReports::new(view, id);
+        let reports = ChainSurvey::new(view, id);
         let is_stopped = reports.local_stops().any(|stop| stop != Stop::Staged);
         (is_stopped && reports.others_could_sign()) || is_contested(view, id)
     };

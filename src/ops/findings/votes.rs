@@ -17,8 +17,8 @@ const MIN_VOTES_FOR_INTERVAL: usize = 20;
 /// How long a chain's last signed, failed or denied request counts as recent. Denied requests do
 /// not appear among the recent votes, so they need their own time window.
 const RECENT_REQUEST_SECS: u64 = 120;
-/// Fewer misses are never a finding, because every mainnet validator has some. This many in a row
-/// mean that the validator is not voting.
+/// Every mainnet validator misses a vote now and then, so a warning needs this many. This many in a
+/// row mean that the validator is not voting.
 const MIN_MISSED_VOTES: usize = 3;
 /// The alert `CosignerVotesMissed` uses the same limit.
 const MAX_MISSED_PERCENT: usize = 5;

@@ -109,12 +109,6 @@ code_enum! {
     }
 }
 
-impl Stop {
-    pub fn in_words(&self) -> String {
-        self.to_string().replace('_', " ")
-    }
-}
-
 code_enum! {
     /// The state of a key on one cosigner.
     pub enum KeyStateCode {

@@ -12,7 +12,7 @@ const MAX_TEXT_BYTES: usize = 1000;
 const MAX_NAMED_CHAINS: usize = 3;
 
 /// Names chains as in "chain a", "chains a and b" or "20 chains (a, b, c and 17 more)".
-pub fn name_chains(chains: &[&str]) -> String {
+pub(in crate::ops) fn name_chains(chains: &[&str]) -> String {
     match (chains.split_at_checked(MAX_NAMED_CHAINS), chains) {
         (Some((named, rest @ [_, ..])), _) => {
             format!("{} chains ({} and {} more)", chains.len(), named.join(", "), rest.len())

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::json;
 
 use super::{from, lose_third, readyz};
+use crate::code::in_words;
 use crate::ops::findings::{Code, FindingGroup, Level, Stop, evaluate, group};
 use crate::ops::overview::{headline, overview};
 use crate::ops::status::{ChainStatus, NodeState, Status, ValidatorStatus};
@@ -134,7 +135,7 @@ fn chain_stopped_on_purpose_leaves_everyone_ready_and_needs_no_node() {
         let view = diagnose(all, 1);
         assert!(view.statuses().all(|status| status.ready), "{stop}");
         let [finding] = view.findings.as_slice() else { panic!("{:#?}", view.findings) };
-        assert!(finding.text.contains(&stop.in_words()), "{finding}");
+        assert!(finding.text.contains(&in_words(&stop)), "{finding}");
         assert!(finding.remedy.contains("--chain-id c-0"), "{finding}");
         assert_eq!(finding.level == Level::Problem, stop == Stop::Suspended);
         assert_eq!(view.own().unwrap().margin().unwrap(), "the cluster can lose 1 cosigner");

@@ -47,6 +47,9 @@ pub enum HrsError {
 }
 
 impl Height {
+    /// The height of a chain that has no block yet.
+    pub const GENESIS: Self = Self(0);
+
     /// The height of a chain's first block, unless its genesis says otherwise.
     pub const FIRST: Self = Self(1);
 

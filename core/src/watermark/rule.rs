@@ -195,20 +195,29 @@ impl Record {
         Self::floor(Height::FIRST, now).with_inactive_reason(Some(InactiveReason::LeftOut))
     }
 
+    /// Like [`Self::staged`], for a chain that has not started yet (`chain rename`). An activation
+    /// never lowers a watermark, so only this record lets the key sign height 1.
+    #[must_use]
+    pub const fn staged_at_genesis(now: UnixMillis) -> Self {
+        Self::floor(Height::GENESIS, now).with_inactive_reason(Some(InactiveReason::LeftOut))
+    }
+
     /// Whether the key is staged.
     pub fn is_staged(&self) -> bool {
         self.state() == KeyState::Staged
     }
 
-    /// Whether the key may be used. A file stores a staged key as a left-out key with the lowest
-    /// floor, so that every release refuses to sign with it.
+    /// Whether the key may be used. A file stores a staged key as a left-out key with a floor of
+    /// 0 or 1, so that every release refuses to sign with it.
     pub fn state(&self) -> KeyState {
+        let has_staged_floor = || {
+            self.mark == Self::staged(self.at).mark
+                || self.mark == Self::staged_at_genesis(self.at).mark
+        };
         match (self.inactive_reason, self.ceiling) {
             (None, None) => KeyState::Active,
             (None, Some(ceiling)) => KeyState::ActiveUpTo(ceiling),
-            (Some(InactiveReason::LeftOut), _) if self.mark == Self::staged(self.at).mark => {
-                KeyState::Staged
-            }
+            (Some(InactiveReason::LeftOut), _) if has_staged_floor() => KeyState::Staged,
             (Some(InactiveReason::LeftOut), _) => {
                 self.suspended_at.map_or(KeyState::LeftOut, KeyState::Suspended)
             }

@@ -8,8 +8,8 @@ from tools import ScenarioError
 # Read up front, because the pages may be edited during a run.
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = {str(page.relative_to(DOCS).with_suffix("")): page.read_text() for page in DOCS.rglob("*.md")}
-# A loop, or a line with its continuation lines.
-COMMAND = re.compile(r"(?m)^for (?:.*\n)+?done$|^(?:.*[\\|]\n)*.+")
+# A loop, a here-document, or a line with its continuation lines.
+COMMAND = re.compile(r"(?m)^for (?:.*\n)+?done$|^.*<<END\n(?:.*\n)+?END$|^(?:.*[\\|]\n)*.+")
 
 def quote(page, words, ours=None):
     """The page's first command containing `words`. `ours` maps its example values to replacements."""
@@ -22,3 +22,10 @@ def quote(page, words, ours=None):
             raise ScenarioError(f"docs/{page}.md no longer has `{example}` in `{command}`")
         command = command.replace(example, value)
     return re.sub(r" +# .*", "", command).replace("10.0.0.", "10.77.0.")
+
+def example(page: str, words: str) -> str:
+    """The page's first block of settings containing `words`."""
+    blocks = [block for block in re.findall(r"(?ms)^```toml\n(.*?)^```", PAGES[page]) if words in block]
+    if not blocks:
+        raise ScenarioError(f"docs/{page}.md has no settings with `{words}`")
+    return blocks[0].replace("10.0.0.", "10.77.0.")

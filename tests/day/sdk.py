@@ -47,8 +47,8 @@ class Operator:
         self.transcript.write(f"\n{time.strftime('%T', time.gmtime())} {place.name}# {line}\n")
         return Terminal(place, line, self.transcript.write).finish(*answers)
 
-    def transact(self, words: str) -> Json:
-        return self.chain.outcome(self.type(self.desk, quote("validator", words), CONFIRM))
+    def transact(self, words: str, account: str = "operator") -> Json:
+        return self.chain.outcome(self.type(self.desk, quote("validator", words, {"operator": account}), CONFIRM))
 
     def approve(self, host: Host) -> None:
         self.type(host, quote("migrate", "cosigner approve"), YES)
@@ -77,6 +77,9 @@ class Operator:
         for host in self.hosts:
             self.type(host, quote("setup", "chown"))
             host.start()
+        self.wait_for_cluster()
+
+    def wait_for_cluster(self) -> None:
         self.until_all("the cluster is complete", lambda reported: not reported.get("fence") and reported["leader_id"]
                        and all(member["connected"] for member in reported["members"]))
 
@@ -85,9 +88,11 @@ class Operator:
             host.settings.write_text(edit(host.settings.read_text()))
             self.type(host, quote("operation", "cosigner reload"))
 
-    def generate_key(self) -> None:
+    def start_keyless_cluster(self) -> None:
         self.type(self.desk, quote("members-first", "--members-only"))
         self.start_cluster()
+
+    def generate_key(self) -> None:
         self.type(self.hosts[0], f"{quote('members-first', 'cosigner keygen')} --rpc http://{RPC}")
         self.until_all("all have the key", lambda reported: reported["chains"] and not reported.get("fence"))
         self.change_settings(lambda text: f"{text}\n{example('members-first', '[[validator]]')}")
@@ -130,6 +135,7 @@ def findings(reported: Json) -> dict[str, Json]:
 def genesis(day: Operator) -> None:
     """A DKG key is in the genesis file. With a third of the power, it is needed for every block."""
     chain = day.new_chain("genesis", other_stake=2 * STAKE, window=100)
+    day.start_keyless_cluster()
     day.generate_key()
     placeholder = json.loads(chain.ours.key_file.read_text())["pub_key"]["value"]
     chain.ours.run("genesis", "gentx", "operator", f"{STAKE}uatom", "--chain-id", CHAIN_ID,
@@ -144,21 +150,26 @@ def genesis(day: Operator) -> None:
     day.check_misses("gentx", 1)
     day.check_counter(0)
 
-def jail(day: Operator) -> None:
-    """A DKG key joins a running chain. Its node is stopped until the validator is jailed."""
-    chain = day.new_chain("jail", other_stake=9 * STAKE, window=16)
-    chain.collect_gentxs()
-    day.generate_key()
-    chain.start()
+def create_validator(day: Operator, account: str = "operator") -> None:
+    chain = day.chain
     chain.wait_for_our_node()
-
     day.type(day.desk, quote("validator", "cat >validator.json"))
-    created = day.transact("tx staking create-validator")
+    created = day.transact("tx staking create-validator", account)
     expect(created["code"] == 0, f"the validator is created: {created['log']}")
+
     chain.reach(created["height"] + 3 + STEADY_BLOCKS)
     expect(min(chain.votes(day.pubkey, range(1, chain.height()))) == created["height"] + 2, "it joins after two blocks")
     day.check_misses("create-validator", 1)
     day.check_counter(0)
+
+def jail(day: Operator) -> None:
+    """A DKG key joins a running chain. Its node is stopped until the validator is jailed."""
+    chain = day.new_chain("jail", other_stake=9 * STAKE, window=16)
+    chain.collect_gentxs()
+    day.start_keyless_cluster()
+    day.generate_key()
+    chain.start()
+    create_validator(day)
 
     stopped = chain.height()
     chain.ours.stop()
@@ -201,6 +212,23 @@ def cut_over(day: Operator) -> range:
     # The node may have stopped before it sent its last vote.
     return range(int(state["height"]), chain.height() + REJOIN_BLOCKS + 1)
 
+def start_over(day: Operator) -> None:
+    """Replaces a tombstoned validator with a new one on the same cluster."""
+    day.chain.ours.stop()
+    day.type(day.hosts[0], quote("chains", "chain remove", {"osmosis-1": CHAIN_ID}), YES)
+    day.approve(day.hosts[1])
+    day.until_all("none has the chain", lambda reported: not reported["chains"])
+    for host in day.hosts:
+        host.stop()
+        day.type(host, f"sudo -u cosigner cosigner member drop-key {CHAIN_ID}", ("to continue: $", CHAIN_ID))
+        host.start()
+    day.wait_for_cluster()
+
+    day.generate_key()
+    day.chain.ours.start()
+    create_validator(day, "successor")
+    day.until_all("none blames the new key", lambda reported: "double_sign_evidence" not in findings(reported))
+
 def tombstone(day: Operator) -> None:
     """A validator migrates from its key file. Later, somebody starts an old node that still has the file."""
     chain = day.new_chain("tombstone", other_stake=3 * STAKE, window=100)
@@ -229,9 +257,7 @@ def tombstone(day: Operator) -> None:
     expect(day.transact("tx slashing unjail")["code"] != 0, "a tombstoned validator cannot be unjailed")
     day.check_misses("tombstone", outage.stop)
 
-    day.type(day.hosts[0], quote("chains", "chain remove", {"osmosis-1": CHAIN_ID}), YES)
-    day.approve(day.hosts[1])
-    day.until_all("none has the chain", lambda reported: not reported["chains"])
+    start_over(day)
 
 STORIES: dict[str, Callable[[Operator], None]] = {"genesis": genesis, "jail": jail, "tombstone": tombstone}
 

@@ -73,7 +73,7 @@ class Node:
         return self.query("/status")["sync_info"]["catching_up"]
 
 class SdkChain:
-    """Both nodes get an account named `operator`. Every query goes to the other node."""
+    """Queries and transactions go to the other node, which keeps running when ours is stopped."""
 
     def __init__(self, sdkd: str, directory: Path, other_stake: int, window: int) -> None:
         """A validator is jailed once it has missed more than half of `window` blocks."""
@@ -83,8 +83,8 @@ class SdkChain:
         self.other_peer = f"{self.other.run('comet', 'show-node-id').strip()}@{self.other.p2p}"
         self.ours.configure({"p2p.persistent_peers": self.other_peer})
 
-        for node in self.nodes:
-            account = json.loads(node.run("keys", "add", "operator", "--no-backup", "--output", "json"))["address"]
+        for node, name in (self.other, "operator"), (self.ours, "operator"), (self.ours, "successor"):
+            account = json.loads(node.run("keys", "add", name, "--no-backup", "--output", "json"))["address"]
             self.other.run("genesis", "add-genesis-account", account, f"{100 * STAKE}uatom")
         genesis = json.loads(self.other.genesis.read_text())
         genesis["app_state"]["slashing"]["params"].update(

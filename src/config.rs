@@ -5,6 +5,7 @@
 //! setting is worse than refusing to start.
 
 mod cluster_file;
+mod copy_chain;
 mod duration;
 mod effective_settings;
 mod error;
@@ -20,6 +21,7 @@ mod shared_settings;
 mod text;
 
 pub use cluster_file::{parse_cluster, render_cluster};
+pub use copy_chain::copy_of_chain;
 pub use duration::GiveUp;
 pub use effective_settings::{EffectiveSetting, effective_settings};
 pub use error::ConfigError;

@@ -30,6 +30,7 @@ mod holders;
 mod last_signed;
 mod member;
 mod proposal;
+mod rename;
 mod repeat;
 mod secret;
 
@@ -46,6 +47,7 @@ pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
+pub use rename::{Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage};
 pub use repeat::{FirstUse, Form, RepeatError, StopProgress, check_repeat, is_spent};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};

@@ -305,7 +305,10 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
     let Some(listed) = cluster.keys().get(id) else {
         let known: Vec<&str> = cluster.keys().keys().map(ChainId::as_str).collect();
         let known = if known.is_empty() { "no chain yet".to_owned() } else { known.join(", ") };
-        return Err(format!("cluster.toml has no [[key]] for chain {id}; it has keys for {known}"));
+        return Err(format!(
+            "cluster.toml has no [[key]] for chain {id}; it has keys for {known}. To give a key a \
+             new chain ID, use `cosigner chain rename`"
+        ));
     };
     let key = &listed.public_key;
     let is_split = listed.threshold.is_some();

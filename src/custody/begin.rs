@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Bytes, LastSigned};
-use crate::types::{ChainId, Hrs, KeyId, MemberId};
+use crate::types::{ChainId, Height, Hrs, KeyId, MemberId};
 use crate::watermark::{
     InactiveReason, KeyState, Mark, PeerReport, Record, Stored, highest, is_floor, merge,
 };
@@ -130,6 +130,11 @@ pub enum StaleStateError {
          run `cosigner state import` on each"
     )]
     OwnExport,
+    #[error(
+        "only a key that `cosigner chain rename` has staged can start from height 0. Pass the old \
+         signer's state, or --state-height with a height that the chain has not reached"
+    )]
+    NotRenamed,
 }
 
 /// The last signature that a record shows. The watermark of a staged key is not a signature.
@@ -302,6 +307,12 @@ impl ApprovedStates {
         let known = last_known(own).max(replies.last_known());
         if let Some(later) = known.filter(|hrs| last.hrs < *hrs) {
             return Err(StaleStateError::Signed(later));
+        }
+
+        // The activation would keep the floor of such a key, and silently deny height 1.
+        let is_imported = |own: &Record| own.is_staged() && !own.is_staged_at_genesis();
+        if last.hrs.height == Height::GENESIS && own.is_some_and(is_imported) {
+            return Err(StaleStateError::NotRenamed);
         }
 
         // Reject the cosigners' own export. A floor is exempt, because it is the operator's

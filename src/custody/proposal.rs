@@ -8,6 +8,7 @@
 //! |---|---|---|---|
 //! | activation | the threshold | with the process | `begin` |
 //! | chain action | the threshold | with the process, or after ten minutes | `chain_action` |
+//! | rename | the threshold | with the process, or after ten minutes | `rename` |
 //! | membership change | all that remain | with a reboot | `change` |
 //! | reshare | all holders | with the process | `holders` |
 
@@ -16,7 +17,7 @@ use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainAction, ChainProposal, Change, LastSigned};
+use super::{ChainAction, ChainProposal, Change, LastSigned, Rename};
 use crate::types::{ChainId, MemberId, name_members};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +27,7 @@ pub enum Action {
     Activate(ChainId, LastSigned),
     Membership(Change),
     Chain(ChainProposal),
+    Rename(Rename),
     /// `reshare` with another threshold or other holders. Only that command can approve it.
     Reshare(ChainId),
 }
@@ -82,6 +84,7 @@ impl Action {
         match self {
             Self::Activate(chain, _)
             | Self::Chain(ChainProposal { chain, .. })
+            | Self::Rename(Rename { from: chain, .. })
             | Self::Reshare(chain) => Some(chain),
             Self::Membership(_) => None,
         }
@@ -103,6 +106,9 @@ impl fmt::Display for Action {
             Self::Activate(..) => "begin",
             Self::Membership(_) => "propose",
             Self::Reshare(_) => "reshare",
+            Self::Rename(Rename { from, to }) => {
+                return write!(f, "`cosigner chain rename` of chain {from} to {to}");
+            }
             Self::Chain(proposal) => match proposal.action {
                 ChainAction::Pause(_) => "chain pause",
                 ChainAction::Resume(_) => "chain resume",
@@ -174,7 +180,7 @@ pub fn choose<'p>(
         return Err(ChoiceError::Ambiguous(list()));
     }
     // A script that expects a membership change must not stop or resume a chain by accident.
-    if is_unseen && matches!(first.action, Action::Chain(_)) {
+    if is_unseen && matches!(first.action, Action::Chain(_) | Action::Rename(_)) {
         return Err(ChoiceError::NeedsChainId(list()));
     }
     Ok(first)

@@ -32,7 +32,7 @@ use crate::config::{
     ChainSettings, ConfigError, KeySource, NodeSettings, Overrides, Settings, share_without_cluster,
 };
 pub use error::LoadError;
-use key_lock::{LockedKey, Sharing};
+use key_lock::{KeyLocks, LockedKey, Sharing};
 pub use service::{LoadedService, LoadedServiceKey};
 
 /// A home whose contents have been opened and checked against each other.
@@ -145,19 +145,17 @@ pub fn load_with(home: &Home, mut settings: Settings) -> Result<Loaded, LoadErro
         Some(node) => {
             load_membership(home, &settings, node).map(|(member, shares)| (Some(member), shares))?
         }
-        None => {
-            key_lock::check_one_chain_per_key_file(&settings.chains)?;
-            (None, BTreeMap::new())
-        }
+        None => (None, BTreeMap::new()),
     };
 
+    let mut locks = KeyLocks::default();
     let mut chains = BTreeMap::new();
     for chain in &settings.chains {
         let share = shares.remove(&chain.id);
         let (public_key, key) = match (&membership, share) {
             (_, Some(share)) => (share.public_key.clone(), LoadedKey::Share(share)),
             (Some(membership), None) => whole_key_of_cluster(chain, membership, &mut backends)?,
-            (None, None) => whole_key_standalone(chain, home, &mut backends)?,
+            (None, None) => whole_key_standalone(chain, home, &mut backends, &mut locks)?,
         };
         let watermark = open_watermark(chain, &public_key, home, membership.as_ref())?;
         let settings = chain.clone();
@@ -458,6 +456,7 @@ fn whole_key_standalone(
     settings: &ChainSettings,
     home: &Home,
     backends: &mut Backends,
+    locks: &mut KeyLocks,
 ) -> Result<(PublicKey, LoadedKey), LoadError> {
     let KeySource::Whole(source) = &settings.key else {
         return Err(needs_cluster(home, &settings.id));
@@ -467,7 +466,7 @@ fn whole_key_standalone(
 
     // A standalone signer sends no share requests, so this hash is never compared.
     let setup = SetupHash([0; 32]);
-    let key = LockedKey::take(source, Sharing::Nobody, key)?;
+    let key = locks.take(source, Sharing::Nobody, key)?;
     Ok((public_key, LoadedKey::Whole { key, approvals: Threshold::STANDALONE, setup }))
 }
 

@@ -28,7 +28,7 @@ pub(in crate::node) struct Keepers {
     pub(in crate::node) begins: Arc<BeginKeeper>,
     /// Suspends a key that another signer is using.
     pub(in crate::node) checker: Arc<ChainChecker>,
-    /// Pauses, resumes, exports and removes chains.
+    /// Pauses, resumes, exports, renames and removes chains.
     pub(in crate::node) actions: Arc<ChainActions>,
     pub(in crate::node) reloader: Reloader,
 }

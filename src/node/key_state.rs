@@ -1,5 +1,5 @@
-//! Changes that a threshold of operators approve: activating, pausing, exporting and removing a
-//! chain.
+//! Changes that a threshold of operators approve: activating, pausing, exporting, renaming and
+//! removing a chain.
 
 pub(super) mod activation;
 pub(super) mod chain_actions;

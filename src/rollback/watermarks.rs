@@ -65,6 +65,11 @@ impl Watermarks {
         Self { dir: home.watermarks(), is_proven: false }
     }
 
+    #[cfg(test)]
+    pub(crate) fn unchecked(home: &Home) -> Self {
+        Self::after_verdict(home)
+    }
+
     /// Write access to files that are known to be current.
     pub(super) fn for_proven_disk(home: &Home) -> Self {
         Self { dir: home.watermarks(), is_proven: true }

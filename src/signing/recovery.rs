@@ -183,7 +183,8 @@ impl StateRecovery {
         } else {
             "its member list does not include this chain: stop that cosigner and run \
              `cosigner share import` with its share file. If there is no such file, replace the \
-             cosigner, starting from an empty home directory (see docs/membership.md)"
+             cosigner, starting from an empty home directory (see docs/membership.md). For a \
+             renamed chain, repeat `cosigner chain rename` instead"
         }
         .to_owned()
     }

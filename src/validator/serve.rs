@@ -291,7 +291,8 @@ impl<S: Sign> Responder<S> {
         let asked: String = chain.chars().take(50).collect();
         let reason = format!(
             "the node at {at} is requesting chain {asked:?}, but this signer has that address \
-             configured for {ours:?}. Correct the chain ID or the address in cosigner.toml"
+             configured for {ours:?}. Correct the address in cosigner.toml. If the chain has a new \
+             ID, see `cosigner chain rename --help`"
         );
 
         self.mismatch = Some(SettingsMismatch::Chain);

@@ -69,6 +69,7 @@ mod keys {
     pub mod horcrux_shards;
     pub mod keys_while_running;
     pub mod migration;
+    pub mod rename;
 }
 
 /// Resharing, membership changes and certificates.

@@ -30,6 +30,7 @@ use machines::Machines;
 use page::Page;
 
 const RESHARE: &str = "sudo -u cosigner cosigner reshare";
+const BEGIN_RENAMED: &str = "sudo -u cosigner cosigner begin --chain-id juno-2";
 const CHAIN: &str = "cosmoshub-4";
 const COSIGNERS: [&str; 3] = ["10.0.0.11", "10.0.0.12", "10.0.0.13"];
 /// The last height that the old signer has signed.
@@ -461,6 +462,8 @@ fn documented_steps_add_chains_to_a_running_cluster() {
 
     // `documented_chain_list_pause_resume_and_remove_work` runs these.
     drop([CHAIN_COMMAND; 4].map(|prefix| page.take(prefix)));
+    // `documented_chain_id_change_signs_the_first_height` runs these.
+    drop([CHAIN_COMMAND, CHAIN_COMMAND, BEGIN_RENAMED].map(|prefix| page.take(prefix)));
 
     // A replacement machine restores a backup from before that chain, and then imports its share.
     machines.stop("10.0.0.11");
@@ -787,6 +790,30 @@ fn documented_chain_list_pause_resume_and_remove_work() {
         machines.run("10.0.0.11", &block(command));
         assert!(machines.run("10.0.0.12", &approve).contains(outcome));
     }
+}
+
+#[test]
+fn documented_chain_id_change_signs_the_first_height() {
+    let (mut machines, mut old) = active_cluster();
+    assert_signs_after(&mut old, LAST_HEIGHT);
+    let approve = page::block("docs/migrate/out.md", APPROVE);
+    let steps = [
+        format!("{CHAIN_COMMAND} rename"),
+        format!("{CHAIN_COMMAND} remove --chain-id juno-1"),
+        BEGIN_RENAMED.to_owned(),
+    ];
+    for step in steps {
+        COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
+        machines.run("10.0.0.11", &page::block("docs/chains.md", &step).replace("juno-1", CHAIN));
+        machines.run("10.0.0.12", &approve);
+    }
+
+    let address = old.address();
+    drop(old);
+    let mut new = MockNode::listen_as(&address, "juno-2");
+    new.verify_with(key::public_of(&machines.path("desk", "key.json")));
+    let first = new.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
+    assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
 }
 
 #[test]

@@ -207,8 +207,13 @@ impl Record {
         self.state() == KeyState::Staged
     }
 
+    /// Whether the key was staged by a rename, and nothing is known of the new chain yet.
+    pub fn is_staged_at_genesis(&self) -> bool {
+        self.is_staged() && self.mark == Self::staged_at_genesis(self.at).mark
+    }
+
     /// Whether the key may be used. A file stores a staged key as a left-out key with a floor of
-    /// 0 or 1, so that every release refuses to sign with it.
+    /// 0 or 1. With the floor of 1, even releases that know no staged keys refuse to sign.
     pub fn state(&self) -> KeyState {
         let has_staged_floor = || {
             self.mark == Self::staged(self.at).mark
@@ -480,6 +485,11 @@ impl Record {
         now: UnixMillis,
         limit: JumpLimit,
     ) -> Result<u64, Denial> {
+        // A chain may start at any height, like the first signature of a new key.
+        if recorded == Height::GENESIS {
+            return Ok(limit.most);
+        }
+
         let saved = self.credit.min(limit.most);
         let available = saved.saturating_add(limit.earned(self.at, now).heights);
         let rise = asked.get().abs_diff(recorded.get());

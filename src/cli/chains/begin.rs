@@ -71,6 +71,7 @@ Examples:
   ssh 10.0.0.1 cat .gaia/data/priv_validator_state.json | cosigner begin --state-file -
   cosigner begin --from tmkms --state-file cosmoshub-4-consensus.json
   cosigner begin --state-height 21000010
+  cosigner begin --chain-id juno-2 --state-height 0
   cosigner begin --from-chain --rpc http://10.0.0.2:26657
 
 `cosigner state import --help` lists the state files of each signer.
@@ -93,8 +94,8 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "PROGRAM", default_value = "cometbft")]
     from: Program,
     /// Instead of a state file, sign only above this height, which the chain must not have reached
-    /// yet
-    #[arg(long, value_name = "H", group = "state", value_parser = parse_height)]
+    /// yet. For a renamed chain, 0 means that the key has never signed on it
+    #[arg(long, value_name = "H", group = "state", value_parser = parse_state_height)]
     state_height: Option<Height>,
     /// Instead of a state file, wait for five consecutive new blocks without a vote from this
     /// validator, then sign above the open height
@@ -112,6 +113,11 @@ pub(in crate::cli) struct Args {
     skip_chain_check: bool,
     #[command(flatten)]
     repeat: RepeatArgs,
+}
+
+/// Unlike other heights, this may be 0.
+fn parse_state_height(text: &str) -> Result<Height, String> {
+    if text == "0" { Ok(Height::GENESIS) } else { parse_height(text) }
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
@@ -139,8 +145,11 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 
     let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
     let is_from_height = floor.is_some();
+    // A renamed key has no old signer on the new chain, so it may start at a height that has a
+    // block. The chain is still searched for its votes.
+    let is_renamed = cutover.record().is_some_and(|own| own.is_staged_at_genesis());
     let options = Options {
-        is_from_height_flag: args.state_height.is_some(),
+        must_be_unreached: args.state_height.is_some() && !is_renamed,
         allow_far_ahead: args.far_ahead,
     };
     let last = cutover.higher_floor(&last).unwrap_or(last);

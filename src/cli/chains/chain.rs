@@ -5,6 +5,7 @@ mod export;
 mod pause;
 pub(in crate::cli) mod proposal;
 mod remove;
+pub(in crate::cli) mod rename;
 mod search;
 pub(in crate::cli) mod unpause;
 
@@ -14,7 +15,7 @@ use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::{Failure, chains::resume, print};
 use crate::home::Home;
 
-/// List, pause, resume, export or remove chains while the cosigners are running
+/// List, pause, resume, export, rename or remove chains while the cosigners are running
 ///
 /// Run a command on one cosigner, then run `cosigner approve` on the others within 10 minutes. The
 /// command takes effect on all cosigners once the approvals reach the threshold. A standalone
@@ -37,6 +38,7 @@ Example:
 This is the same command as `cosigner resume`.")]
     Resume(resume::Args),
     Export(export::Args),
+    Rename(rename::Args),
     Remove(remove::Args),
 }
 
@@ -57,6 +59,7 @@ pub(in crate::cli) fn run(home: &Home, command: &ChainCommand) -> Result<Outcome
         ChainCommand::Pause(args) => pause::run(home, args),
         ChainCommand::Resume(args) => resume::run(home, args),
         ChainCommand::Export(args) => export::run(home, args),
+        ChainCommand::Rename(args) => rename::run(home, args),
         ChainCommand::Remove(args) => remove::run(home, args),
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::prompt::is_confirmed;
 use crate::cli::{Failure, note};
-use crate::custody::{Action, ChainAction, Change, Machine, Role};
+use crate::custody::{Action, ChainAction, Change, Machine, Rename, Role};
 use crate::home::Home;
 use crate::types::{ChainId, Cluster};
 use crate::watermark::is_floor;
@@ -30,6 +30,10 @@ pub(in crate::cli) fn confirm(home: &Home, action: &Action, yes: bool) -> Result
             )
         }
         Action::Chain(proposal) => describe_chain_action(&proposal.chain, proposal.action),
+        Action::Rename(Rename { from, to }) => (
+            format!("add the key of chain {from} as a staged key of chain {to}"),
+            "The cosigners will reload one at a time. Approve?",
+        ),
         Action::Membership(change) => {
             (describe_change(change, &home.cluster()?), "Approve this change?")
         }

@@ -40,11 +40,12 @@ const HOME_WRITERS: [&str; 26] = [
 ];
 
 /// The other commands that change something. They create files, or ask the running cosigner.
-const OTHER_CHANGERS: [&str; 19] = [
+const OTHER_CHANGERS: [&str; 20] = [
     "approve",
     "chain export",
     "chain pause",
     "chain remove",
+    "chain rename",
     "drain",
     "init",
     "join",

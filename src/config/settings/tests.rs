@@ -232,7 +232,7 @@ fn public_key_and_key_kind_must_match_the_member_list() {
     let text = refused(&parse(MINIMAL_CONFIG).unwrap());
     assert!(text.starts_with("f: cluster.toml lists a whole key for chain c"), "{text}");
     let text = refused(&parse(&MINIMAL_CONFIG.replace("\"c\"", "\"d\"")).unwrap());
-    assert_eq!(text, "f: cluster.toml has no [[key]] for chain d; it has keys for c");
+    assert!(text.starts_with("f: cluster.toml has no [[key]] for chain d; it has keys for c."));
 }
 
 #[test]

@@ -8,22 +8,19 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::LoadError;
 use crate::backend::{FileSource, KeyFault, Permit, Signatures, Source, WholeKey};
-use crate::config::{ChainSettings, KeySource};
 use crate::fs::LockFile;
-use crate::types::{ChainId, PublicKey};
+use crate::types::PublicKey;
 
 /// A key that is used only while its file is locked. The kernel releases the lock when the process
 /// exits.
 pub(super) struct LockedKey {
     path: PathBuf,
     sharing: Sharing,
-    /// `None` until the file has been locked. The lock is held for as long as any thread can use
-    /// the key.
-    lock: Option<Arc<LockFile>>,
+    lock: SharedLock,
     key: Box<dyn WholeKey>,
 }
 
@@ -36,36 +33,30 @@ pub(super) enum Sharing {
     Nobody,
 }
 
-/// Refuses a standalone signer that uses one key file for two chains. The key would get two
-/// watermarks, and the second lock would fail as if another signer held it.
-pub(super) fn check_one_chain_per_key_file(chains: &[ChainSettings]) -> Result<(), LoadError> {
-    let mut seen: BTreeMap<_, &ChainId> = BTreeMap::new();
-    for chain in chains {
-        let KeySource::Whole(Source::File(FileSource { path, .. })) = &chain.key else { continue };
-        // Identify a file by its inode, to see through links. A missing file has only its path.
-        let file_id = fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|_| path);
-        if let Some(other) = seen.insert(file_id, &chain.id) {
-            return Err(LoadError::Refused(format!(
-                "chain {id}: {}: chain {other} already uses this key file. A key has one \
-                 watermark, so it can sign for only one chain. Give chain {id} its own key, or \
-                 remove its [[chain]] from cosigner.toml",
-                path.display(),
-                id = chain.id
-            )));
-        }
-    }
-    Ok(())
-}
+/// The locks on one process's key files. A renamed chain shares its key with the old ID, and a second
+/// lock would fail as if another signer held it.
+#[derive(Default)]
+pub(super) struct KeyLocks(BTreeMap<FileId, SharedLock>);
 
-impl LockedKey {
+/// A file's device and inode, to see through links. A missing file has only its path.
+type FileId = Result<(u64, u64), PathBuf>;
+
+/// Empty until the file has been locked. The lock is held for as long as any thread can use the key.
+type SharedLock = Arc<OnceLock<LockFile>>;
+
+impl KeyLocks {
     /// Locks the key's file, if it has one. A missing file is locked once it appears.
     pub(super) fn take(
+        &mut self,
         source: &Source,
         sharing: Sharing,
         key: Box<dyn WholeKey>,
     ) -> Result<Box<dyn WholeKey>, LoadError> {
         let Source::File(FileSource { path, .. }) = source else { return Ok(key) };
-        let mut locked = Self { path: path.clone(), sharing, lock: None, key };
+        let file_id =
+            fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|_| path.clone());
+        let lock = Arc::clone(self.0.entry(file_id).or_default());
+        let mut locked = LockedKey { path: path.clone(), sharing, lock, key };
 
         match locked.lock() {
             Ok(()) => {}
@@ -75,6 +66,17 @@ impl LockedKey {
         }
         Ok(Box::new(locked))
     }
+}
+
+impl LockedKey {
+    /// Locks the key's file, for a key that no other part of this process uses.
+    pub(super) fn take(
+        source: &Source,
+        sharing: Sharing,
+        key: Box<dyn WholeKey>,
+    ) -> Result<Box<dyn WholeKey>, LoadError> {
+        KeyLocks::default().take(source, sharing, key)
+    }
 
     /// Like [`Self::take`], but locks the file when the key is first used.
     pub(super) fn take_lazily(
@@ -83,11 +85,11 @@ impl LockedKey {
         key: Box<dyn WholeKey>,
     ) -> Box<dyn WholeKey> {
         let Source::File(FileSource { path, .. }) = source else { return key };
-        Box::new(Self { path: path.clone(), sharing, lock: None, key })
+        Box::new(Self { path: path.clone(), sharing, lock: Arc::default(), key })
     }
 
-    fn lock(&mut self) -> Result<(), TryLockError> {
-        if self.lock.is_some() {
+    fn lock(&self) -> Result<(), TryLockError> {
+        if self.lock.get().is_some() {
             return Ok(());
         }
 
@@ -96,7 +98,7 @@ impl LockedKey {
             Sharing::Members => file.try_lock_shared(),
             Sharing::Nobody => file.try_lock(),
         }?;
-        self.lock = Some(Arc::new(file.into()));
+        self.lock.get_or_init(|| file.into());
         Ok(())
     }
 
@@ -142,11 +144,11 @@ impl WholeKey for LockedKey {
 
     /// Returns `None` until the file is locked.
     fn inline_handle(&self) -> Option<Box<dyn WholeKey>> {
-        let lock = self.lock.clone()?;
+        let lock = self.lock.get().map(|_| Arc::clone(&self.lock))?;
         let key = self.key.inline_handle()?;
         let path = self.path.clone();
         let sharing = self.sharing;
-        Some(Box::new(Self { path, sharing, lock: Some(lock), key }))
+        Some(Box::new(Self { path, sharing, lock, key }))
     }
 }
 

@@ -10,7 +10,9 @@ use super::replies::{
     ShareProgress, Withdrawal,
 };
 use crate::call::call;
-use crate::custody::{ChainProposal, Change, FirstUse, LastSigned, Pending, Shard};
+use crate::custody::{
+    ChainProposal, Change, FirstUse, LastSigned, Pending, Rename, RenameProgress, Shard,
+};
 use crate::home::MemberChange;
 use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
@@ -150,6 +152,16 @@ call!(ApproveAction: "chain.approve" => ChainReports: "chain.reports");
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RemoveChain(pub ChainId);
 call!(RemoveChain: "chain.remove" => Vec<(MemberId, Option<String>)>: "chain.removed");
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApproveRename(pub Rename);
+call!(ApproveRename: "approve_rename" => Changed: "changed");
+
+/// Report on a rename, and carry it out if it has enough approvals. The reply is `None` while this
+/// cosigner is in state recovery or is restarting.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdvanceRename(pub Rename);
+call!(AdvanceRename: "advance_rename" => Option<RenameProgress>: "progress");
 
 /// Generate a key with all cosigners (DKG).
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ impl Keepers {
 
         let mut all = self.begins.approvals();
         all.extend(change.map(Action::Membership));
-        all.extend(self.actions.open().into_iter().map(Action::Chain));
+        all.extend(self.actions.open());
         all.extend(reshares.into_iter().map(Action::Reshare));
         all
     }
@@ -60,7 +60,7 @@ impl Keepers {
             let command = match action {
                 Action::Membership(_) => return None,
                 Action::Reshare(_) => "the same command".to_owned(),
-                Action::Activate(..) | Action::Chain(_) => {
+                Action::Activate(..) | Action::Chain(_) | Action::Rename(_) => {
                     format!("`cosigner approve --chain-id {}`", action.chain()?)
                 }
             };

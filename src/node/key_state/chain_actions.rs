@@ -6,8 +6,11 @@
 //! The cosigner that receives the last approval asks all holders to apply the proposal. They do not
 //! trust that call: each holder collects the approvals itself, and [`ChainApprovals`] decides. A
 //! cosigner that is offline at that time misses the proposal, and the command names it.
+//!
+//! `cosigner chain rename` works in the same way, but has rules of its own: see `rename`.
 
 mod removal;
+mod rename;
 mod reports;
 
 use std::collections::BTreeMap;
@@ -23,6 +26,7 @@ use tracing::{info, warn};
 use crate::call::CallError;
 use crate::custody::{
     Action, Bytes, ChainAction, ChainApprovals, ChainProposal, FirstUse, HolderReport, Pending,
+    RenameApprovals,
 };
 use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
@@ -34,8 +38,10 @@ use crate::node::runtime::event::Event;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
 use crate::node::shares::maker::ShareMaker;
 use crate::raft::Raft;
+use crate::rollback::Watermarks;
 use crate::signing::{ChainSnapshot, Input};
 use crate::types::{ChainId, Height, MemberId};
+pub(in crate::node) use rename::{ApplyRename, OpenRenames, ReportRename};
 
 /// How long a cosigner may take to report its state, which it must first write to disk.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -67,6 +73,7 @@ peer_call!(StoreFirstUse: "store_first_use" => bool, REPORT_TIMEOUT);
 pub(in crate::node) struct ChainActions {
     me: MemberId,
     home: Home,
+    watermarks: Watermarks,
     events: UnboundedSender<Event>,
     peers: PeerCaller,
     reloader: Reloader,
@@ -75,6 +82,7 @@ pub(in crate::node) struct ChainActions {
     /// `None` for a standalone signer.
     shares: Option<Arc<ShareMaker>>,
     approvals: Mutex<ChainApprovals>,
+    renames: Mutex<RenameApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
     applying: tokio::sync::Mutex<()>,
@@ -83,6 +91,7 @@ pub(in crate::node) struct ChainActions {
 impl ChainActions {
     pub(in crate::node) fn new(
         home: &Home,
+        watermarks: &Watermarks,
         peers: &PeerCaller,
         reloader: &Reloader,
         activations: &Arc<BeginKeeper>,
@@ -92,6 +101,7 @@ impl ChainActions {
         Self {
             me: peers.me,
             home: home.clone(),
+            watermarks: watermarks.clone(),
             events: peers.events.clone(),
             peers: peers.clone(),
             reloader: reloader.clone(),
@@ -99,6 +109,7 @@ impl ChainActions {
             checker: Arc::clone(checker),
             shares,
             approvals: Mutex::default(),
+            renames: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
     }
@@ -114,7 +125,7 @@ impl ChainActions {
         &self,
         _: OpenProposals,
     ) -> Result<Vec<ChainProposal>, CallError> {
-        Ok(self.open())
+        Ok(self.approvals().open(Instant::now()))
     }
 
     pub(in crate::node) async fn apply_proposal(
@@ -126,11 +137,14 @@ impl ChainActions {
 
     pub(in crate::node) fn withdraw(&self) {
         self.approvals().withdraw(Instant::now());
+        *self.renames() = RenameApprovals::default();
     }
 
     /// This cosigner's approvals that are waiting for other operators.
-    pub(in crate::node) fn open(&self) -> Vec<ChainProposal> {
-        self.approvals().open(Instant::now())
+    pub(in crate::node) fn open(&self) -> Vec<Action> {
+        let proposals = self.approvals().open(Instant::now()).into_iter().map(Action::Chain);
+        let renames = self.renames().open(Instant::now()).into_iter().map(Action::Rename);
+        proposals.chain(renames).collect()
     }
 
     /// Stores the approval. If it is the last one needed, all holders apply the proposal.
@@ -185,10 +199,17 @@ impl ChainActions {
 
     /// The proposals that are waiting for approvals on the peers.
     pub(in crate::node) async fn proposals(&self) -> Vec<Pending> {
-        let open = self.peers.ask_all(self.peers.others(), &OpenProposals).await;
-        Pending::from_approvals(open.into_iter().flat_map(|(member, proposals)| {
-            proposals.into_iter().map(move |proposal| (member, Action::Chain(proposal)))
-        }))
+        let (proposals, renames) = tokio::join!(
+            self.peers.ask_all(self.peers.others(), &OpenProposals),
+            self.peers.ask_all(self.peers.others(), &OpenRenames)
+        );
+        let proposals = proposals.into_iter().flat_map(|(member, open)| {
+            open.into_iter().map(move |proposal| (member, Action::Chain(proposal)))
+        });
+        let renames = renames.into_iter().flat_map(|(member, open)| {
+            open.into_iter().map(move |rename| (member, Action::Rename(rename)))
+        });
+        Pending::from_approvals(proposals.chain(renames))
     }
 
     /// Collects the holders' reports, and adds the newest signature that Raft has replicated.

@@ -25,6 +25,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::call::CallError;
+use crate::config::Overrides;
 use crate::node::control::{Changed, Reload, ReloadProgress};
 use crate::node::lifecycle::drain::ClusterHealth;
 use crate::node::runtime::turn::Turn;
@@ -99,6 +100,11 @@ impl Reloader {
             && spawn_blocking(move || active_config.is_edited_except(&removed))
                 .await
                 .unwrap_or(true)
+    }
+
+    /// The flags and variables that the next process will also have.
+    pub(in crate::node) fn overrides(&self) -> Overrides {
+        self.active_config.overrides.clone()
     }
 
     pub(in crate::node) fn is_pending(&self) -> bool {

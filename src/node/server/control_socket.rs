@@ -26,11 +26,11 @@ use crate::call::{Call, CallError, Channel, Incoming};
 use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::node::control::{
-    AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, Caller, CertificateChange,
-    Drain, DrainProgress, GenerateKey, ImportShards, LeaderAddress, Leadership, ListProposals,
-    MAX_REQUEST_BYTES, REQUEST_TIMEOUT, RecordFirstUse, Reload, RemoveChain, ReportChain, Reshare,
-    Resume, ShareProgress, ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership,
-    WatchCutover, Withdraw,
+    AdvanceRename, AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, ApproveRename,
+    Caller, CertificateChange, Drain, DrainProgress, GenerateKey, ImportShards, LeaderAddress,
+    Leadership, ListProposals, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, RecordFirstUse, Reload,
+    RemoveChain, ReportChain, Reshare, Resume, ShareProgress, ShortSocketPath, ShowReload,
+    TAG_GROUPS, TransferLeadership, WatchCutover, Withdraw,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
@@ -269,6 +269,8 @@ impl ControlHandler {
             }
             RecordFirstUse::TAG => reply(call, |call| actions.record_first_use(call)).await,
             RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
+            ApproveRename::TAG => reply(call, |call| actions.approve_rename(call)).await,
+            AdvanceRename::TAG => reply(call, |call| actions.advance_rename(call)).await,
 
             CertificateChange::TAG => {
                 let keeper = in_cluster(self.keepers.certificates.as_ref())?;

@@ -13,7 +13,8 @@ use crate::node::chain_check::calls::{
 };
 use crate::node::key_state::activation::{BeginKeeper, HasBegun, HasBegunSince};
 use crate::node::key_state::chain_actions::{
-    ApplyProposal, ChainActions, OpenProposals, RemoveHere, ReportKey, StoreFirstUse,
+    ApplyProposal, ApplyRename, ChainActions, OpenProposals, OpenRenames, RemoveHere, ReportKey,
+    ReportRename, StoreFirstUse,
 };
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
 use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
@@ -91,6 +92,9 @@ impl CallDispatcher {
             OpenProposals::TAG => reply(call, |call| actions.open_proposals(call)).await,
             ApplyProposal::TAG => reply(call, |call| actions.apply_proposal(call)).await,
             RemoveHere::TAG => reply(call, |call| actions.remove_here(call)).await,
+            ReportRename::TAG => reply(call, |call| actions.report_rename(call)).await,
+            OpenRenames::TAG => reply(call, |call| actions.open_renames(call)).await,
+            ApplyRename::TAG => reply(call, |call| actions.apply_rename(call)).await,
 
             Testify::TAG => reply(call, |call| checker.testify_to_vote(call)).await,
             TestifyStep::TAG => reply(call, |call| checker.testify_to_step(call)).await,

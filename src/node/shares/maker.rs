@@ -313,6 +313,16 @@ impl HomeVault {
         )
     }
 
+    /// Adds `key`, which is the key of chain `from` under an ID that this process does not serve.
+    pub(in crate::node) async fn copy_key(
+        &self,
+        from: &ChainId,
+        key: ClusterKey,
+    ) -> Result<(), CallError> {
+        let (from, to) = (from.clone(), key.chain.clone());
+        self.change(&to, move |shares| shares.copy_key(&from, &key, wall())).await
+    }
+
     /// Applies a membership change. Returns the member list that this cosigner uses from now on.
     pub(in crate::node) async fn change_members(
         &self,

@@ -237,6 +237,35 @@ impl KeyShares<'_> {
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
+    /// Adds the key of chain `from` under another ID, as a staged key. If the ID has had this key
+    /// before, it keeps its watermark and its share.
+    pub(in crate::node) fn copy_key(
+        &self,
+        from: &ChainId,
+        key: &ClusterKey,
+        now: UnixMillis,
+    ) -> Result<(), CallError> {
+        let cluster = self.home.cluster()?;
+        let next = cluster.with_key(key.clone())?;
+        let to = &key.chain;
+        self.init_watermark(&cluster, key, &Record::staged_at_genesis(now), now)?;
+
+        let public_share = key.verifying_shares.get(&self.keystore.me());
+        if let Some(public_share) = public_share
+            && self.keystore.keys(&next, [to]).is_err()
+        {
+            let share = self.share(from, public_share)?.ok_or_else(|| no_share_error(to))?;
+            self.keystore.hold(&cluster, &next, to, &share)?;
+        }
+        if !cluster.keys().contains_key(to) {
+            replace(&self.home.cluster_toml(), render_cluster(&next).as_bytes())?;
+        }
+        if public_share.is_some() {
+            self.keystore.forget_earlier(&next, to)?;
+        }
+        Ok(())
+    }
+
     /// I7: every member takes part in approving a whole key's use.
     fn check_all_sign(cluster: &Cluster) -> Result<(), CallError> {
         if cluster.signers().iter().eq(cluster.members().keys()) {
@@ -368,7 +397,7 @@ impl KeyShares<'_> {
         self.keystore.set_unsettled(chain, None).map_err(CallError::failed)
     }
 
-    /// Checks a key that is not in the member list yet, and writes its watermark.
+    /// Checks a key that is being added, and writes its watermark.
     fn init_watermark(
         &self,
         list: &Cluster,

@@ -133,8 +133,15 @@ impl StartupState {
             let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
             Arc::new(ShareMaker::new(me, peers.clone(), vault))
         });
-        let actions =
-            Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker, maker.clone()));
+        let actions = Arc::new(ChainActions::new(
+            home,
+            &self.watermarks,
+            &peers,
+            &reloader,
+            &begins,
+            &checker,
+            maker.clone(),
+        ));
 
         let Some((member, maker)) = self.member.as_mut().zip(maker) else {
             return Ok(Keepers::standalone(begins, checker, actions, reloader));

@@ -130,6 +130,16 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     let has_rpc = all().all(|chain| chain.rpc.is_some());
 
     Some(match chain.stopped.as_ref()? {
+        Stop::Staged if chain.is_staged_at_genesis() => Finding::warning(
+            Code::KeyStaged,
+            "the key is staged for a new chain ID, and signs nothing until `cosigner begin` \
+             activates it",
+            format!(
+                "when the old chain has halted, remove its ID with `cosigner chain remove`. If no \
+                 other signer has used the key on the new chain, run `cosigner begin --chain-id \
+                 {id} --state-height 0`{approval}"
+            ),
+        ),
         Stop::Staged => Finding::warning(
             Code::KeyStaged,
             "the key is staged and signs nothing until `cosigner begin` activates it",

@@ -45,6 +45,11 @@ impl ChainStatus {
         self.state() == KeyState::Staged
     }
 
+    /// Whether `chain rename` has staged the key. Its chain may not exist yet.
+    pub fn is_staged_at_genesis(&self) -> bool {
+        self.is_staged() && self.watermark.is_some_and(|mark| mark.height == 0)
+    }
+
     /// The state of the key, as operators see it.
     pub fn describe_state(&self) -> String {
         match (&self.stopped, self.state()) {

@@ -85,7 +85,8 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
         }
     }
 
-    if first < oldest && first <= status.latest {
+    // Before its first block, a chain has nothing to search, whatever its initial height is.
+    if first < oldest && oldest <= status.latest {
         return Ok(LaterVote::NotSearched(oldest - 1));
     }
 

@@ -429,9 +429,9 @@ fn two_standalone_signers_cannot_share_a_key_file() {
     cosigner(&second).assert_success();
 }
 
-/// Two chains of a standalone signer cannot share a key file, even through links.
+/// A renamed chain shares its key file with the old ID, so one process takes only one lock on it.
 #[test]
-fn two_chains_of_a_standalone_signer_cannot_share_a_key_file() {
+fn two_chains_of_a_standalone_signer_share_the_lock_on_a_key_file() {
     let ceremony = Ceremony::new();
     let report = run(&ceremony.init_args(0)).assert_success();
     assert!(report.contains("nothing below this is signed\n"), "nobody else is there: {report}");
@@ -445,11 +445,6 @@ fn two_chains_of_a_standalone_signer_cannot_share_a_key_file() {
              key = {{ backend = \"file\", path = \"{path}\" }}\n"
         )
     };
-    let refused = [
-        "chain second-1: ",
-        "chain test-chain-1 already uses this key file",
-        "Give chain second-1 its own key",
-    ];
 
     std::os::unix::fs::symlink(ceremony.path("key.json"), ceremony.path("soft.json")).unwrap();
     fs::hard_link(ceremony.path("key.json"), ceremony.path("hard.json")).unwrap();
@@ -458,21 +453,8 @@ fn two_chains_of_a_standalone_signer_cannot_share_a_key_file() {
         .assert_success();
     for path in ["key.json", "soft.json", "hard.json"] {
         fs::write(&file, second(path)).unwrap();
-        let ended = check(&ceremony);
-        ended.assert_exit(3, &refused);
-        assert!(!ended.stderr.contains("another cosigner"), "{}", ended.stderr);
+        check(&ceremony).assert_success();
     }
-
-    // Also while the file is missing. Otherwise the chains would race for it when it appears.
-    fs::rename(ceremony.path("key.json"), ceremony.path("away.json")).unwrap();
-    fs::write(&file, second("key.json")).unwrap();
-    check(&ceremony).assert_exit(3, &refused);
-    fs::rename(ceremony.path("away.json"), ceremony.path("key.json")).unwrap();
-
-    // The chain ID is part of the sign bytes, so the operator may use a copy of the key.
-    fs::copy(ceremony.path("key.json"), ceremony.path("own.json")).unwrap();
-    fs::write(&file, second("own.json")).unwrap();
-    check(&ceremony).assert_success();
 }
 
 #[test]

@@ -408,10 +408,8 @@ fn key_can_be_reused_after_a_chain_id_change() {
     run(&join_args(&ceremony, SECOND)).assert_success();
     let key = ceremony.path(&format!("{SECOND}.json"));
     let next = with(join_args(&ceremony, "second-2"), "--key-file", &key);
-    run(&next).assert_exit(
-        3,
-        &["already uses this key for chain", SECOND, "If second-1 has ended", "[[chain]]"],
-    );
+    run(&next)
+        .assert_exit(3, &["already uses this key for chain", SECOND, "cosigner chain rename"]);
 
     (1..=3).for_each(|id| remove_chain(&ceremony, id, SECOND));
     run(&next).assert_success();

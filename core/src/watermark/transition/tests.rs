@@ -8,8 +8,8 @@
 
 use super::{Event, FileCondition, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
-use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
-use crate::watermark::{InactiveReason, KeyState, Mark, PeerReport, Record};
+use crate::types::{ChainId, Height, Round, Threshold, Timestamp, UnixMillis};
+use crate::watermark::{InactiveReason, JumpLimit, KeyState, Mark, PeerReport, Record, decide};
 
 const THEN: UnixMillis = UnixMillis(7_000);
 const NOW: UnixMillis = UnixMillis(9_000);
@@ -240,4 +240,29 @@ fn recovery_and_reshare_reports_never_activate_a_key() {
             }
         }
     }
+}
+
+#[test]
+fn key_staged_at_genesis_keeps_its_signatures_and_can_sign_height_1() {
+    let staged = Record::staged_at_genesis(THEN);
+    let after = |own: &Record, event| transition(Some(own), event, NOW).unwrap().record().clone();
+    let first_vote = vote(1, 1);
+    let may_sign = |own: &Record| {
+        let (chain, asked) = (ChainId::new("c").unwrap(), first_vote.fields().unwrap());
+        decide(own, &chain, asked, NOW, JumpLimit::default()).is_ok()
+    };
+
+    let genesis = floor(0).unwrap();
+    let activate = Event::Activate { last: &genesis, active: &[] };
+    assert!(staged.is_staged_at_genesis() && !may_sign(&staged));
+    assert!(may_sign(&after(&staged, activate)));
+    assert!(after(&staged, activate).allows_rise_to(height(5_200_791), NOW, JumpLimit::default()));
+    assert!(!may_sign(&after(&Record::staged(THEN), activate)));
+
+    // The same ID is added again, after it has signed another block at height 1.
+    let signed = Record::at_mark(vote(1, 2), THEN);
+    let add = Event::AddKey { first: &staged, is_first_generation: true, min_generation: 0 };
+    let added = after(&after(&signed, Event::LeaveOut), add);
+    assert_eq!((added.state(), added.mark()), (KeyState::LeftOut, signed.mark()));
+    assert!(!may_sign(&after(&added, activate)));
 }

@@ -17,7 +17,7 @@ use crate::watermark::is_floor;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Options {
     /// The state is a `--state-height`, which the chain must not have reached.
-    pub(super) is_from_height_flag: bool,
+    pub(super) must_be_unreached: bool,
     /// The height may be far ahead of the chain (`--far-ahead`).
     pub(super) allow_far_ahead: bool,
 }
@@ -54,7 +54,7 @@ pub(super) fn check_chain(
         };
 
     warn_if_stuck(&status);
-    if options.is_from_height_flag {
+    if options.must_be_unreached {
         check_unreached("--state-height", last.height, &status)?;
     }
 

@@ -21,6 +21,9 @@ use crate::watermark::list;
 /// exported chain needs no further approval. Neither does a chain that only this cosigner still
 /// has, for example after a restore.
 ///
+/// After `cosigner chain rename`, removing the old ID passes its nodes to the new ID, on each
+/// cosigner where that has none.
+///
 /// Removing a chain does not make it safe to start another signer. To migrate a chain, run
 /// `cosigner chain export` first.
 #[derive(Debug, clap::Args)]

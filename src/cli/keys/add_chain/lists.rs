@@ -51,16 +51,20 @@ pub(in crate::cli) fn check_unused(
         return Err(different_key_failure(home, chain));
     }
 
+    // After a rename, two chains have this key.
+    if !own.is_empty() {
+        return Ok(());
+    }
+
     // Compare the curve points, because the same key under another algorithm's name is still the
     // same key.
     let others = others.into_iter().map(|(chain, listed)| (chain, &listed.public_key));
     match ConsensusKeys::new(others).chain_of(key) {
         Some(known) => Err(Failure::refused(format!(
             "{}: this cosigner already uses this key for chain {known}. Each chain needs its own \
-             key, or one chain's signer could be used against the other chain. If {known} has \
-             ended and continues under a new chain ID, first run `cosigner chain remove --chain-id \
-             {known}`. If the cosigners are stopped, remove its [[chain]] and [[validator]] tables \
-             from every cosigner.toml instead",
+             key, or one chain's signer could be used against the other chain. If {known} \
+             continues under a new chain ID, run `cosigner chain rename --chain-id {known} --to \
+             {chain}` instead",
             home.display()
         ))),
         None => Ok(()),

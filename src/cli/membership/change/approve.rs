@@ -96,6 +96,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     match action {
         Action::Activate(chain, last) => begin::approve_proposed(home, chain, last.clone(), *yes),
         Action::Chain(proposal) => chain::approve::approve_proposed(home, proposal, *yes),
+        Action::Rename(rename) => chain::rename::approve(home, rename, *yes),
         Action::Membership(change) => approve(home, &known, change.clone(), &args.answers),
         Action::Reshare(_) => Err(Failure::usage("run the same `cosigner reshare` command here")),
     }

@@ -1,4 +1,5 @@
-//! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept.
+//! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept. If
+//! the chain was renamed, its nodes pass to the new ID.
 //!
 //! Each *holder* (a cosigner that signs with the chain's key) decides for itself. It requires
 //! either the operators' approvals, or that the key is *handed over*: deactivated for another
@@ -13,7 +14,9 @@ use tracing::info;
 
 use super::{APPLY_TIMEOUT, ChainActions, RemoveHere};
 use crate::call::CallError;
-use crate::config::{ConfigError, Overrides, without_chain};
+use crate::config::{
+    ConfigError, Overrides, Settings, validator_table, with_tables, without_chain,
+};
 use crate::fs::replace;
 use crate::home::Home;
 use crate::node::control::{Reload, RemoveChain};
@@ -83,6 +86,7 @@ impl ChainActions {
         let _applying = self.applying.lock().await;
         let home = self.home.clone();
         let settings = spawn_blocking(move || home.settings(&Overrides::default())).await?;
+        let node_tables = settings.as_ref().ok().and_then(|own| self.nodes_for_new_id(own, chain));
         let is_configured =
             !settings.is_ok_and(|settings| settings.chains.iter().all(|known| known.id != *chain));
         let is_served = peer_calls::status(&self.events).await?.snapshot.chains.contains_key(chain);
@@ -108,7 +112,7 @@ impl ChainActions {
 
         let home = self.home.clone();
         let removed_chain = chain.clone();
-        let edit = spawn_blocking(move || remove_from_settings(&home, &removed_chain));
+        let edit = spawn_blocking(move || remove_from_settings(&home, &removed_chain, node_tables));
         edit.await??;
         info!(%chain, "removed the chain from cosigner.toml");
 
@@ -119,13 +123,36 @@ impl ChainActions {
             Ok(_) => Ok(()),
         }
     }
+
+    /// The `[[validator]]` tables of `removed`, for a later chain with the same key and no nodes.
+    /// Two IDs cannot share a node, because it accepts only one signer.
+    fn nodes_for_new_id(&self, settings: &Settings, removed: &ChainId) -> Option<String> {
+        let key = self.activations.key_id(removed)?;
+        let nodes_of = |chain: &ChainId| -> Vec<_> {
+            settings.validators.iter().filter(|node| node.chain == *chain).collect()
+        };
+        let chains = settings.chains.iter().map(|chain| &chain.id);
+        let mut later = chains.skip_while(|chain| *chain != removed).skip(1);
+        let new_id = later.find(|chain| {
+            self.activations.key_id(chain) == Some(key) && nodes_of(chain).is_empty()
+        })?;
+
+        let tables =
+            nodes_of(removed).into_iter().map(|node| validator_table(new_id, &node.address));
+        Some(tables.collect::<String>()).filter(|tables| !tables.is_empty())
+    }
 }
 
-fn remove_from_settings(home: &Home, chain: &ChainId) -> Result<(), CallError> {
+fn remove_from_settings(
+    home: &Home,
+    chain: &ChainId,
+    node_tables: Option<String>,
+) -> Result<(), CallError> {
     let path = home.cosigner_toml();
     let current = home.settings_text()?;
     let next = without_chain(&current, chain)
         .ok_or_else(|| CallError::failed("cannot identify the chain's tables in cosigner.toml"))?;
+    let next = node_tables.map(|tables| with_tables(&next, &tables)).unwrap_or(next);
 
     match home.settings_in(&next, &Overrides::default()) {
         Err(ConfigError::NoChain { .. }) => Err(CallError::rejected(

@@ -18,7 +18,7 @@ use crate::types::{ChainId, Cluster};
 /// The configuration that this process started with.
 pub(super) struct ActiveConfig {
     home: Home,
-    overrides: Overrides,
+    pub(super) overrides: Overrides,
     text: SettingsText,
     files: FileStamps,
 }

@@ -97,6 +97,15 @@ impl Reloader {
         })
     }
 
+    /// Asks all cosigners, including this one, to reload if they have a chain that they do not serve
+    /// yet. Each logs its own failure.
+    pub(in crate::node) async fn ask_all_to_serve(&self) {
+        if let Some(ReloadPeers { peers, .. }) = &self.members {
+            peers.ask_all(peers.others(), &Serve).await;
+        }
+        let _ = self.serve(Serve).await;
+    }
+
     /// Makes all peers use the shares that they have received. Returns a message for each peer that
     /// needed a restart.
     pub(in crate::node) async fn wait_until_peers_serve(&self) -> Vec<String> {

@@ -16,7 +16,7 @@ use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::status::explainer::{Explainer, HistoryResponder};
 use crate::protocol::Certificates;
-use crate::rollback::membership;
+use crate::rollback::{Watermarks, membership};
 use crate::types::UnixMillis;
 use crate::validator::Control;
 
@@ -45,7 +45,9 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     let peers = PeerCaller { me, channels: None, events: events.clone() };
     let checker = ChainChecker::start(std::iter::empty(), &peers);
     let begins = BeginKeeper::start(home, [].iter(), &checker, &peers);
-    let actions = Arc::new(ChainActions::new(home, &peers, &reloader, &begins, &checker, None));
+    let watermarks = Watermarks::unchecked(home);
+    let actions =
+        Arc::new(ChainActions::new(home, &watermarks, &peers, &reloader, &begins, &checker, None));
     let keepers = Keepers {
         certificates: Some(certificates),
         ..Keepers::standalone(begins, checker, actions, reloader)

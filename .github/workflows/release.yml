@@ -35,6 +35,11 @@ jobs:
         run: |
           (umask 077 && printf '%s\n' "$RELEASE_KEY" >"$RUNNER_TEMP/key")
           env -u RELEASE_KEY scripts/package ${RELEASE_KEY:+--sign "$RUNNER_TEMP/key"}
-      - env:
+      - name: Publish, as a pre-release if the version has a hyphen
+        shell: bash
+        env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --notes-file target/package/NOTES.md target/package/cosigner_* target/package/SHA256SUMS*
+        run: |
+          flags=(--notes-file target/package/NOTES.md)
+          if [[ $GITHUB_REF_NAME == *-* ]]; then flags+=(--prerelease); fi
+          gh release create "$GITHUB_REF_NAME" "${flags[@]}" target/package/cosigner_* target/package/SHA256SUMS*

@@ -117,6 +117,8 @@ enum ConfigCommand {
 
 /// The home directory that the package's systemd unit uses.
 const PACKAGED_HOME: &str = "/var/lib/cosigner";
+/// The home directory in `deploy/kubernetes`, whose volume is mounted at [`PACKAGED_HOME`].
+const KUBERNETES_HOME: &str = "/var/lib/cosigner/home";
 
 /// How long an exiting cosigner waits for its last log lines to be read.
 const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -289,7 +291,26 @@ fn home_or_default(given: Option<PathBuf>, is_creating: bool) -> Result<Home, Fa
     let path = path.ok_or_else(|| {
         Failure::usage("cannot find a home directory. Pass --home DIR or set COSIGNER_HOME")
     })?;
-    Ok(Home::new(&path))
+    if path == Path::new(KUBERNETES_HOME) { home_on_volume() } else { Ok(Home::new(&path)) }
+}
+
+/// Finds the home directory on a Kubernetes volume. It is a subdirectory, because the volume's root
+/// may be world-writable. Earlier manifests used the root itself, and the image has no shell with
+/// which a manifest could tell the two layouts apart.
+fn home_on_volume() -> Result<Home, Failure> {
+    let [root, subdirectory] =
+        [PACKAGED_HOME, KUBERNETES_HOME].map(|path| Home::new(Path::new(path)));
+    let is_in_use = |home: &Home| home.cosigner_toml().exists() || home.state().exists();
+
+    match (is_in_use(&root), is_in_use(&subdirectory)) {
+        (false, _) => Ok(subdirectory),
+        (true, false) => Ok(root),
+        (true, true) => Err(Failure::refused(format!(
+            "both {PACKAGED_HOME} and {KUBERNETES_HOME} contain a cosigner.toml or state/. Signing \
+             with a stale state can cause a double sign. Keep the home directory that signed last, \
+             and move the files of the other off the volume"
+        ))),
+    }
 }
 
 /// Chooses the user's home directory, unless only the packaged one exists.

@@ -76,6 +76,9 @@ spec:
         - name: cosigner
           image: REGISTRY/cosigner:VERSION
           env:
+            # A subdirectory, because the volume's root may be world-writable, as with k3s. If the root itself
+            # is a home directory, cosigner uses that instead.
+            - { name: COSIGNER_HOME, value: /var/lib/cosigner/home }
             - { name: COSIGNER_OPS_LISTEN, value: "0.0.0.0:2223" }
           ports:
             - { name: peers, containerPort: 2222 }

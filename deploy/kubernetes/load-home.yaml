@@ -23,11 +23,11 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: load
-      # Any image with tar and sleep.
+      # Any image with a shell, tar and coreutils.
       image: debian:stable-slim
       command: [sleep, infinity]
       securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
-      volumeMounts: [{ name: home, mountPath: /home }]
+      volumeMounts: [{ name: home, mountPath: /var/lib/cosigner }]
   volumes:
     - name: home
       persistentVolumeClaim: { claimName: home-cosigner-1 }

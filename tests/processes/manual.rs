@@ -5,6 +5,7 @@
 //! exist.
 
 mod checks;
+mod kubernetes;
 mod machines;
 mod page;
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner::frost::deal::deal;
-use cosigner::types::{PublicKey, Threshold};
+use cosigner::types::{Algorithm, PublicKey, Threshold};
 use getrandom::SysRng;
 use serde_json::Value;
 
@@ -387,7 +387,7 @@ fn documented_split_works_for_berachain_and_gno_land_keys() {
     let mut machines = Machines::new();
     let mut page = Page::open("docs/networks.md");
     key::write_throwaway_of(
-        cosigner::types::Algorithm::Bls12381,
+        Algorithm::Bls12381,
         &machines.path("desk", "root/priv_validator_key.json"),
     );
     assert!(machines.run("desk", &page.take("cosigner split-key")).contains("raw_bytes"));
@@ -554,6 +554,39 @@ fn documented_whole_key_setup_works_for_file_token_and_kms() {
 
     let _kms = start_mock_kms(&mut machines, "desk");
     machines.run("desk", &page.take("cosigner init"));
+}
+
+/// OpenSSL stands in for KMS: it creates the wrapping key, and unwraps the result.
+#[test]
+#[ignore = "needs openssl and jq; step: tools"]
+fn documented_kms_import_wraps_the_validators_key() {
+    const GET_PARAMETERS: &str = r#"
+        openssl genpkey -quiet -algorithm RSA -pkeyopt rsa_keygen_bits:4096 -out kms.pem
+        public=$(openssl pkey -in kms.pem -pubout -outform DER | base64 -w 0)
+        jq -n --arg key "$public" '{PublicKey: $key, ImportToken: "dG9rZW4="}' >import.json"#;
+    const UNWRAP: &str = "
+        openssl pkeyutl -decrypt -inkey kms.pem -in wrapped-key.bin -pkeyopt rsa_padding_mode:oaep \
+            -pkeyopt rsa_oaep_md:sha256 -pkeyopt rsa_mgf1_md:sha256 |
+            openssl pkcs8 -nocrypt -inform DER | openssl pkey -pubout -outform DER -out public.der";
+
+    let wrap = Page::open("docs/awskms.md").take("case");
+    let mut machines = Machines::new();
+    machines.run("desk", GET_PARAMETERS);
+
+    for (algorithm, public_bytes) in
+        [(Algorithm::Ed25519, 32), (Algorithm::Secp256k1, 65), (Algorithm::Secp256k1Eth, 65)]
+    {
+        let file = machines.path("desk", "root/priv_validator_key.json");
+        let expected = key::write_throwaway_of(algorithm, &file);
+        machines.run("desk", &wrap);
+        machines.run("desk", UNWRAP);
+
+        let der = fs::read(machines.path("desk", "root/public.der")).unwrap();
+        let unwrapped = PublicKey::from_encoding(algorithm, &der[der.len() - public_bytes..]);
+        assert_eq!(unwrapped.unwrap(), expected);
+        assert_eq!(fs::read(machines.path("desk", "root/import-token.bin")).unwrap(), b"token");
+        fs::remove_file(file).unwrap();
+    }
 }
 
 /// Starts a mock KMS that holds the test key, and points the environment of `machine` to it.

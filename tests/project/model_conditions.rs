@@ -42,6 +42,8 @@ struct Conditions {
     planned_stop: BTreeMap<String, Enforcement>,
     /// Repeating `begin` or `resume` after a later stop.
     repeat: BTreeMap<String, Enforcement>,
+    /// Adding a new chain ID for a key.
+    rename: BTreeMap<String, Enforcement>,
     outside: Vec<UnmodelledGuards>,
 }
 
@@ -82,6 +84,7 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.suspension,
         &list.planned_stop,
         &list.repeat,
+        &list.rename,
     ];
     for (condition, enforcement) in models.into_iter().flatten() {
         match enforcement {

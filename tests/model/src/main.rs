@@ -24,6 +24,7 @@ mod properties;
 mod protocol;
 mod recovery;
 mod removal;
+mod rename;
 mod repeat;
 mod search;
 mod small;
@@ -43,6 +44,7 @@ use guards::{Expected, MutationCase, guards};
 use planned_stop::PlannedStop;
 use properties::NOT_STUCK;
 use removal::Removal;
+use rename::Rename;
 use repeat::Repeat;
 use search::{Limits, Outcome, Summary, search};
 use small::{Cases as _, Runner};
@@ -72,6 +74,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   suspension    Suspending and resuming a key while disks are restored
   planned-stop  Resuming after a planned stop while other cosigners are offline
   repeat        Repeating a `begin` or `resume` command after a later stop
+  rename        Adding a new chain ID while cosigners are offline or restored
 
 Options:
   --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
@@ -100,6 +103,7 @@ Additional properties:
   suspension       A restored disk neither loses a suspension nor brings one back
   planned-stop     The cosigner resumes once the peers that it has named have answered
   repeat           A repeated command never lifts a later stop, and a fresh command always does
+  rename           An ID signs nothing before `begin`, and offline or restored cosigners catch up
 
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
 a condition does not have the expected result. conditions.toml maps each condition to the code.
@@ -186,6 +190,7 @@ fn main() -> ExitCode {
                 Suspension::check(runner);
                 PlannedStop::check(runner);
                 Repeat::check(runner);
+                Rename::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),
@@ -201,6 +206,7 @@ fn main() -> ExitCode {
         "suspension" => run_small_models(&arguments, Suspension::run),
         "planned-stop" => run_small_models(&arguments, PlannedStop::run),
         "repeat" => run_small_models(&arguments, Repeat::run),
+        "rename" => run_small_models(&arguments, Rename::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -224,6 +230,7 @@ fn main() -> ExitCode {
         list::is_complete("suspension", Suspension::conditions()),
         list::is_complete("planned-stop", PlannedStop::conditions()),
         list::is_complete("repeat", Repeat::conditions()),
+        list::is_complete("rename", Rename::conditions()),
     ];
 
     let succeeded = passed && count > 0 && !are_listed.contains(&false);

@@ -10,7 +10,7 @@ use std::fmt::{Debug, Display};
 use std::hash::Hash;
 use std::time::Instant;
 
-use stateright::{Checker as _, HasDiscoveries, Model};
+use stateright::{Checker as _, Expectation, HasDiscoveries, Model};
 
 use crate::search::{Limits, Summary};
 
@@ -20,7 +20,7 @@ pub const FULL_PROTOCOL: &str = "-";
 /// The expected outcome of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// No property is violated.
+    /// No property is violated, and every goal (a `sometimes` property) is reached.
     Holds,
     /// The search must find a violation, because a condition has been removed.
     Violated,
@@ -137,12 +137,17 @@ impl<'o> Runner<'o> {
 
         // After the deadline a model offers no steps, so a trace cannot be replayed.
         let is_finished = deadline.is_none_or(|deadline| Instant::now() < deadline);
-        let discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
+        let mut discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
+        let mut goals = checker.model().properties();
+        goals.retain(|property| property.expectation == Expectation::Sometimes);
+        let reached = goals.iter().filter_map(|goal| discoveries.remove(goal.name)).count();
+
         let found = discoveries.into_iter().next();
         let steps = found.as_ref().map_or_else(Vec::new, |(_, path)| path.clone().into_actions());
 
         let (result, passed) = match (&found, expected) {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
+            (None, Expected::Holds) if reached < goals.len() => ("GOAL NOT REACHED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
             (None, Expected::Violated) => ("NOT MISSED", false),
             (None, Expected::KnownFault(_)) => ("NOT FOUND", false),

@@ -15,12 +15,13 @@ from pathlib import Path
 
 from changes import YES, status
 from hosts import Desk, Host, Terminal, install
-from manual import example, quote
-from sdk_chain import CHAIN_ID, RPC, SIGNER, STAKE, Json, SdkChain
+from manual import PAGES, example, quote
+from sdk_chain import CHAIN_ID, RPC, SIGNER, STAKE, Json, Node, SdkChain
 from tools import HUB, READ_ERRORS, ScenarioError, wait_until
 from verdict import ranges
 
 CONFIRM = (r"\[y/N\]: $", "y")
+NEW_CHAIN_ID = "cosmoshub-5"
 # The blocks that a validator must sign after each event.
 STEADY_BLOCKS = 5
 # After the node has caught up, the height in progress and the next one may still lack its vote.
@@ -132,6 +133,40 @@ class Operator:
 def findings(reported: Json) -> dict[str, Json]:
     return {finding["word"]: finding for finding in reported["findings"]}
 
+def replace_state_file(node: Node) -> None:
+    """Some snapshots lack the node's state file."""
+    state_file = node.home / "data/priv_validator_state.json"
+    state_file.unlink()
+    node.start()
+    expect(node.process and node.process.wait(60) and state_file.name in node.log.read_text(), "the node needs the file")
+    state_file.write_text(re.findall(r'`({"height".*?})`', PAGES["chain-halts"])[0])
+
+def change_chain_id(day: Operator) -> None:
+    chain, (first, second, _) = day.chain, day.hosts
+    old, new = {"juno-1": CHAIN_ID}, {"juno-2": NEW_CHAIN_ID}
+    day.type(first, quote("chains", "chain rename", old | new), YES)
+    day.approve(second)
+    day.until_all("all have both IDs", lambda reported: len(reported["chains"]) == 2 and not reported.get("fence"))
+    chain.pass_blocks(STEADY_BLOCKS)
+    day.check_misses("chain rename", 1)
+
+    chain.stop()
+    initial_height = chain.export_to(NEW_CHAIN_ID)
+    replace_state_file(chain.ours)
+
+    day.type(first, quote("chains", "chain remove --chain-id juno-1", old), YES)
+    day.approve(second)
+    day.until_all("all have only the new ID", lambda reported: not reported.get("fence")
+                  and [served["id"] for served in reported["chains"]] == [NEW_CHAIN_ID])
+    begin = quote("chains", "begin --chain-id juno-2", new | {"height 0": f"height {initial_height - 1}"})
+    day.type(first, begin, YES)
+    day.approve(second)
+
+    chain.start()
+    chain.reach(initial_height + STEADY_BLOCKS + 1)
+    day.check_misses("new chain ID", initial_height)
+    day.check_counter(0)
+
 def genesis(day: Operator) -> None:
     """A DKG key is in the genesis file. With a third of the power, it is needed for every block."""
     chain = day.new_chain("genesis", other_stake=2 * STAKE, window=100)
@@ -149,6 +184,7 @@ def genesis(day: Operator) -> None:
     day.check_placeholder()
     day.check_misses("gentx", 1)
     day.check_counter(0)
+    change_chain_id(day)
 
 def create_validator(day: Operator, account: str = "operator") -> None:
     chain = day.chain

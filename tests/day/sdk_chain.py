@@ -39,6 +39,7 @@ class Node:
         """Creates the home directory. The node uses `port` for its peers, and the next port for its RPC."""
         self.sdkd, self.home, self.p2p, self.rpc = sdkd, home, f"{HUB}:{port}", f"{HUB}:{port + 1}"
         self.genesis, self.key_file = home / "config/genesis.json", home / "config/priv_validator_key.json"
+        self.log = home.with_suffix(".log")
         self.process: subprocess.Popen[bytes] | None = None
 
         self.run("init", home.name, "--chain-id", CHAIN_ID, "--default-denom", "uatom")
@@ -55,7 +56,7 @@ class Node:
         edit_toml(self.home / "config/config.toml", settings)
 
     def start(self) -> None:
-        self.process = spawn(self.home.with_suffix(".log"), self.sdkd, "start", "--home", self.home)
+        self.process = spawn(self.log, self.sdkd, "start", "--home", self.home)
 
     def stop(self) -> None:
         if self.process:
@@ -118,6 +119,17 @@ class SdkChain:
     def stop(self) -> None:
         for node in reversed(self.nodes):
             node.stop()
+
+    def export_to(self, new_id: str) -> int:
+        """Gives the stopped nodes a new genesis file with the chain's state, and returns its first height."""
+        exported = self.directory / "exported.json"
+        self.other.run("export", "--output-document", exported)
+        genesis = {**json.loads(exported.read_text()), "chain_id": new_id}
+        for node in self.nodes:
+            node.run("comet", "unsafe-reset-all")
+            node.genesis.write_text(json.dumps(genesis))
+        self.id = new_id
+        return int(genesis["initial_height"])
 
     def height(self) -> int:
         return self.other.height()

@@ -7,6 +7,7 @@ pub(super) mod files;
 pub(super) mod network;
 pub(super) mod overrides;
 pub(super) mod prompt;
+pub(super) mod renamed;
 pub(super) mod rpc;
 pub(super) mod running;
 pub(super) mod script;

@@ -131,8 +131,8 @@ pub enum StaleStateError {
     )]
     OwnExport,
     #[error(
-        "only a key that `cosigner chain rename` has staged can start from height 0. Pass the old \
-         signer's state, or --state-height with a height that the chain has not reached"
+        "height 0 is only for a chain ID that `cosigner chain rename` has added for the first time. \
+         Pass the old signer's state, or --state-height with a height that the chain has not reached"
     )]
     NotRenamed,
 }

@@ -48,7 +48,8 @@ pub fn compare_with_chain(
             "the node at {rpc} is on chain {}, which is not configured on this cosigner",
             node.chain
         );
-        let remedy = "use the RPC of a configured chain, or correct the chain ID in cosigner.toml";
+        let remedy = "use the RPC of a configured chain. If you have renamed this chain, wait until \
+                      the node runs under the new ID";
         return [Finding::problem(CHAIN, text, remedy)].into_iter().chain(clock).collect();
     };
 

@@ -145,11 +145,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 
     let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
     let is_from_height = floor.is_some();
-    // A renamed key has no old signer on the new chain, so it may start at a height that has a
-    // block. The chain is still searched for its votes.
-    let is_renamed = cutover.record().is_some_and(|own| own.is_staged_at_genesis());
+    // Height 0 says that the key has never signed, so the whole chain is searched for its votes.
     let options = Options {
-        must_be_unreached: args.state_height.is_some() && !is_renamed,
+        must_be_unreached: args.state_height.is_some_and(|height| height != Height::GENESIS),
         allow_far_ahead: args.far_ahead,
     };
     let last = cutover.higher_floor(&last).unwrap_or(last);

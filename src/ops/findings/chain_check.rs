@@ -20,13 +20,13 @@ pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
         evidence(view, chain),
         held(view, chain),
         unverified(view, chain),
-        blind(view, own),
-        backlog(view, chain),
-        rpc_failing(view, chain),
     ];
+    // The RPC of a renamed key serves the old chain until the new one starts.
+    let of_rpc = (!own.is_staged_at_genesis())
+        .then(|| [blind(view, own), backlog(view, chain), rpc_failing(view, chain)]);
     let unchecked =
         view.chain_statuses(chain).filter_map(|(member, status)| unchecked(member, status));
-    found.into_iter().flatten().chain(unchecked).collect()
+    found.into_iter().chain(of_rpc.into_iter().flatten()).flatten().chain(unchecked).collect()
 }
 
 /// The highest height that any cosigner reports.

@@ -4,17 +4,18 @@ use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use cosigner::types::{Algorithm, PublicKey};
+use cosigner::config::without_chain;
+use cosigner::types::{Algorithm, ChainId, PublicKey};
 
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::disk::{copy, snapshot};
 use crate::support::findings::wait_finding;
-use crate::support::holders::{join, leave, reshare};
+use crate::support::holders::{join, leave, reload, reshare};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
-use crate::support::script::{changes_all, changes_none, script, twice_on_all};
+use crate::support::script::{changes_all, changes_none, script, twice_on_all, write_private};
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -200,16 +201,26 @@ fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
     let partial = script(cluster.home(3), &rename(CHAIN, NEW));
     assert!(partial.code == 1 && partial.message.contains("cosigner 5: is offline"), "{partial:?}");
     changes_all(&cluster, &begin(NEW, 0));
+    for id in cluster.running() {
+        let (old, new) = (format!("chain_id = \"{CHAIN}\""), format!("chain_id = \"{NEW}\""));
+        let chain = ChainId::new(CHAIN).unwrap();
+        edit(&cluster, id, |text| {
+            without_chain(&text.replace(&old, &new), &chain).unwrap().to_string()
+        });
+        reload(&cluster, id);
+    }
 
     cluster.start(5);
     assert!(wait_finding(&cluster, 5, "share_missing").contains("`cosigner chain rename`"));
     let repeated = script(cluster.home(4), &rename(CHAIN, NEW));
     assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
     wait_key_state(&cluster, NEW, Some("active"));
-    remove_on_all(&cluster, CHAIN);
+    assert!(script(cluster.home(5), &remove(CHAIN)).is(0, "done", Some(true)));
+    wait_key_state(&cluster, CHAIN, None);
 
     // Its share is now needed, and its member list allows a reshare.
-    reshare(&cluster, 5, &[]).unwrap();
+    let output = run_ok(cluster.home(5), &["reshare", "--chain-id", NEW], "");
+    assert!(output.contains("have the same key"), "{output}");
     [1, 2].into_iter().for_each(|id| cluster.terminate(id));
     signs(&mut restart_node(node, NEW, cluster.public_key()), 1);
 }
@@ -244,6 +255,30 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     cluster.terminate(1);
     let replayed = script(cluster.home(2), &begin(NEW, 0));
     assert!(replayed.code == 2 && replayed.message.contains("later signature"), "{replayed:?}");
+}
+
+/// A backup has no watermark of a removed ID.
+#[test]
+fn restored_standalone_signer_cannot_return_to_an_old_id_from_height_0() {
+    let (mut cluster, _node) = started(ClusterSpec::file(1));
+    changes_all(&cluster, &rename(CHAIN, NEW));
+    remove_on_all(&cluster, CHAIN);
+    let passphrase = write_private(cluster.directory(), "passphrase", "a throwaway passphrase");
+    let backup = format!("{}/backup --passphrase-file {passphrase}", cluster.directory().display());
+    let report = script(cluster.home(1), &format!("backup --out {backup}"));
+    assert_eq!(report.code, 0, "{report:?}");
+
+    cluster.terminate(1);
+    fs::remove_dir_all(cluster.home(1)).unwrap();
+    cluster.reboot(1);
+    let report = script(cluster.home(1), &format!("restore {backup} --state-height {NEW}=50"));
+    assert_eq!(report.code, 0, "{report:?}");
+    cluster.start(1);
+    wait_key_state(&cluster, NEW, Some("active"));
+
+    changes_all(&cluster, &rename(NEW, CHAIN));
+    let refused = script(cluster.home(1), &begin(CHAIN, 0));
+    assert!(refused.code == 2 && refused.message.contains("for the first time"), "{refused:?}");
 }
 
 #[test]
@@ -365,6 +400,10 @@ fn height_0_is_refused_for_an_imported_key_and_after_a_vote_on_the_new_chain() {
 
     let report = begin_with_rpc();
     assert!(report.code == 3 && report.message.contains("block 3 has a vote"), "{report:?}");
+    // That signer may also have voted at height 5, which has no block yet.
+    let report = script(cluster.home(1), &format!("{} --rpc {url}", begin(NEW, 4)));
+    assert!(report.code == 3 && report.message.contains("has reached height"), "{report:?}");
+
     // The other validators may have started the chain without this one.
     chain.lock().unwrap().letters = "aaaa".to_owned();
     assert!(begin_with_rpc().is(0, "done", Some(true)));

@@ -69,8 +69,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         matches!(report.state, HolderState::LeftOut | HolderState::HandedOver)
     };
     let unreachable = before.unreachable();
-    if before.reports().count() < before.threshold.into()
-        && !before.reports().any(HolderReport::is_active)
+    let answers = before.reports().count();
+    if answers < before.threshold.into()
+        && (answers == 1 || !before.reports().any(HolderReport::is_active))
     {
         confirm_own(home, &chain, ChainAction::Remove)?;
         return Outcome::Changed.report(&remove_on_all(home, &chain)?);

@@ -2,15 +2,19 @@
 
 use std::time::{Duration, Instant};
 
+use super::proposal::reports;
 use crate::cli::address::chain_id;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::running::ask_across_restarts;
 use crate::cli::common::script::{POLL_INTERVAL, is_interactive, keeps_waiting};
 use crate::cli::{Failure, Outcome, note};
-use crate::custody::{APPROVAL_TIMEOUT, Action, Rename, RenameProgress, RenameReply, RenameStage};
+use crate::custody::{
+    APPROVAL_TIMEOUT, Action, HolderReport, HolderState, Rename, RenameProgress, RenameReply,
+    RenameStage,
+};
 use crate::home::Home;
 use crate::node::control::{AdvanceRename, ApproveRename};
-use crate::types::ChainId;
+use crate::types::{ChainId, Height};
 
 /// How long the cosigners may take to add the new ID and reload, one at a time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -68,12 +72,24 @@ pub(in crate::cli) fn approve(home: &Home, rename: &Rename, yes: bool) -> Result
         return Outcome::Pending.report(&waiting);
     }
 
+    let is_unused = |report: &HolderReport| {
+        report.state == HolderState::Staged
+            && report.watermark.is_some_and(|hrs| hrs.height == Height::GENESIS)
+    };
+    let next = if reports(home, to).is_ok_and(|(holders, _)| holders.reports().all(is_unused)) {
+        format!(
+            "  2. When {from} has halted: cosigner chain remove --chain-id {from}\n  \
+             3. Before you start the node, and only if no other signer has used the key on {to}:\n     \
+             cosigner begin --chain-id {to} --state-height 0\n"
+        )
+    } else {
+        format!(
+            "  2. The key has been used on {to}. `cosigner status` shows whether it is active.\n"
+        )
+    };
     Outcome::Changed.report(&format!(
-        "all cosigners have the key of {from} as {to}. It signs nothing there until you activate \
-         it.\n\nNext:\n  \
-         1. Run `cosigner backup` on each cosigner.\n  \
-         2. When {from} has halted: cosigner chain remove --chain-id {from}\n  \
-         3. Before you start the node: cosigner begin --chain-id {to} --state-height 0\n"
+        "all cosigners have the key of {from} as {to}\n\nNext:\n  \
+         1. Run `cosigner backup` on each cosigner.\n{next}"
     ))
 }
 

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use super::{ChainActions, REPORT_TIMEOUT};
 use crate::call::CallError;
-use crate::config::{Overrides, copy_of_chain, with_tables};
+use crate::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
 use crate::custody::{
     Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage, Vault as _,
 };
@@ -231,16 +231,20 @@ impl ChainActions {
     }
 
     /// An existing watermark is kept (I2). The start without its chain has made it inactive.
+    ///
+    /// A backup has no watermark of a removed chain. Only the settings then show that the ID was
+    /// used before, and so must not start from height 0.
     async fn stage_standalone(&self, chain: &ChainId, key: KeyId) -> Result<(), CallError> {
-        let (dir, watermarks, chain) =
-            (self.home.watermarks(), self.watermarks.clone(), chain.clone());
-        let stage = move || match peek(&dir, &chain, &key) {
+        let (home, watermarks, chain) = (self.home.clone(), self.watermarks.clone(), chain.clone());
+        let stage = move || match peek(&home.watermarks(), &chain, &key) {
             Err(error) if matches!(error.fault, Fault::Missing) => {
-                watermarks.create(&chain, &key, &Record::staged_at_genesis(wall()))
+                let was_removed = commented_out_chains(&home.settings_text()?).contains(&chain);
+                let staged = if was_removed { Record::staged } else { Record::staged_at_genesis };
+                Ok(watermarks.create(&chain, &key, &staged(wall()))?)
             }
-            existing => existing.map(drop),
+            existing => existing.map(drop).map_err(CallError::from),
         };
-        Ok(spawn_blocking(stage).await??)
+        spawn_blocking(stage).await?
     }
 
     pub(super) fn renames(&self) -> MutexGuard<'_, RenameApprovals> {

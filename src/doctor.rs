@@ -9,6 +9,7 @@ mod cluster;
 mod disk;
 mod machine;
 mod signer_port;
+mod standing;
 
 use serde::Serialize;
 
@@ -19,6 +20,7 @@ pub use cluster::{check_status, reach_members, refusing_members};
 pub use disk::check_disk;
 pub use machine::{check_machine, lock_holder};
 pub use signer_port::reach_nodes;
+pub use standing::{check_standing, read_standing};
 
 /// The severity of a finding, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

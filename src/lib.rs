@@ -73,6 +73,8 @@ pub mod service;
 #[doc(hidden)]
 pub mod signing;
 #[doc(hidden)]
+pub mod standing;
+#[doc(hidden)]
 pub mod store;
 #[doc(hidden)]
 pub mod validator;

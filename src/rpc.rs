@@ -12,6 +12,7 @@ mod mock;
 mod projection;
 mod reader;
 mod route;
+mod standing;
 mod url;
 
 pub use answers::{Commit, NodeStatus, UnverifiedVote};
@@ -19,4 +20,5 @@ pub use client::{RpcClient, RpcError};
 pub use comparison::{Comparison, ComparisonStep};
 pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, LaterVote, Node, Search, most_current};
+pub use standing::StandingReader;
 pub use url::{RpcUrl, RpcUrls};

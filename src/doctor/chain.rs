@@ -25,10 +25,12 @@ struct Node {
     stuck_for: Option<Duration>,
 }
 
-/// Compares the local watermark with the chain's height, as reported by the node at `rpc`.
+/// Compares the local watermark with the chain's height, as reported by the node at `rpc`. The
+/// `tombstoned` chains are skipped, because no vote will be requested again.
 pub fn compare_with_chain(
     rpc: &RpcUrl,
     chains: &[ChainSettings],
+    tombstoned: &[&str],
     watermarks: &Path,
     now: UnixMillis,
 ) -> Vec<Finding> {
@@ -52,6 +54,10 @@ pub fn compare_with_chain(
                       the node runs under the new ID";
         return [Finding::problem(CHAIN, text, remedy)].into_iter().chain(clock).collect();
     };
+
+    if tombstoned.contains(&chain.id.as_str()) {
+        return clock.into_iter().collect();
+    }
 
     // A replaced key leaves behind a file that is no longer updated, so use the newest record.
     let stored = list(watermarks).unwrap_or_default().into_iter().flatten();
@@ -290,7 +296,8 @@ mod tests {
         let chain = ChainId::new("c-1").unwrap();
         let key = KeyId::from_bytes([1; 32]);
         let now = SystemTime::now();
-        let check = |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
+        let check =
+            |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), &[], watermarks.path(), TODAY);
         assert!(check(&node("c-1", 9, now))[0].text.contains("no readable watermark"));
         let record = Record::floor(height(8), TODAY);
         WatermarkFile::create(watermarks.path(), &chain, &key, &record).unwrap();

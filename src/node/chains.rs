@@ -21,6 +21,7 @@ use crate::node::runtime::writers::{Writer, WriterHandle};
 use crate::ops::SharedDurations;
 use crate::privval::{Dialect, VoteEncoding};
 use crate::rollback::Watermarks;
+use crate::rpc::RpcUrls;
 use crate::signing::{ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo};
 use crate::types::{ChainId, Cluster, MemberId, PublicKey, Threshold};
 use crate::watermark::{Record, file_name};
@@ -38,6 +39,7 @@ pub(in crate::node) struct KeyFacts {
     pub(in crate::node) vote_encoding: VoteEncoding,
     /// The prefix of its bech32 addresses.
     pub(in crate::node) prefix: Bech32Prefix,
+    pub(in crate::node) rpc: Option<RpcUrls>,
     /// How long its watermark writes took.
     pub(in crate::node) writes: SharedDurations,
     /// The settings that should match on all cosigners.
@@ -148,6 +150,7 @@ impl ChainParts {
             dialect: key.dialect,
             vote_encoding: key.vote_encoding,
             prefix: settings.bech32_prefix,
+            rpc: settings.rpc,
             writes: writes.clone(),
         };
         self.facts.insert(chain.clone(), facts);

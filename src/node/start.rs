@@ -55,6 +55,7 @@ use crate::node::status::backups::watch_backup;
 use crate::node::status::explainer::{Explainer, HistoryResponder, StatusRequests};
 use crate::node::status::observer::Observer;
 use crate::node::status::source::{Observed, StatusSource};
+use crate::node::status::standings::Standings;
 use crate::node::{lifecycle::systemd, listen, status::responder};
 use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
@@ -344,6 +345,7 @@ impl RunningCosigner {
             peer_id: self.peer_id.clone(),
             observed: observed.subscribe(),
             backup: watch_backup(home),
+            standings: Standings::start(&self.chains),
             keepers: keepers.clone(),
         };
         tokio::spawn(Observer::new(source.clone(), observed).run());

@@ -6,3 +6,4 @@ pub(super) mod observer;
 pub(super) mod peer_status;
 pub(super) mod responder;
 pub(super) mod source;
+pub(super) mod standings;

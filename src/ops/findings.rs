@@ -17,6 +17,7 @@ mod groups;
 mod members;
 mod readiness;
 mod reasons;
+mod standing;
 mod stops;
 #[cfg(test)]
 mod tests;
@@ -60,6 +61,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
     for chain in own.chains.iter().filter(|chain| chain.stopped != Some(Stop::Removed)) {
         let mut found = chain_check::findings(view, chain);
         found.extend(chains::setting_findings(view, chain));
+        found.extend(standing::finding(view, &chain.id));
         // A stopped chain needs no node, and starting one could cause a double sign.
         if chain.stopped.is_none() {
             found.extend(chains::node_findings(view, own, chain));
@@ -67,5 +69,6 @@ fn all_findings(view: &View) -> Vec<Finding> {
         }
         findings.extend(found.into_iter().map(|finding| finding.with_chain(&chain.id)));
     }
+    standing::replace_moot_remedies(view, &mut findings);
     findings
 }

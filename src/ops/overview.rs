@@ -40,10 +40,15 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
     let mut findings: Vec<&Finding> = view.findings.iter().filter(affects_chain).collect();
     findings.sort_by_key(|finding| Reverse(finding.level));
 
+    let standing = view.standing(&chain.id);
+    let exclusion = standing.filter(|standing| standing.is_excluded());
     let cause = |finding: &&Finding| {
         let cause = finding.caused_by.and_then(|at| view.findings.get(at)).unwrap_or(finding);
         match (&cause.code, &chain.stopped) {
             (Code::CeilingReached | Code::KeyStaged, Some(stop)) => in_words(stop),
+            (code @ Code::NotInSet, _) if let Some(standing) = exclusion => {
+                format!("{code} ({})", in_words(&standing.state.code()))
+            }
             (code, _) => code.to_string(),
         }
     };
@@ -65,6 +70,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         node_connected: nodes.any(|node| node.chain_id == chain.id && node.connected),
         votes: votes.clone().count(),
         missed_votes: votes.filter(|vote| vote.missed).count(),
+        standing: standing.copied(),
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
+use crate::standing::Standing;
 pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop};
 
 /// Instructions for a cosigner that has no key yet.
@@ -144,6 +145,8 @@ pub struct ChainRow {
     /// How many of the last 100 heights have a known outcome.
     pub votes: usize,
     pub missed_votes: usize,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Standing>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -303,6 +306,10 @@ pub struct ChainStatus {
     pub compared_height: Option<i64>,
     #[serde(default)]
     pub chain_check: ChainCheckStatus,
+    /// Absent without a recent answer from the chain's slashing module. A report to a peer has only
+    /// what this cosigner has read itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standing: Option<Standing>,
     /// The height of the foreign vote that caused the key to be suspended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_height: Option<i64>,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::overview::overview;
 use super::status::{ChainStatus, Finding, Status};
 use crate::history::Vote;
+use crate::standing::Standing;
 use crate::types::{MemberId, UnixMillis};
 
 /// The combined reports of all reachable cosigners.
@@ -31,10 +32,15 @@ impl View {
         self.members.get(&self.me)?.as_ref().ok()
     }
 
-    /// Returns this cosigner's status, with the findings and the overview filled in.
+    /// Returns this cosigner's status, with the findings, the overview and the cluster's standings
+    /// filled in.
     pub fn into_status(mut self) -> Option<Status> {
         let overview = overview(&self);
-        Some(Status { findings: self.findings, overview, ..self.members.remove(&self.me)?.ok()? })
+        let mut own = self.members.remove(&self.me)?.ok()?;
+        for chain in &mut own.chains {
+            chain.standing = overview.iter().find(|row| row.chain_id == chain.id)?.standing;
+        }
+        Some(Status { findings: self.findings, overview, ..own })
     }
 
     /// The statuses of all cosigners that responded, including the local one.
@@ -48,6 +54,11 @@ impl View {
         id: &'v str,
     ) -> impl Iterator<Item = (u16, &'v ChainStatus)> + Clone {
         self.statuses().filter_map(move |status| Some((status.node_id, status.chain(id)?)))
+    }
+
+    /// The validator's standing. Of the cosigners that report one, the first keeps polling for it.
+    pub fn standing(&self, chain: &str) -> Option<&Standing> {
+        self.statuses().find_map(|status| status.chain(chain)?.standing.as_ref())
     }
 
     /// The cosigner that polls a chain's RPC: the one that reports the lowest rank (`turn`), with

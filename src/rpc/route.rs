@@ -160,3 +160,13 @@ pub(super) const CONSENSUS_STATE: Route = Route {
     )]),
     limits: Limits::DEFAULT,
 };
+
+pub(super) const ABCI_QUERY: Route = Route {
+    path: "/abci_query",
+    result: Shape::object(&[(
+        "response",
+        Shape::object(&[("code", SCALAR), ("value", SCALAR), ("height", SCALAR)]),
+    )]),
+    // The longest answer is a validator with its description, at about 6 KB.
+    limits: Limits { max_bytes: 32 << 10, ..Limits::DEFAULT },
+};

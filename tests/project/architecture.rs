@@ -117,7 +117,7 @@ const CORE: [Module; 18] = [
 ];
 
 /// The modules of `src/`. Each may also use the core and the modules that re-export it.
-const BINARY: [Module; 28] = [
+const BINARY: [Module; 29] = [
     Module { name: "code", holds: "enums with released names", uses: &[] },
     Module { name: "backoff", holds: "exponential backoff", uses: &[] },
     Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
@@ -175,11 +175,20 @@ const BINARY: [Module; 28] = [
         holds: "recent votes, and why they were late or missed",
         uses: &["code", "signing"],
     },
-    Module { name: "rpc", holds: "the client for a chain's RPC", uses: &["backoff", "history"] },
+    Module {
+        name: "standing",
+        holds: "a validator's standing with the staking and slashing modules",
+        uses: &["code"],
+    },
+    Module {
+        name: "rpc",
+        holds: "the client for a chain's RPC",
+        uses: &["backoff", "history", "standing"],
+    },
     Module {
         name: "ops",
         holds: "findings, the status page, metrics and logs",
-        uses: &["code", "wire_text", "signing", "history"],
+        uses: &["code", "wire_text", "signing", "history", "standing"],
     },
     Module {
         name: "relay",
@@ -225,6 +234,7 @@ const BINARY: [Module; 28] = [
             "history",
             "validator",
             "service",
+            "standing",
             "rpc",
             "ops",
             "config",
@@ -235,7 +245,7 @@ const BINARY: [Module; 28] = [
     Module {
         name: "doctor",
         holds: "read-only diagnostics",
-        uses: &["code", "protocol", "peer", "validator", "rpc", "ops", "config"],
+        uses: &["code", "protocol", "peer", "validator", "standing", "rpc", "ops", "config"],
     },
     Module {
         name: "cli",
@@ -251,6 +261,7 @@ const BINARY: [Module; 28] = [
             "backend",
             "validator",
             "service",
+            "standing",
             "rpc",
             "ops",
             "relay",
@@ -277,7 +288,7 @@ const FORBIDDEN_CORE_DEPENDENCIES: [&str; 8] =
     ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
 
 /// Modules that receive the time and their messages as input, and do no I/O themselves.
-const WITHOUT_IO: [&str; 12] = [
+const WITHOUT_IO: [&str; 13] = [
     "types",
     "provenance",
     "frost",
@@ -290,6 +301,7 @@ const WITHOUT_IO: [&str; 12] = [
     "recovery",
     "custody",
     "signing",
+    "standing",
 ];
 const IO_MARKERS: [&str; 6] =
     ["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"];

@@ -45,6 +45,7 @@ pub mod second_chain;
 pub mod secret;
 pub mod service;
 pub mod sites;
+pub mod slashing;
 pub mod softhsm;
 pub mod staged;
 pub mod standalone;

@@ -14,6 +14,7 @@ use cosigner::privval::{Fields, Vote, VoteKind};
 use serde_json::{Value, json};
 
 use super::cluster::{CHAIN, Cluster, edit};
+use super::slashing::Slashing;
 
 /// The state of a mock node: its chain, its faults and the commits that were requested.
 #[derive(Default)]
@@ -50,6 +51,8 @@ pub struct Chain {
     pub is_sei: bool,
     /// The size of the transactions in each block with evidence, after base64.
     pub transaction_bytes: usize,
+    /// Without it, every query gets an empty value, as from CometBFT's kvstore.
+    pub slashing: Option<Slashing>,
 }
 
 pub type Proxy = Box<dyn FnMut(&str) -> Option<(u16, Arc<str>)> + Send>;
@@ -155,6 +158,11 @@ fn is_consensus_state(path: &str) -> bool {
 
 fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     let latest = chain.letters.len();
+    if path.starts_with("/abci_query") {
+        let empty = json!({ "response": { "code": 0, "value": null } });
+        return chain.slashing.map_or(empty, |slashing| slashing.answer(path, address, latest));
+    }
+
     if is_consensus_state(path) {
         let voter = match chain.is_sei {
             true => format!("index=0:{address}"),

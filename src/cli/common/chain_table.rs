@@ -39,13 +39,14 @@ fn cells(row: &ChainRow) -> [String; 7] {
         Level::Warning => format!("warning: {causes}"),
         Level::Problem => format!("PROBLEM: {causes}"),
     };
+    let allowance = row.standing.and_then(|standing| standing.describe_misses());
     [
         row.chain_id.clone(),
         row.state.clone(),
         row.height.map_or_else(|| "-".to_owned(), |height| height.to_string()),
         format!("{}, need {}", row.able, row.threshold),
         if row.node_connected { "connected" } else { "-" }.to_owned(),
-        format!("{} of {}", row.missed_votes, row.votes),
+        allowance.unwrap_or_else(|| format!("{} of {}", row.missed_votes, row.votes)),
         findings,
     ]
 }

@@ -1,5 +1,6 @@
 //! `doctor`: checks the host, the configuration and the cluster, and prints the findings.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde_json::json;
@@ -9,17 +10,18 @@ use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
-use crate::config::{ChainCheck, NetworkWarning, Overrides, network_warnings};
+use crate::config::{ChainCheck, ChainSettings, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
-    Finding, Level, check_disk, check_machine, check_status, compare_with_chain, lock_holder,
-    reach_members, reach_nodes,
+    Finding, Level, check_disk, check_machine, check_standing, check_status, compare_with_chain,
+    lock_holder, reach_members, reach_nodes, read_standing,
 };
 use crate::home::{Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load};
 use crate::node::changes_since_backup;
-use crate::ops::{Status, VERSION};
+use crate::ops::{Code, Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
 use crate::rpc::{RpcUrl, RpcUrls};
-use crate::types::ChainId;
+use crate::standing::Standing;
+use crate::types::{ChainId, PublicKey};
 use crate::watermark::{self, KeyState};
 
 // The names of the checks that findings belong to.
@@ -69,14 +71,23 @@ pub(in crate::cli) struct Args {
 struct Report {
     findings: Vec<Finding>,
     exit: Exit,
+    /// By chain ID.
+    standings: BTreeMap<String, Standing>,
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let mut report = Report { findings: Vec::new(), exit: Exit::Failed };
+    let mut report =
+        Report { findings: Vec::new(), exit: Exit::Failed, standings: BTreeMap::new() };
     let mut cosigner_pid = None;
     match load(home, &Overrides::default()) {
         Ok(loaded) => match check_disk_of(&loaded) {
-            Ok(()) => report.check_stopped(loaded),
+            Ok(()) => {
+                let keys = loaded.chains.values();
+                let keys: Vec<_> =
+                    keys.map(|chain| (chain.settings.clone(), chain.public_key.clone())).collect();
+                report.check_stopped(loaded);
+                report.read_standings(&keys, &args.rpc);
+            }
             Err(error) => report.add_start_failure(HOME, error.into()),
         },
         Err(LoadError::Home(HomeError::InUse { path })) => {
@@ -87,7 +98,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             report.add_start_failure(HOME, error.into());
             // A cosigner may still be running with the files that it loaded at startup.
             if let Ok(status) = status(home, &args.running) {
-                report.findings.extend(check_status(&status, VERSION));
+                report.add_status(&status);
             }
         }
     }
@@ -138,7 +149,10 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         let configured =
             chains.iter().filter_map(|chain| chain.rpc.as_ref()).flat_map(RpcUrls::iter);
         let rpcs = args.rpc.iter().chain(configured.filter(|_| args.rpc.is_empty()));
-        let compared = rpcs.map(|rpc| compare_with_chain(rpc, chains, &watermarks, now()));
+        let tombstoned = report.standings.iter().filter(|(_, standing)| standing.is_tombstoned());
+        let tombstoned: Vec<&str> = tombstoned.map(|(chain, _)| chain.as_str()).collect();
+        let compared =
+            rpcs.map(|rpc| compare_with_chain(rpc, chains, &tombstoned, &watermarks, now()));
         report.findings.extend(compared.flatten());
     }
 
@@ -167,6 +181,33 @@ impl Report {
         }
         let remedy = "fix this, then run `cosigner doctor` again";
         self.findings.push(Finding::problem(check, failure.message, remedy));
+    }
+
+    fn add_status(&mut self, status: &Status) {
+        self.findings.extend(check_status(status, VERSION));
+
+        for chain in &status.chains {
+            let Some(standing) = chain.standing else { continue };
+            let is_reported = status.findings.iter().any(|finding| {
+                matches!(finding.code, Code::Tombstoned | Code::NotInSet | Code::JailNear)
+                    && finding.chain_id.as_ref() == Some(&chain.id)
+            });
+            self.findings
+                .extend((!is_reported).then(|| check_standing(&chain.id, &standing, now())));
+            self.standings.insert(chain.id.clone(), standing);
+        }
+    }
+
+    /// Asks the chains of a stopped cosigner. The `given` URLs replace the configured ones.
+    fn read_standings(&mut self, keys: &[(ChainSettings, PublicKey)], given: &[RpcUrl]) {
+        for (ChainSettings { id, rpc, .. }, key) in keys {
+            let configured = rpc.clone().filter(|_| given.is_empty());
+            let mut urls = given.iter().cloned().map(RpcUrls::from).chain(configured);
+            if let Some(standing) = urls.find_map(|urls| read_standing(&urls, id, key)) {
+                self.findings.push(check_standing(id.as_str(), &standing, now()));
+                self.standings.insert(id.to_string(), standing);
+            }
+        }
     }
 
     /// Checks a stopped cosigner. The lock is released before the peers are contacted, so that a
@@ -230,7 +271,7 @@ impl Report {
         }
 
         match status(home, args) {
-            Ok(status) => self.findings.extend(check_status(&status, VERSION)),
+            Ok(status) => self.add_status(&status),
             Err(failure) => self.findings.push(Finding::problem(
                 STATUS,
                 format!(

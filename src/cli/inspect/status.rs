@@ -171,6 +171,9 @@ fn write_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
     }
     writeln!(out)?;
 
+    if let Some(standing) = &chain.standing {
+        writeln!(out, "  standing {standing}")?;
+    }
     if let Some(height) = chain.compared_height {
         writeln!(out, "  blocks compared up to {height}")?;
     }

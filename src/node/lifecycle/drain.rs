@@ -201,6 +201,7 @@ mod tests {
             backend: "threshold",
             is_whole,
             dialect: Dialect::default(),
+            rpc: None,
             vote_encoding: VoteEncoding::default(),
             prefix: Bech32Prefix::default(),
             writes: SharedDurations::default(),

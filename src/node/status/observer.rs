@@ -65,6 +65,7 @@ impl Observer {
                 .into_iter()
                 .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
             self.source.chains.values().for_each(|facts| facts.watched.observe(&view));
+            self.source.standings.observe(&view);
         }
     }
 

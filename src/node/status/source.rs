@@ -23,6 +23,7 @@ use crate::node::runtime::event::{EngineStatus, Event};
 use crate::node::service::ServiceView;
 use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
+use crate::node::status::standings::Standings;
 use crate::ops::{
     ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus, PendingAction,
     RecoveryStatus, RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus,
@@ -52,6 +53,7 @@ pub(in crate::node) struct StatusSource {
     /// The disk space that is available to this user in the home directory, in bytes.
     pub(in crate::node) disk_free: watch::Receiver<Option<u64>>,
     pub(in crate::node) backup: watch::Receiver<HomeFacts>,
+    pub(in crate::node) standings: Standings,
     pub(in crate::node) keepers: Keepers,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     pub(in crate::node) peer_id: Option<String>,
@@ -353,6 +355,7 @@ impl StatusSource {
             settings: facts.settings.clone(),
             rpc,
             chain_check: facts.watched.status(),
+            standing: self.standings.get(chain),
             suspended_height: record
                 .as_ref()
                 .and_then(|record| record.suspended_at())

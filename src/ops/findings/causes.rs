@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::standing::is_moot_if_tombstoned;
 use super::{Code, Finding, Level};
 
 /// Limits the number of findings, regardless of what peers report.
@@ -61,6 +62,11 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         && cause.chain_id != symptom.chain_id;
     if is_other_chain {
         return false;
+    }
+
+    let is_moot = is_moot_if_tombstoned(&symptom.code) || symptom.code == Code::DoubleSignEvidence;
+    if cause.code == Code::Tombstoned && is_moot && symptom.chain_id.is_some() {
+        return true;
     }
 
     let is_same_member = cause.member == symptom.member;

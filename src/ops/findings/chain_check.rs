@@ -54,7 +54,14 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
          this key that the cosigners have no record of{latest}"
     );
 
-    let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
+    // The evidence survives a restart, whereas the standing needs a working RPC.
+    let remedy = match highest(view, chain, |status| status.chain_check.evidence_height) {
+        None => format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`"),
+        Some(_) => format!(
+            "{FIND_THE_SIGNER}. The double sign has probably tombstoned the validator. Only if it \
+             has not, continue with docs/chain-check.md#when-a-key-is-suspended"
+        ),
+    };
     Some(
         Finding::warning(Code::KeySuspended, text, remedy)
             .with_summary(

@@ -1,5 +1,6 @@
 //! Checks that each finding appears exactly while its condition holds.
 
+mod standing;
 mod whole;
 
 use serde_json::{Value, json};

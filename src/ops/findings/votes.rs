@@ -1,7 +1,8 @@
 //! Findings about a chain's recent votes and requests.
 
+use super::standing::not_in_set;
 use super::{Code, Finding};
-use crate::history::{Vote, VoteVerdict};
+use crate::history::Vote;
 use crate::ops::status::{ChainStatus, DenialCode};
 use crate::ops::view::View;
 use crate::types::Round;
@@ -27,24 +28,14 @@ pub(super) fn findings(view: &View, chain: &ChainStatus) -> Vec<Finding> {
     let id = chain.id.as_str();
     let votes = view.votes.get(id).map_or(&[][..], Vec::as_slice);
 
-    let silence = not_in_set(votes).or_else(|| stopped(view, id, votes));
-    let found = [silence, missed(chain, votes), height_jump(view, id)];
+    let silence = not_in_set(view, id, votes).or_else(|| stopped(view, id, votes));
+    let found = [silence, missed(view, chain, votes), height_jump(view, id)];
     found.into_iter().flatten().chain(watermark_ahead(view, chain)).collect()
 }
 
 /// `at` is the time of a request, in seconds since the Unix epoch.
 pub(super) const fn is_recent(view: &View, at: u64) -> bool {
     at.saturating_add(RECENT_REQUEST_SECS) > view.now.0 / 1000
-}
-
-fn not_in_set(votes: &[Vote]) -> Option<Finding> {
-    let last = votes.last().filter(|vote| vote.verdict == VoteVerdict::NotInSet)?;
-    let text = format!("the validator is not in the validator set at height {}", last.height);
-    let remedy = "unjail it if it is jailed, or increase its stake if it is not bonded. If it \
-                  should be in the set, compare the output of `cosigner address` with the \
-                  validator's key on the chain";
-    let finding = Finding::warning(Code::NotInSet, text, remedy).problem_if(true);
-    Some(finding.with_summary("the validator is not in the validator set"))
 }
 
 fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
@@ -97,9 +88,12 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
 }
 
 /// Reports missed votes: a problem while they are still being missed, and otherwise a warning if
-/// there were more than a few.
-fn missed(chain: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
-    let known: Vec<&Vote> = votes.iter().filter(|vote| vote.is_known()).collect();
+/// there were more than a few. It leaves out the votes that the chain no longer counts.
+fn missed(view: &View, chain: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
+    let standing = view.standing(&chain.id);
+    let is_counted = |vote: &&Vote| standing.is_none_or(|it| it.counts_height(vote.height));
+    let known: Vec<&Vote> =
+        votes.iter().filter(|vote| vote.is_known()).filter(is_counted).collect();
     let last = known.iter().rfind(|vote| vote.missed)?;
     let missed = known.iter().filter(|vote| vote.missed).count();
 

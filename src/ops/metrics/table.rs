@@ -18,7 +18,7 @@ const CHAIN: Labels = &["chain_id"];
 
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
-pub(super) static TABLE: LazyLock<[Metric; 48]> = LazyLock::new(|| {
+pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
     [
         metric(
             "cosigner_build_info",
@@ -109,6 +109,31 @@ pub(super) static TABLE: LazyLock<[Metric; 48]> = LazyLock::new(|| {
                     .or(check.evidence_height)
                     .or(Some(0))
             },
+        ),
+        metric(
+            "cosigner_standing",
+            Gauge,
+            &["chain_id", "state"],
+            "1 for the validator's standing: active, inactive, jailed, tombstoned, not_registered, \
+             rotated or unknown. Absent unless rpc shows a slashing module",
+            standings,
+        ),
+        chain_gauge(
+            "cosigner_slashing_missed_blocks",
+            "Missed blocks that the chain counts against the validator. Absent unless its standing \
+             is active or unknown",
+            |chain| chain.standing?.counted_misses()?.try_into().ok(),
+        ),
+        chain_gauge(
+            "cosigner_slashing_allowed_missed_blocks",
+            "Missed blocks that the chain allows in its window before it jails a validator",
+            |chain| chain.standing?.allowed_missed_blocks.try_into().ok(),
+        ),
+        chain_gauge(
+            "cosigner_jailed_until_timestamp_seconds",
+            "End of the jail time, in seconds since the Unix epoch. Absent unless the validator is \
+             jailed",
+            |chain| chain.standing?.jailed_until,
         ),
         request_counter(
             "cosigner_missed_prevotes",
@@ -576,6 +601,13 @@ fn chain_states(sample: &Sample) -> Vec<Row> {
     };
     // A served chain replaces a removed one with the same ID.
     removed.chain(served).collect::<BTreeMap<_, _>>().into_iter().map(to_row).collect()
+}
+
+fn standings(sample: &Sample) -> Vec<Row> {
+    let to_row = |chain: &ChainStatus| {
+        Some(row([chain.id.as_str(), chain.standing?.state.code()], Value::Number(1)))
+    };
+    sample.status.chains.iter().filter_map(to_row).collect()
 }
 
 fn key_faults(sample: &Sample) -> Vec<Row> {

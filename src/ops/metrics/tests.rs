@@ -51,6 +51,7 @@ fn status(chain: &str, validator: &str) -> Status {
             settings: BTreeMap::new(),
             rpc: None,
             chain_check: crate::ops::ChainCheckStatus::default(),
+            standing: None,
             suspended_height: None,
             compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),

@@ -88,6 +88,15 @@ const withCodeSpans = (text) => text.split("`").map((part, at) => (at % 2 ? html
 const sentence = (text) => withCodeSpans(/^[a-z]+[ ,]/.test(text) ? text[0].toUpperCase() + text.slice(1) : text);
 // As in the logs and in `cosigner explain`: UTC.
 const clock = (at) => new Date(at).toISOString().slice(11, 23);
+// The chain's own count of missed blocks, or null if it is not counting.
+function allowance({ state, missed_blocks: missed, allowed_missed_blocks: allowed } = {}) {
+  return missed !== undefined && ["active", "unknown"].includes(state) ? `${missed} of ${allowed} allowed` : null;
+}
+function describeStanding(standing) {
+  const misses = allowance(standing);
+  const until = new Date(standing.jailed_until * 1000).toJSON()?.slice(0, 19).replace("T", " ");
+  return `standing ${standing.state.replace("_", " ")}${until ? ` until ${until} UTC` : ""}${misses ? `, missed ${misses}` : ""}`;
+}
 
 // ---- the cluster ------------------------------------------------------------------------------------
 
@@ -272,7 +281,7 @@ function showOverview() {
   show(byId("rows"), rows.map((row) => html("tr", { class: row.level },
     html("td", {}, html("button", { type: "button", "aria-pressed": String(row.chain_id === selectedChain) }, row.chain_id)),
     cell(row.state, "wide"), cell(row.height ?? "–", "wide"), cell(`${row.able}, need ${row.threshold}`, "wide"),
-    cell(`${row.missed_votes} of ${row.votes}`, "count"),
+    cell(allowance(row.standing) ?? `${row.missed_votes} of ${row.votes}`, "count"),
     cell(row.level === "well" ? "–" : `${row.level}: ${row.causes.join(", ")}`))));
   byId("overview").hidden = rows.length < 2;
 
@@ -346,7 +355,9 @@ function chainPanel(id) {
 function showFacts({ id, address, watermark, key_state: state, threshold, members: memberCount, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chainPanel(id);
-  const facts = state === "staged" ? ["staged"] : [mark, rows.find((row) => row.chain_id === id).state];
+  const { state: keyState, standing } = rows.find((row) => row.chain_id === id);
+  const facts = state === "staged" ? ["staged"] : [mark, keyState];
+  if (standing) facts.push(describeStanding(standing));
   if (memberCount > 1) facts.push(`threshold ${threshold}-of-${memberCount}`);
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);

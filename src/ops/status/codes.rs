@@ -9,6 +9,8 @@ code_enum! {
         NotAlive,
         Removed,
 
+        Tombstoned,
+
         // Another signer may be using the key.
         DoubleSignEvidence,
         ForeignVote,
@@ -56,6 +58,7 @@ code_enum! {
         VoteUnconfirmed,
 
         // Maintenance.
+        JailNear,
         DiskSpace,
         ClockDiffers,
         SettingsDiffer,

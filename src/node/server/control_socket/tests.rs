@@ -15,6 +15,7 @@ use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::status::explainer::{Explainer, HistoryResponder};
+use crate::node::status::standings::Standings;
 use crate::protocol::Certificates;
 use crate::rollback::{Watermarks, membership};
 use crate::types::UnixMillis;
@@ -66,6 +67,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         disk_free: watch::channel(None).1,
         peer_id: None,
         backup: watch::channel(Default::default()).1,
+        standings: Standings::start(&BTreeMap::new()),
         keepers: keepers.clone(),
         observed: watch::channel(Default::default()).1,
     };

@@ -103,7 +103,7 @@ fn validator_outside_the_active_set_is_reported_without_missed_votes() {
     let (mut scenario, chain) = start_with_rpc();
     scenario.sign_next();
     chain.lock().unwrap().letters.push_str("---");
-    assert!(wait_finding(&scenario.cluster, 2, "not_in_set").contains("unjail it"));
+    scenario.run(2, &wait_finding(&scenario.cluster, 2, "not_in_set"), "address", 0);
     assert_eq!(missed_by_metric(&scenario), 0);
     scenario.height = 5;
     scenario.sign_next();

@@ -1,0 +1,25 @@
+//! Reports the validator's standing on a chain.
+
+use super::Finding;
+use crate::rpc::{RpcUrls, StandingReader, block_on};
+use crate::standing::Standing;
+use crate::types::{ChainId, PublicKey, UnixMillis};
+
+const STANDING: &str = "standing";
+
+/// Asks the chain. Returns `None` if it has no slashing module, or if the RPC fails, which the
+/// comparison with the watermark reports.
+pub fn read_standing(urls: &RpcUrls, chain: &ChainId, key: &PublicKey) -> Option<Standing> {
+    block_on(StandingReader::new(urls, chain, key).ok()?.read()).ok()?.ok()
+}
+
+/// Only a tombstone is a problem, because a validator may join the set after it has gone live.
+pub fn check_standing(chain: &str, standing: &Standing, now: UnixMillis) -> Finding {
+    let advice = standing.exclusion(chain, now.0 / 1000).or_else(|| standing.jail_warning(chain));
+    let Some(advice) = advice else {
+        return Finding::ok(STANDING, format!("chain {chain}: the standing is {standing}"));
+    };
+
+    let grade = if standing.is_tombstoned() { Finding::problem } else { Finding::warning };
+    grade(STANDING, format!("chain {chain}: {}", advice.text), advice.remedy)
+}

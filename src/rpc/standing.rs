@@ -1,0 +1,243 @@
+//! Asks a Cosmos SDK chain for a validator's [`Standing`], through `/abci_query`.
+//!
+//! The slashing module has queries for this. The staking module cannot be queried by consensus key,
+//! except by listing every validator, so its index is read from its store.
+
+mod messages;
+#[cfg(test)]
+mod tests;
+
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bech32::{Bech32, Hrp};
+use prost::Message as _;
+use serde_json::Value;
+
+use super::answers::{self, number};
+use super::client::{Answer, RpcClient, RpcError};
+use super::route::{self, Call};
+use super::url::RpcUrls;
+use crate::standing::{Allowance, SigningRecord, StakingRecord, Standing};
+use crate::types::{ChainId, PublicKey};
+use messages::{PageRequest, SigningInfoRequest, SigningInfosRequest};
+
+const PARAMS: &str = "/cosmos.slashing.v1beta1.Query/Params";
+const SIGNING_INFO: &str = "/cosmos.slashing.v1beta1.Query/SigningInfo";
+const SIGNING_INFOS: &str = "/cosmos.slashing.v1beta1.Query/SigningInfos";
+const STAKING_STORE: &str = "/store/staking/key";
+
+// The first byte of a key in the staking store. An address follows it, after its length.
+const VALIDATOR_BY_OPERATOR: u8 = 0x21;
+const OPERATOR_BY_CONSENSUS_ADDRESS: u8 = 0x22;
+/// SDK v0.55 keeps this entry for an old key while evidence against it could still arrive.
+const ROTATION_BY_CONSENSUS_ADDRESS: u8 = 0x93;
+
+// The SDK's error codes.
+const UNKNOWN_REQUEST: i64 = 6;
+const KEY_NOT_FOUND: i64 = 22;
+
+/// Old records may lack their address, so one is not enough to learn the prefix.
+const SAMPLED_RECORDS: u64 = 20;
+
+/// Governance can change the allowance.
+const MAX_RULES_AGE: Duration = Duration::from_secs(300);
+
+/// How far an answer may be behind its node's newest block.
+const MAX_LAG_BLOCKS: i64 = 10;
+
+/// Reads the standing of one validator. It shares no connection, backoff or choice of URL with the
+/// chain check, which can hold back a vote.
+pub struct StandingReader {
+    client: RpcClient,
+    chain: ChainId,
+    address: [u8; 20],
+    rules: Option<ChainRules>,
+}
+
+/// What rarely changes, and is therefore cached.
+#[derive(Clone, Copy)]
+struct ChainRules {
+    allowance: Allowance,
+    /// The prefix of consensus addresses. The setting `bech32_prefix` may be unset or wrong, and
+    /// some chains do not derive this prefix from that of their accounts.
+    prefix: Hrp,
+    read_at: Instant,
+}
+
+struct QueryResult {
+    code: i64,
+    value: Vec<u8>,
+    height: i64,
+}
+
+impl StandingReader {
+    pub fn new(urls: &RpcUrls, chain: &ChainId, key: &PublicKey) -> Result<Self, String> {
+        let client = RpcClient::new(urls, Duration::ZERO)?;
+        Ok(Self { client, chain: chain.clone(), address: key.address(), rules: None })
+    }
+
+    /// Tries the URLs in order, and takes all answers from one of them. The error is
+    /// [`RpcError::Unsupported`] if no node shows a slashing module.
+    pub async fn read(&mut self) -> Result<Standing, RpcError> {
+        let mut errors = Vec::new();
+        let cached = self.rules.take().filter(|rules| rules.read_at.elapsed() < MAX_RULES_AGE);
+        for node in self.client.split() {
+            match self.read_from(&node, cached).await {
+                Ok((standing, rules)) => {
+                    self.rules = Some(rules);
+                    return Ok(standing);
+                }
+                Err(error) => errors.push(error),
+            }
+        }
+
+        // A node that is offline may be the only one that offers the queries.
+        let is_unsupported = |error: &RpcError| matches!(error, RpcError::Unsupported(_));
+        if !errors.iter().all(is_unsupported) {
+            errors.retain(|error| !is_unsupported(error));
+        }
+        Err(RpcError::most_significant(errors))
+    }
+
+    async fn read_from(
+        &self,
+        node: &RpcClient,
+        cached: Option<ChainRules>,
+    ) -> Result<(Standing, ChainRules), RpcError> {
+        let status = node.status().await?;
+        if status.chain != self.chain.as_str() {
+            return Err(answers::wrong_chain_error(&status.chain));
+        }
+        let rules = match cached {
+            Some(rules) => rules,
+            None => read_rules(node).await?,
+        };
+
+        // A double sign jails and tombstones in one block. With the slashing module asked last, a
+        // tombstoned validator cannot appear to be merely jailed.
+        let mut queries = Queries { node, height: status.latest.saturating_sub(MAX_LAG_BLOCKS) };
+        let staking = match queries.staking_record(&self.address).await {
+            Err(RpcError::Unsupported(_)) => StakingRecord::Unavailable,
+            record => record?,
+        };
+        let signing = queries.signing_record(rules.prefix, &self.address).await?;
+
+        let now = SystemTime::now();
+        let seconds = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
+        let standing = Standing::new(queries.height, seconds, rules.allowance, signing, staking);
+
+        // Only a tombstone stays true, however old the node's state is.
+        let is_stale = status.is_catching_up || status.stuck_for(now).is_some();
+        if is_stale && !standing.is_tombstoned() {
+            return Err(RpcError::Failed(format!(
+                "the node is behind, at height {}",
+                status.latest
+            )));
+        }
+        Ok((standing, rules))
+    }
+}
+
+async fn read_rules(node: &RpcClient) -> Result<ChainRules, RpcError> {
+    // An application that is not built on the SDK may answer any query with an empty value.
+    let params = query(node, PARAMS, &[]).await?;
+    if params.code == UNKNOWN_REQUEST || (params.code == 0 && params.value.is_empty()) {
+        return Err(RpcError::Unsupported("the chain has no slashing module".to_owned()));
+    }
+    let allowance = params.read(messages::allowance)?;
+
+    let request = SigningInfosRequest { pagination: Some(PageRequest { limit: SAMPLED_RECORDS }) };
+    let records = query(node, SIGNING_INFOS, &request.encode_to_vec()).await?;
+    Ok(ChainRules { allowance, prefix: records.read(messages::prefix)?, read_at: Instant::now() })
+}
+
+/// A series of queries, none of which may be answered from an older state than the previous one. A
+/// load balancer could otherwise mix the states of several nodes.
+struct Queries<'n> {
+    node: &'n RpcClient,
+    height: i64,
+}
+
+impl Queries<'_> {
+    async fn staking_record(&mut self, address: &[u8]) -> Result<StakingRecord, RpcError> {
+        let operator = self.staking_entry(OPERATOR_BY_CONSENSUS_ADDRESS, address).await?;
+        if !operator.is_empty() {
+            let validator = self.staking_entry(VALIDATOR_BY_OPERATOR, &operator).await?;
+            // A fork may store its validators in another form.
+            return Ok(messages::staking_record(&validator).unwrap_or(StakingRecord::Unavailable));
+        }
+
+        let rotation = self.staking_entry(ROTATION_BY_CONSENSUS_ADDRESS, address).await?;
+        let is_rotated = messages::is_rotated_away(&rotation);
+        Ok(if is_rotated { StakingRecord::RotatedAway } else { StakingRecord::Missing })
+    }
+
+    /// An entry that does not exist is empty.
+    async fn staking_entry(&mut self, kind: u8, address: &[u8]) -> Result<Vec<u8>, RpcError> {
+        let length = u8::try_from(address.len()).map_err(|_| malformed_error())?;
+        let result = query(self.node, STAKING_STORE, &[&[kind, length], address].concat()).await?;
+        if result.code != 0 {
+            return Err(RpcError::Unsupported("the chain shows no staking store".to_owned()));
+        }
+        self.advance(result.height)?;
+        Ok(result.value)
+    }
+
+    async fn signing_record(
+        &mut self,
+        prefix: Hrp,
+        address: &[u8],
+    ) -> Result<Option<SigningRecord>, RpcError> {
+        let address = bech32::encode::<Bech32>(prefix, address).map_err(|_| malformed_error())?;
+        let request = SigningInfoRequest { cons_address: address.clone() };
+        let result = query(self.node, SIGNING_INFO, &request.encode_to_vec()).await?;
+
+        let record = match result.code {
+            KEY_NOT_FOUND => None,
+            _ => Some(result.read(|value| messages::signing_record(value, &address))?),
+        };
+        self.advance(result.height)?;
+        Ok(record)
+    }
+
+    fn advance(&mut self, height: i64) -> Result<(), RpcError> {
+        if height < self.height {
+            return Err(RpcError::Lagging);
+        }
+        self.height = height;
+        Ok(())
+    }
+}
+
+impl QueryResult {
+    fn read<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, RpcError> {
+        match self.code {
+            0 => decode(&self.value).ok_or_else(malformed_error),
+            code => Err(RpcError::Failed(format!("the query failed with code {code}"))),
+        }
+    }
+}
+
+async fn query(node: &RpcClient, path: &str, data: &[u8]) -> Result<QueryResult, RpcError> {
+    let parameters = vec![format!("path=%22{path}%22"), format!("data=0x{}", hex::encode(data))];
+    let call = Call { route: &route::ABCI_QUERY, parameters, address: "", is_cacheable: false };
+
+    let read = |Answer { result, .. }| {
+        let response = result.get("response").filter(|response| response.is_object());
+        let response = response.ok_or_else(malformed_error)?;
+        let value = response.get("value").and_then(Value::as_str).unwrap_or_default();
+        // Some nodes omit the fields that are 0.
+        Ok(QueryResult {
+            code: number(response, "/code").unwrap_or(0),
+            value: STANDARD.decode(value).map_err(|_| malformed_error())?,
+            height: number(response, "/height").unwrap_or(0),
+        })
+    };
+    node.call_once(&call, &read).await
+}
+
+fn malformed_error() -> RpcError {
+    RpcError::Invalid("the answer to a query is malformed".to_owned())
+}

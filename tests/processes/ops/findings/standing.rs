@@ -1,0 +1,117 @@
+//! With `rpc` set, the cosigners report the validator's standing, and give the remedy that fits it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use serde_json::Value;
+
+use super::{CHAIN, ClusterSpec, TIMEOUT, command, get, output_of, wait, wait_finding};
+use crate::support::rig::Rig;
+use crate::support::slashing::Slashing;
+
+/// A time in the year 2100.
+const FAR_FUTURE: i64 = 4_102_444_800;
+
+/// Changes the validator's record, and adds blocks.
+fn advance(rig: &Rig, slashing: Slashing, letters: &str) {
+    let mut chain = rig.chain();
+    chain.slashing = Some(slashing);
+    chain.letters.push_str(letters);
+}
+
+fn wait_standing(rig: &Rig, id: usize, field: &str, expected: impl Into<Value>) {
+    let expected = expected.into();
+    let is_shown = |status: Value| status["chains"][0]["standing"][field] == expected;
+    let holds = || rig.cluster.try_status(id).is_some_and(is_shown);
+    wait::until(TIMEOUT, || get(&rig.cluster, id, "/status"), holds);
+}
+
+fn doctor(rig: &Rig, id: usize) -> String {
+    let output = command().args(["doctor", "--home"]).arg(rig.cluster.home(id)).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn every_cosigner_follows_the_validator_into_jail_and_back() {
+    let rig = Rig::new(ClusterSpec::new(2, 3));
+    advance(&rig, Slashing::default(), "");
+    let mut rig = rig.started();
+    advance(&rig, Slashing { missed: 16, ..Slashing::default() }, &"a".repeat(16));
+
+    for id in rig.cluster.ids() {
+        assert!(wait_finding(&rig.cluster, id, "jail_near").contains("16 of 20 allowed"));
+    }
+    for args in [&["status", "--chain-id", CHAIN], &["chain", "list"][..]] {
+        assert!(output_of(&rig.cluster, 3, args).contains("16 of 20 allowed"), "{args:?}");
+    }
+    let metric = format!("cosigner_slashing_missed_blocks{{chain_id=\"{CHAIN}\"}} 16\n");
+    assert!(get(&rig.cluster, 3, "/metrics").contains(&metric));
+
+    // Another cosigner takes over the polling.
+    rig.cluster.kill(1);
+    advance(&rig, Slashing { jailed_until: FAR_FUTURE, ..Slashing::default() }, "---");
+    wait_standing(&rig, 3, "state", "jailed");
+    let finding = || wait_finding(&rig.cluster, 3, "not_in_set");
+    wait::until(TIMEOUT, finding, || finding().contains("jailed until 2100-01-01 00:00:00 UTC"));
+    assert!(output_of(&rig.cluster, 3, &["chain", "list"]).contains("not_in_set (jailed)"));
+
+    // The standing affects neither readiness nor signing.
+    assert_eq!(rig.cluster.status(3)["ready"], true);
+    let vote = rig.sign(24);
+    rig.chain().letters.push('-');
+    advance(&rig, Slashing { start_height: 24, ..Slashing::default() }, "");
+    rig.commit(vote);
+    wait_standing(&rig, 3, "state", "active");
+    let status = output_of(&rig.cluster, 3, &["status"]);
+    assert!(
+        status.contains("missed 0 of 20 allowed") && !status.contains("were missed"),
+        "{status}"
+    );
+}
+
+#[test]
+fn tombstoned_validator_is_never_told_to_unjail_or_resume() {
+    let rig = Rig::new(ClusterSpec::file(1));
+    advance(&rig, Slashing::default(), "");
+    let mut rig = rig.started();
+    rig.commit(rig.foreign(5, 9));
+    assert!(wait_finding(&rig.cluster, 1, "key_suspended").contains("cosigner resume"));
+
+    let tombstoned =
+        Slashing { jailed_until: FAR_FUTURE, is_tombstoned: true, ..Default::default() };
+    advance(&rig, tombstoned, "---");
+    let assert_advice = |text: String| {
+        assert!(text.contains("is tombstoned"), "{text}");
+        assert!(!text.contains("unjail") && !text.contains("resume"), "{text}");
+    };
+
+    for is_restarted in [false, true] {
+        if is_restarted {
+            rig.cluster.terminate(1);
+            assert_advice(doctor(&rig, 1));
+            rig.cluster.start(1);
+        }
+        wait_finding(&rig.cluster, 1, "tombstoned");
+        assert_advice(output_of(&rig.cluster, 1, &["status"]));
+        assert_advice(get(&rig.cluster, 1, "/status"));
+        assert_advice(doctor(&rig, 1));
+    }
+}
+
+#[test]
+fn chain_without_the_module_is_asked_once_and_gets_no_warning() {
+    let rig = Rig::new(ClusterSpec::file(1));
+    let queries = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&queries);
+    rig.chain().proxy = Some(Box::new(move |path| {
+        counter.fetch_add(path.starts_with("/abci_query").into(), Ordering::Relaxed);
+        None
+    }));
+    let rig = rig.started();
+    wait::until(TIMEOUT, || "a query".into(), || queries.load(Ordering::Relaxed) > 0);
+
+    rig.chain().letters.push_str("---");
+    wait_finding(&rig.cluster, 1, "not_in_set");
+    assert!(!get(&rig.cluster, 1, "/status").contains("standing"));
+    assert_eq!(queries.load(Ordering::Relaxed), 1);
+}

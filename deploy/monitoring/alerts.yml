@@ -71,6 +71,28 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesmissed
 
+      # The chain's count stays high until the misses have left its window, so only a rising count pages. A paused chain
+      # is not exempt, because its validator is jailed all the same.
+      - alert: CosignerJailNear
+        expr: |
+          max by (job, chain_id) (cosigner_slashing_missed_blocks / cosigner_slashing_allowed_missed_blocks) >= 0.8
+            and max by (job, chain_id) (delta(cosigner_slashing_missed_blocks[2m])) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.chain_id }}: {{ $value | humanizePercentage }} of the misses allowed before jail are used up, and the count is rising"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerjailnear
+      - alert: CosignerJailNear
+        expr: max by (job, chain_id) (cosigner_finding{finding="jail_near"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.chain_id }}: at least half of the misses allowed before jail are used up"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerjailnear
+
       - alert: CosignerForeignVote
         expr: max by (job, chain_id) (cosigner_foreign_vote_height) > 0
         labels:
@@ -205,7 +227,7 @@ groups:
       - alert: CosignerFinding
         expr: |
           max by (job, finding, chain_id, peer) (
-            cosigner_finding{finding!~"votes_.*|key_staged|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence|chain_check_blind|vote_unexplained|vote_unconfirmed"}
+            cosigner_finding{finding!~"votes_.*|jail_near|key_staged|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence|chain_check_blind|vote_unexplained|vote_unconfirmed"}
               unless on (job, finding) label_replace(cosigner_ready_state, "finding", "$1", "state", "(.*)")
           )
         for: 5m

@@ -24,6 +24,7 @@ use crate::support::network::Network;
 use crate::support::node::content;
 use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
+use crate::support::slashing::Slashing;
 use crate::support::trace::wrapped;
 use crate::support::wait::TIMEOUT;
 use crate::support::{ports, wait};
@@ -122,6 +123,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
     // Compared blocks have series only with `rpc`.
     let chain = Arc::<Mutex<Chain>>::default();
     chain.lock().unwrap().letters.push_str("cc");
+    chain.lock().unwrap().slashing = Some(Slashing { missed: 16, ..Slashing::default() });
     let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
     for id in cluster.ids() {
         set_rpc(&cluster, id, &url);
@@ -129,6 +131,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
 
     cluster.start_all();
     wait_finding(&cluster, 1, "settings_differ");
+    wait_finding(&cluster, 1, "jail_near");
     let is_compared = || cluster.status(1)["chains"][0]["compared_height"] == 1;
     wait::until(TIMEOUT, || "the first block to be compared".into(), is_compared);
 
@@ -306,8 +309,13 @@ fn each_alert_fires_on_its_fault() {
     fires("CosignerVotesStopped", &[("chain_id", CHAIN)]);
     drop(votes);
 
-    let rig = Rig::new(ClusterSpec::file(1)).started();
+    let rig = Rig::new(ClusterSpec::file(1));
+    rig.chain().slashing = Some(Slashing { missed: 16, ..Slashing::default() });
+    let rig = rig.started();
     let rig_prometheus = Prometheus::start(&accelerated(&rules), &ops_addresses(&rig.cluster));
+    wait_firing(&rig_prometheus, "CosignerJailNear", &[("chain_id", CHAIN)]);
+    fired.insert(format!("{:?}", "CosignerJailNear"));
+
     rig.commit(rig.foreign(5, 9));
     wait_firing(
         &rig_prometheus,

@@ -17,9 +17,11 @@ Examples:
   cosigner address --home /var/lib/cosigner
   cosigner address --chain-id osmosis-1 --format valcons
 
-For keys that the Cosmos SDK supports, the last line matches `simd comet show-validator`. With
---format, only that value is printed, one line per chain. The prefix comes from the chain's
-bech32_prefix in cosigner.toml, and defaults to cosmos.")]
+With --format, only that value is printed, one line per chain. The prefix comes from the chain's
+bech32_prefix in cosigner.toml, and defaults to cosmos.
+
+To register the validator, use the key from --format json. Do not use the node's
+`comet show-validator` or `comet show-address`: with a remote signer, they print a placeholder key.")]
 pub(in crate::cli) struct Args {
     /// Show only this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]

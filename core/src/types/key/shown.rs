@@ -26,7 +26,7 @@ impl PublicKey {
         Some(encode_bech32(prefix, "valconspub", &[name.as_slice(), self.as_bytes()].concat()))
     }
 
-    /// The key in the Cosmos SDK's JSON format, as `simd comet show-validator` prints it. Returns
+    /// The key in the Cosmos SDK's JSON format, as `create-validator` takes it. Returns
     /// `None` for key types that the SDK does not support.
     pub fn sdk_json(&self) -> Option<String> {
         let name = match self.algorithm() {

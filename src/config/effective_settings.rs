@@ -70,7 +70,7 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("non_rp_extensions", chain.dialect.non_rp_extensions.to_string());
         list.put("raw_bytes", quoted(chain.dialect.raw_bytes));
         list.put("vote_encoding", quoted(chain.vote_encoding));
-        list.put("bech32_prefix", quoted(chain.bech32_prefix.as_str()));
+        list.put("bech32_prefix", quoted(&chain.bech32_prefix));
         list.put("rpc", chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string)));
         list.put("chain_check", quoted(chain.chain_check));
 

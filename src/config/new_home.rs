@@ -228,7 +228,7 @@ impl NewChain {
 
         let prefix = self.bech32_prefix();
         let comment = if prefix == Bech32Prefix::default() { "# " } else { "" };
-        let prefix = quoted(prefix.as_str());
+        let prefix = quoted(prefix);
         rest += &format!(
             "{comment}bech32_prefix = {prefix}               # address prefix, without valcons\n"
         );
@@ -384,6 +384,22 @@ mod tests {
         let home = home(key("key.json"));
         assert!(home.render().contains("path = \"key.json\""));
         assert_eq!(read(&home).chains[0].key, key("/h/key.json"));
+    }
+
+    #[test]
+    fn every_valid_bech32_prefix_is_read_back_as_written() {
+        let printable = ('!'..='~').filter(|character| !character.is_ascii_uppercase());
+        let odd = ["[[chain]]", "'''\"\"\"\\", "pub", "repub", "xvaloper", "valcons"];
+        let prefixes = printable.map(String::from).chain(odd.map(String::from));
+
+        let mut home = home(KeySource::Threshold);
+        for prefix in prefixes.chain(["x".repeat(73)]) {
+            chain(&mut home).prefix = Some(format!("{prefix}valcons").parse().unwrap());
+            assert_eq!(read(&home).chains[0].bech32_prefix.as_str(), prefix);
+        }
+        for invalid in ["", "valcons", "a b", "a\n", "a\x7f", "é", "Osmo", &"x".repeat(74)] {
+            assert!(invalid.parse::<Bech32Prefix>().is_err(), "{invalid:?}");
+        }
     }
 
     #[test]

@@ -49,7 +49,7 @@ impl ChainSettings {
             ("non_rp_extensions", self.dialect.non_rp_extensions.to_string()),
             ("raw_bytes", quoted(self.dialect.raw_bytes)),
             ("vote_encoding", quoted(self.vote_encoding)),
-            ("bech32_prefix", quoted(self.bech32_prefix.as_str())),
+            ("bech32_prefix", quoted(&self.bech32_prefix)),
             ("chain_check", quoted(self.chain_check)),
             ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
         ];
@@ -141,6 +141,16 @@ impl Bech32Prefix {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Strips the suffixes that other tools expect, as in cosmosvalcons, cosmosvalconspub or
+    /// cosmospub. Whatever precedes a final `valcons` is taken literally.
+    fn without_suffix(text: &str) -> &str {
+        let before = |word: &&str| Some(text.split_once(*word)?.0);
+        text.strip_suffix("valcons")
+            .or_else(|| ["valcons", "valoper"].iter().find_map(before))
+            .or_else(|| text.strip_suffix("pub"))
+            .unwrap_or(text)
+    }
 }
 
 impl Default for Bech32Prefix {
@@ -149,23 +159,27 @@ impl Default for Bech32Prefix {
     }
 }
 
+/// Writes the text that parses back to this prefix.
+impl fmt::Display for Bech32Prefix {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if Self::without_suffix(&self.0) == self.0 { "" } else { "valcons" };
+        write!(out, "{}{suffix}", self.0)
+    }
+}
+
 impl FromStr for Bech32Prefix {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Accept and strip the suffixes that other tools expect, as in cosmosvalcons,
-        // cosmosvalconspub or cosmospub. No chain's base prefix contains them.
-        let ending = ["valcons", "valoper"].iter().find_map(|word| text.split_once(word));
-        let base =
-            ending.map_or_else(|| text.strip_suffix("pub").unwrap_or(text), |(base, _)| base);
+        let base = Self::without_suffix(text);
 
-        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let is_valid = (1..=60).contains(&base.len()) && base.chars().all(is_allowed);
-        if is_valid && Hrp::parse(&format!("{base}valconspub")).is_ok() {
+        // BIP-173 allows 83 printable ASCII characters in one case, including the longest suffix.
+        if !base.is_empty() && Hrp::parse(&format!("{base}valconspub")).is_ok() {
             Ok(Self(base.to_owned()))
         } else {
             Err(ValueError::new(format!(
-                "{text:?} is not a bech32 prefix; use 1 to 60 lower-case letters and digits, such as cosmos"
+                "{text:?} is not a bech32 prefix; use 1 to 73 lower-case letters, digits or ASCII \
+                 punctuation, such as cosmos"
             )))
         }
     }

@@ -189,6 +189,23 @@ fn bech32_prefix_accepts_suffixed_and_uppercase_forms() {
     }
 }
 
+/// The first three prefixes belong to live networks. The last needs escaping in TOML.
+#[test]
+fn bech32_prefix_may_contain_punctuation() {
+    let ceremony = Ceremony::new();
+    let home = ceremony.path("home");
+    for prefix in ["lava@", "addr_safro", "did:com:", "<a'\"\\#1>"] {
+        let args = and(without(ceremony.init_args(0), "--validator"), &["--bech32-prefix", prefix]);
+        let report = run(&args).assert_success();
+        let address = cosigner(&["address", "--home", &home, "--format", "valcons"]);
+        let address = address.assert_success();
+
+        assert!(address.starts_with(&format!("{prefix}valcons1")), "{address}");
+        assert!(report.contains(&address), "{report}");
+        fs::remove_dir_all(&home).unwrap();
+    }
+}
+
 #[test]
 fn identity_file_with_bom_and_escapes_gives_the_same_peer_id() {
     let ceremony = standalone_home();

@@ -13,7 +13,7 @@ mod write;
 
 use std::fmt::Write as _;
 
-pub(in crate::cli) use flags::{ChainArgs, NewKey};
+pub(in crate::cli) use flags::{ChainArgs, ChainOptions, NewKey};
 pub(in crate::cli) use key_list::read_key_list;
 pub(in crate::cli) use members::{
     Cosigner, already_set_up, check_absent, check_out, cosigners, has_homes, home_of,

@@ -52,7 +52,7 @@ impl TypedValueParser for UrlParser {
     }
 }
 
-pub(in crate::cli) const NEW_CHAIN_HELP: &str = "Watch the chain at this node RPC URL to detect another \
+const NEW_CHAIN_HELP: &str = "Watch the chain at this node RPC URL to detect another \
      signer of the key (repeatable)";
 
 /// `--rpc` of the commands that add a chain.

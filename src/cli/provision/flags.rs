@@ -7,7 +7,7 @@ use clap::ArgGroup;
 
 use crate::cli::address::{chain_id, prefix};
 use crate::cli::common::files::read_text;
-use crate::cli::common::rpc::{NEW_CHAIN_HELP, UrlParser, given_urls};
+use crate::cli::common::rpc::{UrlParser, given_urls};
 use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{is_valid_signature, now, parse_height};
 use crate::cli::{Failure, common::network};
@@ -22,6 +22,11 @@ use crate::watermark::{Dialect, Record, peek, read_state};
 /// What homes say about a chain, and the watermark that its key begins with: exactly one of the group.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("floor").required(true))]
+// clap leaves this group empty if a field is flattened, and then never fills an `Option<ChainArgs>`.
+#[group(args = [
+    "chain_id", "state_file", "state_height", "never_signed", "state_later", "bech32_prefix",
+    "validators", "rpc",
+])]
 pub(in crate::cli) struct ChainArgs {
     /// Use the key for this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -41,6 +46,13 @@ pub(in crate::cli) struct ChainArgs {
     /// the node until you activate the key with `cosigner begin`
     #[arg(long, group = "floor")]
     pub(super) state_later: bool,
+    #[command(flatten)]
+    pub(in crate::cli) options: ChainOptions,
+}
+
+/// The settings of a new chain, for every command that adds one.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct ChainOptions {
     /// Set the chain's bech32 prefix, without valcons [default: the known network's prefix,
     /// otherwise cosmos]
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
@@ -49,8 +61,8 @@ pub(in crate::cli) struct ChainArgs {
     /// repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,
-    // Not a flattened `NewChainRpc`: clap would then never fill the `Option<ChainArgs>` of `init`.
-    #[arg(long, value_name = "URL", value_parser = UrlParser, help = NEW_CHAIN_HELP)]
+    /// Watch the chain at this node RPC URL to detect another signer of the key (repeatable)
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(super) rpc: Vec<RpcUrl>,
 }
 
@@ -109,7 +121,24 @@ impl ChainArgs {
     /// Checks the flags that need no key, and prints the limits of the chain's network.
     pub(in crate::cli) fn check(&self) -> Result<(), Failure> {
         network::check_supported(&self.chain_id)?;
-        self.check_validators()
+        self.options.check_validators()
+    }
+
+    /// Combines the key with the initial watermark that the flags specify.
+    pub(in crate::cli) fn new_key(
+        &self,
+        public_key: PublicKey,
+        source: KeySource,
+    ) -> Result<NewKey<'_>, Failure> {
+        let record = self.record(&public_key, now())?;
+        network::warn_of_algorithm(&self.chain_id, public_key.algorithm());
+        Ok(NewKey { args: self, public_key, source, record, rpc: self.options.rpc()? })
+    }
+}
+
+impl ChainOptions {
+    pub(in crate::cli) fn rpc(&self) -> Result<Option<RpcUrls>, Failure> {
+        given_urls(&self.rpc)
     }
 
     /// Refuses a node address that is listed twice, or that is a wildcard listen address.
@@ -135,17 +164,6 @@ impl ChainArgs {
             None => Ok(()),
         }
     }
-
-    /// Combines the key with the initial watermark that the flags specify.
-    pub(in crate::cli) fn new_key(
-        &self,
-        public_key: PublicKey,
-        source: KeySource,
-    ) -> Result<NewKey<'_>, Failure> {
-        let record = self.record(&public_key, now())?;
-        network::warn_of_algorithm(&self.chain_id, public_key.algorithm());
-        Ok(NewKey { args: self, public_key, source, record, rpc: given_urls(&self.rpc)? })
-    }
 }
 
 impl NewKey<'_> {
@@ -169,7 +187,7 @@ impl NewKey<'_> {
 
         let history = SigningHistory::from_record(&self.record);
         settings.chains.iter().any(is_same)
-            && self.args.validators.iter().all(has_node)
+            && self.args.options.validators.iter().all(has_node)
             && peek(&home.watermarks(), chain, &self.public_key.id())
                 .is_ok_and(|stored| history.is_repeated_by(&stored.record))
     }
@@ -178,11 +196,11 @@ impl NewKey<'_> {
     pub(in crate::cli) fn settings(&self) -> NewChain {
         NewChain {
             chain: self.args.chain_id.clone(),
-            prefix: self.args.bech32_prefix.clone(),
+            prefix: self.args.options.bech32_prefix.clone(),
             key: self.source.clone(),
             // In a cluster, the public key is in the member list.
             public_key: None,
-            validators: self.args.validators.clone(),
+            validators: self.args.options.validators.clone(),
             rpc: self.rpc.clone(),
         }
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 
-use super::ChainArgs;
+use super::{ChainArgs, ChainOptions};
 use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
 use crate::fs::read_text;
@@ -72,9 +72,11 @@ impl Entry {
             never_signed: self.never_signed,
             // The chains are cut over one at a time, so no state is final yet.
             state_later: !self.never_signed,
-            bech32_prefix: bech32_prefix.map_err(|error| format!("bech32_prefix: {error}"))?,
-            validators: validators.collect::<Result<_, _>>()?,
-            rpc: rpc.collect::<Result<_, _>>()?,
+            options: ChainOptions {
+                bech32_prefix: bech32_prefix.map_err(|error| format!("bech32_prefix: {error}"))?,
+                validators: validators.collect::<Result<_, _>>()?,
+                rpc: rpc.collect::<Result<_, _>>()?,
+            },
         })
     }
 }

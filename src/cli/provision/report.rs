@@ -42,7 +42,7 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
 
 /// Returns a line with the signer's peer ID if a `noise://` node needs it, or else an empty string.
 pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
-    if key.args.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
+    if key.args.options.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
         return format!("peer id     {signer}: identifies this signer to noise:// nodes\n");
     }
     String::new()
@@ -67,7 +67,7 @@ fn node_bind_address(ip: &str, host: &str, port: u16) -> String {
 
 /// The `priv_validator_laddr` for the node's config.toml. A `noise://` address pins `signer`.
 fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
-    match key.args.validators.first() {
+    match key.args.options.validators.first() {
         Some(Address::Unix(path)) => format!("unix://{}", path.display()),
         Some(Address::Tcp(at)) => format!("tcp://{}", node_bind_address(ip, at.host(), at.port())),
         Some(Address::Noise { at, .. }) => {
@@ -143,7 +143,7 @@ pub(in crate::cli) fn trial_steps(
     at_stake: &str,
     warning: &str,
 ) -> String {
-    let add = match new.key.args.validators.as_slice() {
+    let add = match new.key.args.options.validators.as_slice() {
         [] => "- Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };

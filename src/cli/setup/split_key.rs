@@ -221,7 +221,7 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
         Some(_) => "It must not have signed anything above the state that you provided.",
         None => "It must not have signed anything for this chain.",
     };
-    let validators = match source.chain.validators.as_slice() {
+    let validators = match source.chain.options.validators.as_slice() {
         [] => "Add a [[validator]] table to each cosigner.toml, as the comment in that file shows.",
         _ => "The [[validator]] tables are at the end of each cosigner.toml.",
     };

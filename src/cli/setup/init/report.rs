@@ -160,7 +160,7 @@ fn stop_old_signer_step(key: &NewKey<'_>, source: &Source, homes: &str) -> Strin
 }
 
 fn add_validator_step(key: &NewKey<'_>, file: &str) -> String {
-    match key.args.validators.as_slice() {
+    match key.args.options.validators.as_slice() {
         [] => format!("Add a [[validator]] table to {file}, as the comment in that file shows."),
         _ => String::new(),
     }

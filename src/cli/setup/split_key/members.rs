@@ -210,7 +210,7 @@ fn report(args: &Args, list: &Cluster, keys: &[NewKey<'_>]) -> String {
              file"
         }
     };
-    let validators = if keys.iter().any(|key| key.args.validators.is_empty()) {
+    let validators = if keys.iter().any(|key| key.args.options.validators.is_empty()) {
         "\nThen add a [[validator]] table to its cosigner.toml, as the comment at the end of \
              that file shows, and run `cosigner reload`."
     } else {

@@ -47,7 +47,7 @@ pub(super) fn tolerance(threshold: Threshold) -> String {
 fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String {
     let first = new.out.join("cosigner-1");
     let out = new.out.display();
-    let validators = match new.key.args.validators.as_slice() {
+    let validators = match new.key.args.options.validators.as_slice() {
         [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };

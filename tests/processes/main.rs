@@ -67,6 +67,7 @@ mod keys {
     pub mod begin;
     pub mod chain_commands;
     pub mod horcrux_shards;
+    pub mod keygen_options;
     pub mod keys_while_running;
     pub mod migration;
     pub mod rename;

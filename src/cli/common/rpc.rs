@@ -52,22 +52,6 @@ impl TypedValueParser for UrlParser {
     }
 }
 
-const NEW_CHAIN_HELP: &str = "Watch the chain at this node RPC URL to detect another \
-     signer of the key (repeatable)";
-
-/// `--rpc` of the commands that add a chain.
-#[derive(Debug, clap::Args)]
-pub(in crate::cli) struct NewChainRpc {
-    #[arg(long = "rpc", value_name = "URL", value_parser = UrlParser, help = NEW_CHAIN_HELP)]
-    urls: Vec<RpcUrl>,
-}
-
-impl NewChainRpc {
-    pub(in crate::cli) fn urls(&self) -> Result<Option<RpcUrls>, Failure> {
-        given_urls(&self.urls)
-    }
-}
-
 pub(in crate::cli) fn given_urls(given: &[RpcUrl]) -> Result<Option<RpcUrls>, Failure> {
     let urls = (!given.is_empty()).then(|| RpcUrls::new(given.to_vec()));
     urls.transpose().map_err(|error| Failure::usage(format!("--rpc: {error}")))

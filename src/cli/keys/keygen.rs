@@ -1,16 +1,14 @@
 //! `keygen`: has a running cluster generate a new key with DKG.
 
-use std::fmt::Write as _;
-
 use crate::cli::Outcome;
 use crate::cli::address::{chain_id, describe};
-use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::membership::member::list_verification_code;
 use crate::cli::membership::reshare::{
     RESHARE_FAILURE_HINT, describe_shares, public_key_of, run_share_request,
 };
+use crate::cli::provision::{ChainOptions, next_steps};
 use crate::cli::{Failure, common::network};
-use crate::config::default_prefix;
+use crate::config::{Overrides, default_prefix};
 use crate::home::Home;
 use crate::node::control::GenerateKey;
 use crate::types::{Algorithm, ChainId};
@@ -22,12 +20,16 @@ use crate::types::{Algorithm, ChainId};
 /// for a new validator. To migrate an existing key, use `cosigner split-key` and `cosigner share
 /// import`.
 ///
+/// --validator, --bech32-prefix and --rpc apply to all cosigners. They do not change the settings
+/// of a chain that already has a key.
+///
 /// There is no key file to fall back on, so run `cosigner backup` on each cosigner. The key is lost
 /// if fewer shares than the threshold remain. After a failure, run the same command again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  cosigner keygen --home /var/lib/cosigner --chain-id cosmoshub-4 --threshold 2
+  cosigner keygen --home /var/lib/cosigner --chain-id cosmoshub-4 --threshold 2 \\
+      --validator tcp://10.0.0.1:26659 --rpc http://10.0.0.2:26657
 
 To create the cluster first, see --members-only in `cosigner init --help`.")]
 pub(in crate::cli) struct Args {
@@ -41,7 +43,7 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "ALGORITHM", default_value = "ed25519")]
     algorithm: Algorithm,
     #[command(flatten)]
-    rpc: NewChainRpc,
+    options: ChainOptions,
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
@@ -58,9 +60,22 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     network::warn_of_missing_key_file(&chain);
     network::warn_of_algorithm(&chain, args.algorithm);
 
-    let is_bls = args.algorithm == Algorithm::Bls12381;
-    let request = GenerateKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
+    let wanted = args.options.settings(&chain)?;
+    let request = GenerateKey {
+        chain,
+        threshold,
+        is_bls: args.algorithm == Algorithm::Bls12381,
+        rpc: wanted.rpc,
+        bech32_prefix: wanted.prefix.as_ref().map(ToString::to_string),
+        validators: wanted.validators.iter().map(ToString::to_string).collect(),
+    };
     let (outcome, created) = run_share_request(home, &request, RESHARE_FAILURE_HINT)?;
+
+    let chain = &args.chain_id;
+    let settings = home.settings(&Overrides::default())?;
+    let configured = settings.chains.iter().find(|configured| configured.id == *chain);
+    let prefix = configured.map_or_else(|| default_prefix(chain), |own| own.bech32_prefix.clone());
+    let has_node = settings.validators.iter().any(|node| node.chain == *chain);
 
     let mut text = String::new();
     if outcome == Outcome::Unchanged {
@@ -68,32 +83,34 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     }
     for shares in created {
         let key = public_key_of(&shares)?;
-        text.push_str(&describe_shares(&shares));
-        text.push_str(&describe(&key, &default_prefix(&args.chain_id)));
-        text.push_str(&network::required_setting_lines(&args.chain_id));
-        // Writing to a String does not fail.
-        let _ = write!(
-            text,
-            "number      {number}: the verification code; `cosigner member list` must show the \
-             same on every cosigner\n\
-             {next}Then register the validator on the chain. Use this public key for `tx staking \
-             create-validator`:\n\
-             {key}\n",
-            next = next_steps(&shares.chain),
-            key = key.sdk_json().unwrap_or_default(),
-            number = list_verification_code(&home.cluster()?)?,
+        text += &describe_shares(&shares);
+        text += &describe(&key, &prefix);
+        text += &network::required_setting_lines(chain);
+        text += &format!(
+            "number      {}: the verification code; `cosigner member list` must show the same on \
+             every cosigner\n",
+            list_verification_code(&home.cluster()?)?
         );
+        text += &next_steps(&[
+            add_node_step(has_node),
+            "Run `cosigner backup` on each cosigner.".to_owned(),
+            "Set priv_validator_laddr in the node's config.toml, and start the node.".to_owned(),
+            format!(
+                "Register the validator with this public key. The node's `comet show-validator` \
+                 prints only a placeholder key.\n  {}",
+                key.sdk_json().unwrap_or_default()
+            ),
+        ]);
     }
     outcome.report(&text)
 }
 
-/// The remaining steps after a chain's key was added to running cosigners.
-pub(in crate::cli) fn next_steps(chain: &str) -> String {
-    format!(
-        "\nNext, on each cosigner:\n\
-         1. Add a [[validator]] table for chain {chain} to cosigner.toml. Its [[chain]] table is \
-         already there.\n\
-         2. Reload the configuration: sudo systemctl reload cosigner\n\
-         3. Run `cosigner backup`.\n"
-    )
+/// The step that connects running cosigners to the node of a new chain, unless they have one.
+pub(in crate::cli) fn add_node_step(has_node: bool) -> String {
+    if has_node {
+        return String::new();
+    }
+    "On each cosigner, add a [[validator]] table for each node to cosigner.toml, and run \
+     `cosigner reload`."
+        .to_owned()
 }

@@ -137,8 +137,23 @@ impl ChainArgs {
 }
 
 impl ChainOptions {
+    pub(in crate::cli) fn is_given(&self) -> bool {
+        self.bech32_prefix.is_some() || !self.validators.is_empty() || !self.rpc.is_empty()
+    }
+
     pub(in crate::cli) fn rpc(&self) -> Result<Option<RpcUrls>, Failure> {
         given_urls(&self.rpc)
+    }
+
+    /// Checks the options, and returns the settings of a chain with a split key.
+    pub(in crate::cli) fn settings(&self, chain: &ChainId) -> Result<NewChain, Failure> {
+        self.check_validators()?;
+        Ok(NewChain {
+            prefix: self.bech32_prefix.clone(),
+            validators: self.validators.clone(),
+            rpc: self.rpc()?,
+            ..NewChain::split(chain)
+        })
     }
 
     /// Refuses a node address that is listed twice, or that is a wildcard listen address.

@@ -175,6 +175,12 @@ pub struct GenerateKey {
     /// The `rpc` setting of the new chain on all cosigners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rpc: Option<RpcUrls>,
+    /// Its `bech32_prefix` setting on all cosigners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bech32_prefix: Option<String>,
+    /// The addresses of its nodes on all cosigners.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub validators: Vec<String>,
 }
 call!(GenerateKey: "new_key" => ShareProgress);
 

@@ -19,6 +19,7 @@ use crate::node::key_state::chain_actions::{
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
 use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
 use crate::node::runtime::peer_calls::Envelope;
+use crate::node::shares::announcement::AnnounceKey;
 use crate::node::shares::requests::{IsLeading, ShareRequests};
 use crate::types::MemberId;
 
@@ -111,6 +112,9 @@ impl CallDispatcher {
             Serve::TAG => reply(call, |call| reloader.serve(call)).await,
 
             IsLeading::TAG => reply(call, |call| shares.is_leading(call)).await,
+            AnnounceKey::TAG => {
+                reply(call, |call: AnnounceKey| call.answer(shares.maker.vault())).await
+            }
             _ => {
                 let step =
                     serde_json::from_str(call.0.get()).map_err(|_| CallError::Unsupported)?;

@@ -21,6 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::call::CallError;
+use crate::config::NewChain;
 use crate::custody::{
     Bytes, Generation, ImportExtras, LocalKeyState, Member, SigningHistory, Vault,
 };
@@ -63,6 +64,8 @@ pub(in crate::node) struct HomeVault {
     /// The settings and last signatures that the operator has supplied with imported keys, by
     /// chain. Each entry names its public key.
     imported: Arc<Mutex<BTreeMap<ChainId, (Bytes, ImportExtras)>>>,
+    /// The settings of the chain whose key is being generated.
+    announced: Arc<Mutex<Option<NewChain>>>,
 }
 
 /// Caches which generations of shares are on disk, by chain.
@@ -133,7 +136,10 @@ impl Vault for HomeVault {
         serial: u64,
     ) -> Result<Option<String>, CallError> {
         let chain = &key.chain.clone();
-        let tables = self.imported(&key).map(|imported| imported.tables);
+        let tables = match self.imported(&key) {
+            Some(imported) => Some(imported.tables),
+            None => self.announced_tables(&key).await?,
+        };
         let activate = move |shares: &KeyShares<'_>| {
             shares.activate(key, generation, serial, tables.as_deref())
         };
@@ -291,7 +297,8 @@ impl HomeVault {
         chains: BTreeMap<ChainId, KeyFacts>,
         events: UnboundedSender<Event>,
     ) -> Self {
-        Self { home, me, chains, events, known: Arc::default(), imported: Arc::default() }
+        let (known, imported, announced) = Default::default();
+        Self { home, me, chains, events, known, imported, announced }
     }
 
     pub(super) fn serves(&self, chain: &ChainId) -> bool {
@@ -303,6 +310,22 @@ impl HomeVault {
         let imports = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
         let (public_key, extras) = imports.get(&key.chain)?;
         (public_key.0 == key.public_key.as_bytes()).then(|| extras.clone())
+    }
+
+    pub(super) fn expect_chain(&self, settings: NewChain) {
+        *self.announced.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);
+    }
+
+    /// The announced tables of `cosigner.toml`, if they are for this key's chain. A peer chose them,
+    /// so they never apply to a key that has signed or is staged.
+    async fn announced_tables(&self, key: &ClusterKey) -> Result<Option<String>, CallError> {
+        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(settings) = announced.filter(|settings| settings.chain == key.chain) else {
+            return Ok(None);
+        };
+
+        let is_unused = |record: Record| record.state().is_active() && record.mark().is_none();
+        Ok(self.record(key).await?.is_some_and(is_unused).then(|| settings.render().to_string()))
     }
 
     /// The watermark record that a new key starts with.
@@ -466,7 +489,7 @@ impl HomeVault {
     }
 
     /// Runs a blocking action on the home directory, one action at a time.
-    async fn blocking<T: Send + 'static>(
+    pub(super) async fn blocking<T: Send + 'static>(
         &self,
         action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {

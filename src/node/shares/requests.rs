@@ -9,9 +9,9 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::sleep;
 use tracing::info;
 
+use super::announcement::AnnounceKey;
 use super::maker::ShareMaker;
 use crate::call::{Call, CallError};
-use crate::config::rpc_line;
 use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
 use crate::node::control::{CreatedShares, GenerateKey, ImportShards, Reshare, ShareProgress};
@@ -81,7 +81,7 @@ impl ShareRequests {
             sleep(TURN_POLL_INTERVAL).await;
         }
 
-        let result = request.run(&self.maker, replies).await;
+        let result = request.run(self, replies).await;
         // Do this after a failure too, because the next attempt may need these peers.
         self.reloader.wait_until_peers_serve().await.into_iter().for_each(report_step);
         self.turn.give_up();
@@ -97,7 +97,7 @@ pub(in crate::node) trait ShareRequest:
     /// Carries the request out, and reports each step on `replies`.
     fn run(
         self,
-        maker: &ShareMaker,
+        requests: &ShareRequests,
         replies: &Replies,
     ) -> impl Future<Output = Result<(), CallError>> + Send;
 }
@@ -130,12 +130,19 @@ async fn served_key(maker: &ShareMaker, chain: &ChainId) -> Option<ClusterKey> {
 }
 
 impl ShareRequest for GenerateKey {
-    async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
-        let Self { chain, threshold, is_bls, rpc } = self;
+    async fn run(self, requests: &ShareRequests, replies: &Replies) -> Result<(), CallError> {
+        let maker = &requests.maker;
+        let announcement = AnnounceKey(self.clone());
+        let Self { chain, threshold, is_bls, .. } = self;
         let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
         let order =
             format!("generate a new {algorithm} key for chain {chain}; threshold {threshold}");
         info!(order, "new shares requested");
+
+        let problems = announcement.send(maker.vault(), &requests.peers).await;
+        if !problems.is_empty() {
+            return Err(CustodyError::Members(problems).into());
+        }
 
         let report_step = step_reporter(replies);
         let is_wanted = |key: &ClusterKey| {
@@ -152,9 +159,10 @@ impl ShareRequest for GenerateKey {
             }
             key => key?,
         };
-        if let Some(urls) = &rpc {
-            let holders = key.verifying_shares.keys();
-            maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
+
+        // A cosigner that restarted during the run has lost the announcement.
+        for (member, problem) in announcement.send(maker.vault(), &requests.peers).await {
+            report_step(format!("WARNING: check the settings of cosigner {member}: {problem}"));
         }
         report_key(replies, &key);
         Ok(())
@@ -162,7 +170,8 @@ impl ShareRequest for GenerateKey {
 }
 
 impl ShareRequest for ImportShards {
-    async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
+    async fn run(self, requests: &ShareRequests, replies: &Replies) -> Result<(), CallError> {
+        let maker = &requests.maker;
         let report_step = step_reporter(replies);
         let is_single_chain = self.0.len() == 1;
         let mut errors = Vec::new();
@@ -213,7 +222,8 @@ async fn import(
 }
 
 impl ShareRequest for Reshare {
-    async fn run(self, maker: &ShareMaker, replies: &Replies) -> Result<(), CallError> {
+    async fn run(self, requests: &ShareRequests, replies: &Replies) -> Result<(), CallError> {
+        let maker = &requests.maker;
         info!(order = describe_reshare(&self), "new shares requested");
         let Self { chain, threshold, with, without } = self;
         let request = &ReshareRequest { threshold, add: with, remove: without };

@@ -266,6 +266,13 @@ fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
     let (code, output) = run(cluster.home(1), &keygen, "");
     assert!(code != 0 && output.contains("cosigner 3") && output.contains("release"), "{output}");
 
+    let keygen = ["keygen", "--chain-id", "new-1", "--threshold", "2", "--bech32-prefix", "new"];
+    let (code, output) = run(cluster.home(1), &keygen, "");
+    assert!(
+        code != 0 && output.contains("cosigner 3") && output.contains("Upgrade it"),
+        "{output}"
+    );
+
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);
     signs(&mut mock_node, 1);

@@ -84,7 +84,8 @@ fn keys_and_members(round_trip_ms: u64) {
     let (sites, mut node) = start(round_trip_ms);
     let cluster = &sites.cluster;
 
-    twice_on_all(cluster, "keygen --chain-id generated-1 --threshold 2");
+    let options = "--validator unix://generated.sock --bech32-prefix lava@";
+    twice_on_all(cluster, &format!("keygen --chain-id generated-1 --threshold 2 {options}"));
     twice_on_all(cluster, "chain remove --chain-id generated-1");
     changes_all(cluster, &format!("reshare --chain-id {CHAIN}"));
     twice_on_all(cluster, "propose --threshold 3 --yes");

@@ -11,17 +11,16 @@ use crate::cli::Outcome;
 use crate::cli::address::{chain_id, describe};
 use crate::cli::common::files::{files_in, read_text};
 use crate::cli::common::values::now;
-use crate::cli::keys::keygen::next_steps;
+use crate::cli::keys::keygen::add_node_step;
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
+use crate::cli::provision::{COMPARE_ADDRESS_STEP, ChainOptions, next_steps};
 use crate::cli::state::{read_state_file, stale_export_warning};
 use crate::cli::{Failure, common::network};
-use crate::config::{NewChain, default_prefix};
 use crate::custody::SigningHistory;
 use crate::home::Home;
 use crate::key_share::KeyShare;
 use crate::keystore::{HeldShare, MAX_SHARES_PER_FILE};
 use crate::node::Shard;
-use crate::rpc::RpcUrls;
 use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
 use crate::watermark::{Dialect, Mark, Record, highest};
 
@@ -58,13 +57,14 @@ pub(super) struct Import<'a> {
     pub(super) state_files: &'a [PathBuf],
     /// The record from `--state-height` or `--state-later`, which replaces the state files.
     pub(super) watermark_from_flags: Option<Record>,
-    pub(super) rpc: Option<RpcUrls>,
+    pub(super) options: &'a ChainOptions,
 }
 
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<Outcome, Failure> {
         let mut keys = Vec::new();
         let mut shards = Vec::new();
+        let mut text = String::new();
         for (chain, file) in self.files()? {
             network::check_supported(&chain)?;
             let (member, public_key, share) = read_shard(&file)?;
@@ -73,8 +73,11 @@ impl Import<'_> {
             let first = self.initial_record(home, &chain, &public_key)?;
             let past = first.as_ref().map(SigningHistory::from_record);
             shards.push(Shard::new(&chain, member, self.threshold, &public_key, &share, past));
-            let with_rpc = |urls| NewChain { rpc: Some(urls), ..NewChain::split(&chain) }.render();
-            let tables = self.rpc.clone().map(with_rpc);
+
+            let settings = self.options.settings(&chain)?;
+            text += &describe(&public_key, &settings.bech32_prefix());
+            text += &network::required_setting_lines(&chain);
+            let tables = self.options.is_given().then(|| settings.render());
             keys.push((chain, public_key, first, tables));
         }
 
@@ -85,19 +88,38 @@ impl Import<'_> {
             )
         })?;
 
-        let mut text = String::new();
         let mut new_keys = Vec::new();
         for (chain, public_key, first, tables) in &keys {
-            text += &describe(public_key, &default_prefix(chain));
-            text += &network::required_setting_lines(chain);
             let tables = tables.as_ref().map(|tables| tables.as_str());
             new_keys.push(NewChainKey { chain, public_key, first: first.as_ref(), tables });
         }
-        let chains: Vec<&str> = keys.iter().map(|(chain, ..)| chain.as_str()).collect();
-        text += &next_steps(&chains.join(", "));
-        text += "After the cutover, destroy the Horcrux shards and their backups. A threshold of \
-                 them can still reconstruct the key.\n";
+        text += &self.next_steps();
         report_import(running.submit(new_keys.into_iter().zip(shards).collect())?, &text)
+    }
+
+    fn is_staged(&self) -> bool {
+        self.watermark_from_flags.as_ref().is_some_and(Record::is_staged)
+    }
+
+    fn next_steps(&self) -> String {
+        let cutover = if self.is_staged() {
+            "Horcrux is still the only signer. Cut over one chain at a time, as \
+             docs/migrate/horcrux.md describes: take the chain out of Horcrux on every machine, \
+             pass its final state files to `cosigner begin`, and run `cosigner approve` on the \
+             other cosigners."
+        } else {
+            "The key is active, so never let Horcrux sign for this chain again."
+        };
+
+        next_steps(&[
+            COMPARE_ADDRESS_STEP.to_owned(),
+            add_node_step(!self.options.validators.is_empty()),
+            "Run `cosigner backup` on each cosigner.".to_owned(),
+            cutover.to_owned(),
+            "Once a chain's blocks contain the cosigners' votes, destroy its Horcrux shards and \
+             their backups. A threshold of them can still sign, even after a reshare."
+                .to_owned(),
+        ])
     }
 
     /// The shard file of each chain.
@@ -130,11 +152,10 @@ impl Import<'_> {
                 shards.len()
             )));
         }
-        let is_staged = self.watermark_from_flags.as_ref().is_some_and(Record::is_staged);
-        if self.chain.is_none() && (!is_staged || self.rpc.is_some()) {
+        if self.chain.is_none() && (!self.is_staged() || self.options.is_given()) {
             return Err(Failure::usage(
-                "a state or an RPC belongs to one chain. Select it with --chain-id, or import the \
-                 whole directory with only --state-later",
+                "a state, node, prefix or RPC belongs to one chain. Select it with --chain-id, or \
+                 import the whole directory with only --state-later",
             ));
         }
         Ok(shards)

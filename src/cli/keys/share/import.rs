@@ -9,6 +9,7 @@
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
+use clap::ArgGroup;
 use cosigner_core::added_key::was_used;
 
 use super::horcrux::{self, Program};
@@ -16,10 +17,10 @@ use super::{PassphraseArgs, share_file_failure};
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files;
-use crate::cli::common::rpc::NewChainRpc;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
+use crate::cli::provision::ChainOptions;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
 use crate::config::{parse_cluster, with_required_settings, with_rpc};
@@ -42,14 +43,20 @@ use crate::watermark::{Record, Stored, peek};
 /// split-key` split a key that the cluster already has. In the second case, stop each cosigner in
 /// turn and import its file.
 #[derive(Debug, clap::Args)]
+// A share file carries its own nodes and prefix.
+#[command(group = ArgGroup::new("for_shards").args(["validators", "bech32_prefix"]).multiple(true).requires("from"))]
 #[command(after_help = "\
 Examples:
   cosigner share import --home /var/lib/cosigner cosigner-1.share
   cosigner share import cosigner-1.share --passphrase-file /run/passphrase
-  cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 --state-later
+  cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 \\
+      --state-later --validator tcp://10.0.0.1:26659 --rpc http://10.0.0.2:26657
   cosigner share import --from horcrux /root/.horcrux --threshold 2 --state-later
 
-Delete the files once all cosigners have imported their shares.")]
+--validator and --bech32-prefix need --from, because a share file carries these settings.
+
+Delete the .share files once all cosigners have imported them. Keep Horcrux's shards until the
+cutover has succeeded.")]
 pub(in crate::cli) struct Args {
     /// The share file (cosigner-N.share for cosigner N). With `--from`, a shard or a directory of
     /// shards
@@ -78,7 +85,7 @@ pub(in crate::cli) struct Args {
     #[arg(long, group = "floor", requires = "from")]
     state_later: bool,
     #[command(flatten)]
-    rpc: NewChainRpc,
+    options: ChainOptions,
     #[command(flatten)]
     passphrase: PassphraseArgs,
 }
@@ -96,7 +103,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
             threshold,
             state_files,
             watermark_from_flags,
-            rpc: args.rpc.urls()?,
+            options: &args.options,
         }
         .run(home);
     }
@@ -151,7 +158,7 @@ fn open(
     if list.members_hash() != head.members || list.serial() != head.serial {
         return Err(inconsistent("its member list does not match its header"));
     }
-    if contents.len() > 1 && (watermark_from_flags.is_some() || args.rpc.urls()?.is_some()) {
+    if contents.len() > 1 && (watermark_from_flags.is_some() || args.options.rpc()?.is_some()) {
         return Err(Failure::usage(format!(
             "{} has several keys, so --state-height and --rpc do not apply",
             args.file.display()
@@ -186,7 +193,7 @@ fn open(
         if initial_watermark.is_some() {
             settings = with_required_settings(&settings, &key.chain);
         }
-        if let Some(urls) = args.rpc.urls()? {
+        if let Some(urls) = args.options.rpc()? {
             settings = with_rpc(&settings, &key.chain, &urls);
         }
         shares.push(OpenedShare { key, share, settings, initial_watermark });

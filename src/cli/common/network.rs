@@ -60,13 +60,29 @@ pub(in crate::cli) fn setting_warnings(chains: &[ChainSettings]) -> Vec<String> 
     chains.iter().flat_map(network_warnings).map(|warning| warning.to_string()).collect()
 }
 
-/// The set-up step for a network whose node cannot do without its key file.
-pub(in crate::cli) fn keep_key_file_step(chain: &ChainId) -> Option<String> {
-    let network = Network::find(chain).filter(|network| network.node_needs_key_file)?;
-    Some(format!(
-        "Leave the key file on the node, because {} needs it there. Keep one more copy offline, \
-         and delete all others. Never start that node without priv_validator_laddr: it would vote \
-         with the key file, and could double-sign.",
-        network.name
-    ))
+/// The name of the first of these chains' networks whose node cannot do without its key file.
+fn network_needing_key_file(chains: &[&ChainId]) -> Option<&'static str> {
+    let mut networks = chains.iter().filter_map(|chain| Network::find(chain));
+    networks.find(|network| network.node_needs_key_file).map(|network| network.name)
+}
+
+/// What to do with the node's key file before the node starts again. Ends with a space.
+pub(in crate::cli) fn key_file_at_cutover(chains: &[&ChainId]) -> String {
+    match network_needing_key_file(chains) {
+        Some(name) => format!(
+            "Leave the key file on the node, because {name} needs it there. Never start that node \
+             without priv_validator_laddr: it would vote with the key file, and could double-sign. "
+        ),
+        None => "If the node has the key file, move it out of its config directory. ".to_owned(),
+    }
+}
+
+/// The last set-up step. Until the new signer has voted, the old copies are the way back.
+pub(in crate::cli) fn delete_key_file_step(chains: &[&ChainId]) -> String {
+    let exception = network_needing_key_file(chains)
+        .map_or_else(String::new, |name| format!(" Also keep the copy on the node of {name}."));
+    format!(
+        "Once the chain's blocks contain the new signer's votes, delete the copies of the key \
+         file that it does not use, except for one offline backup.{exception}"
+    )
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
-use crate::cli::common::network::required_setting_lines;
+use crate::cli::common::network::{key_file_at_cutover, required_setting_lines};
 use crate::cli::common::values::STAGED_HINT;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
@@ -98,8 +98,9 @@ pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
 /// The step that points the node at the new signer.
 pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
     let begin = begin_step(key);
+    let key_file = key_file_at_cutover(&[&key.args.chain_id]);
     format!(
-        "{begin}Set this in the node's config.toml:\n  \
+        "{begin}{key_file}Set this in the node's config.toml:\n  \
          priv_validator_laddr = \"{}\"\n\
          Allow only {who} to reach that address, then start the node.",
         listen_address(key, "0.0.0.0", signer)

@@ -22,7 +22,7 @@ use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::host_port;
 use crate::cli::common::files::check_directory;
-use crate::cli::common::network::keep_key_file_step;
+use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::share::PassphraseArgs;
 use crate::cli::provision::read_key_list;
@@ -230,13 +230,11 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
         validators.to_owned(),
         on_each_machine("--home HOME"),
         format!(
-            "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
-            begin_step(&key)
+            "{}{}Set priv_validator_laddr in the node's config.toml, and start the node.",
+            begin_step(&key),
+            key_file_at_cutover(&[&source.chain.chain_id])
         ),
-        keep_key_file_step(&source.chain.chain_id).unwrap_or_else(|| {
-            "Keep one copy of the key file offline. Delete it from the node and from this machine."
-                .to_owned()
-        }),
+        delete_key_file_step(&[&source.chain.chain_id]),
     ]);
 
     Outcome::Changed.report(&format!(

@@ -339,9 +339,8 @@ fn set_up_does_not_advise_removing_a_key_file_that_the_node_needs() {
         let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(report.contains("Leave the key file on the node"), "{report}");
         assert!(report.contains("storyvalcons1"), "{report}");
-        for advice in ["Delete it from", "Delete the file from", "Remove the key file from"] {
-            assert!(!report.contains(advice), "{report}");
-        }
+        assert!(report.contains("Also keep the copy on the node"), "{report}");
+        assert!(!report.contains("move it out"), "{report}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! The report that `init` prints after it has created home directories for a whole key.
 
 use crate::backend::{Pin, Pkcs11Source, Source, Token};
-use crate::cli::common::network::keep_key_file_step;
+use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
     COMPARE_ADDRESS_STEP, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step,
     next_steps, on_each_machine, peer_line, stop_step, trial_steps, wrapped,
@@ -20,7 +20,7 @@ pub(super) fn standalone(
     let home = home.root().display();
     let steps = next_steps(&[
         COMPARE_ADDRESS_STEP.to_owned(),
-        stop_old_signer_step(key, source, &format!("cosigner.toml and state/ in {home}")),
+        stop_old_signer_step(key, &format!("cosigner.toml and state/ in {home}")),
         add_validator_step(key, &format!("{home}/cosigner.toml")),
         format!(
             "Start the signer as the user that owns {home}:\n  \
@@ -28,6 +28,7 @@ pub(super) fn standalone(
              cosigner start --home {home}"
         ),
         listen_step(key, signer, "this signer"),
+        key_file_step(key, source),
     ]);
 
     format!(
@@ -69,7 +70,7 @@ pub(super) fn cluster(
         let out = new.out.display();
         next_steps(&[
             COMPARE_ADDRESS_STEP.to_owned(),
-            stop_old_signer_step(key, source, &format!("{out}/cosigner-*")),
+            stop_old_signer_step(key, &format!("{out}/cosigner-*")),
             add_validator_step(key, "each cosigner.toml"),
             format!(
                 "Copy each complete home directory to its own machine, for example:\n  \
@@ -84,6 +85,7 @@ pub(super) fn cluster(
             ),
             on_each_machine("--home /var/lib/cosigner"),
             listen_step(key, signer, "the cosigners"),
+            key_file_step(key, source),
         ])
     };
 
@@ -136,27 +138,24 @@ fn token_name(token: &Pkcs11Source) -> String {
 }
 
 /// The step that stops the old signer. Two signers with the same key can double-sign.
-fn stop_old_signer_step(key: &NewKey<'_>, source: &Source, homes: &str) -> String {
+fn stop_old_signer_step(key: &NewKey<'_>, homes: &str) -> String {
     let uncovered = match key.record.mark() {
         Some(_) => "anything above the state that you provided",
         None => "anything for this chain",
     };
-    let key_file = match (keep_key_file_step(&key.args.chain_id), source) {
-        (Some(step), _) => format!(" {step}"),
-        (None, Source::File(_)) => " Remove the key file from the node.".to_owned(),
-        (None, Source::Pkcs11(_) | Source::AwsKms(_)) => String::new(),
-    };
-
-    if key.record.is_staged() && !key_file.is_empty() {
-        return format!("At the cutover, once the node has stopped:{key_file}");
-    }
-
     let step_text = format!(
         "Permanently stop the old signer of this key (the node itself, tmkms, Horcrux or another \
          cosigner). Two independent signers can double-sign. If the old signer has signed {uncovered}, \
-         delete {homes} and run this command again with its current state.{key_file}"
+         delete {homes} and run this command again with its current state."
     );
     stop_step(key, step_text)
+}
+
+fn key_file_step(key: &NewKey<'_>, source: &Source) -> String {
+    match source {
+        Source::File(_) => delete_key_file_step(&[&key.args.chain_id]),
+        Source::Pkcs11(_) | Source::AwsKms(_) => String::new(),
+    }
 }
 
 fn add_validator_step(key: &NewKey<'_>, file: &str) -> String {

@@ -12,7 +12,7 @@ use super::{Args, KeyInput, checked_threshold, read_key, split_and_test};
 use crate::backend::ConsensusKeys;
 use crate::cli::Outcome;
 use crate::cli::common::failure::{Exit, Failure};
-use crate::cli::common::network::keep_key_file_step;
+use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::keys::add_chain::{already_added, extended};
 use crate::cli::provision::already_set_up;
 use crate::cli::provision::{
@@ -218,11 +218,7 @@ fn report(args: &Args, list: &Cluster, keys: &[NewKey<'_>]) -> String {
     };
     let out = args.out.display();
     let t = args.threshold;
-    let key_file =
-        keys.iter().find_map(|key| keep_key_file_step(&key.args.chain_id)).unwrap_or_else(|| {
-            "Keep one copy of the key file offline. Delete it from the node and from this machine."
-                .to_owned()
-        });
+    let chains: Vec<&ChainId> = keys.iter().map(|key| &key.args.chain_id).collect();
 
     text.push_str(&next_steps(&[
         stop_step(key, format!(
@@ -235,13 +231,15 @@ fn report(args: &Args, list: &Cluster, keys: &[NewKey<'_>]) -> String {
              cosigner share import --home /var/lib/cosigner cosigner-N.share{validators}"
         ),
         format!(
-            "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
-            begin_step(key)
+            "{}{}Set priv_validator_laddr in the node's config.toml, and start the node.",
+            begin_step(key),
+            key_file_at_cutover(&chains)
         ),
         format!(
             "Delete every copy of {out}/cosigner-*.share. With the passphrase, any {t} of them \
-             reveal the key. {key_file}"
+             reveal the key."
         ),
+        delete_key_file_step(&chains),
     ]));
     text.push_str("Then run `cosigner backup` on each cosigner.\n");
     text

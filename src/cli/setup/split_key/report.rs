@@ -1,6 +1,6 @@
 //! The report that `split-key` prints for a new cluster.
 
-use crate::cli::common::network::keep_key_file_step;
+use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
     COMPARE_ADDRESS_STEP, NewCluster, cluster_heading, is_trial, listen_step, next_steps,
     on_each_machine, stop_step, trial_steps,
@@ -55,14 +55,13 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
         Some(_) => "anything above the state that you provided",
         None => "anything for this chain",
     };
-    let stopped = if new.key.record.is_staged() { " once the node stops," } else { "" };
 
     let steps = next_steps(&[
         COMPARE_ADDRESS_STEP.to_owned(),
         stop_step(
             &new.key,
             format!(
-                "Stop the node, and keep it stopped until step 6. If it uses a remote signer, stop \
+                "Stop the node, and keep it stopped until step 5. If it uses a remote signer, stop \
                  that signer permanently. If the validator has signed {signed}, delete \
                  {out}/cosigner-* and split the key again with the current state file."
             ),
@@ -76,14 +75,9 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
             first.display(),
             threshold.t()
         ),
-        keep_key_file_step(&new.key.args.chain_id).unwrap_or_else(|| {
-            format!(
-                "Keep one copy of the key file offline as the seed backup. Delete the file from \
-                 the node{stopped} and from this machine. Never sign with it again, anywhere."
-            )
-        }),
         on_each_machine("--home /var/lib/cosigner"),
         listen_step(&new.key, signer, "the cosigners"),
+        delete_key_file_step(&[&new.key.args.chain_id]),
     ]);
 
     format!(

@@ -139,7 +139,8 @@ def cut_over(day, chain):
     day.type(first, f"{quote('migrate', 'cosigner begin', theirs)} --chain-id {chain.id} --rpc http://{chain.rpc}")
     day.log_status(first, second)
     day.type(second, quote("migrate", "cosigner approve"), YES)
-    day.type(day.desk, quote("migrate", "rm .gaia", theirs))
+    for words in ("mkdir -m 0700 .gaia", "mv .gaia"):
+        day.type(day.desk, quote("migrate", words, theirs))
     day.count(day.desk, quote("migrate", "systemctl enable", unit))
     chain.start("ours")
     day.task.while_down = day.task.commands - before

@@ -242,7 +242,8 @@ def cut_over(day: Operator) -> range:
     state = json.loads((chain.ours.home / "data/priv_validator_state.json").read_text())
     day.type(first, quote("migrate", "cosigner begin"))
     day.approve(second)
-    day.type(day.desk, quote("migrate", "rm .gaia"))
+    for words in ("mkdir -m 0700 .gaia", "mv .gaia"):
+        day.type(day.desk, quote("migrate", words))
     chain.ours.start()
     chain.wait_for_our_node()
     # The node may have stopped before it sent its last vote.

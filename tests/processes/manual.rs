@@ -112,7 +112,7 @@ fn with_passphrase(block: &str) -> String {
 fn run_cutover(machines: &mut Machines, cosigners: &[&'static str]) {
     let mut page = Page::open("docs/migrate.md");
     let [stop, begin, approve, start] =
-        ["systemctl", "ssh", APPROVE, "rm"].map(|prefix| page.take(prefix));
+        ["systemctl", "ssh", APPROVE, "mkdir"].map(|prefix| page.take(prefix));
 
     cosigners.iter().for_each(|machine| machines.wait_for_begin(machine));
     machines.run("10.0.0.1", &stop);

@@ -5,6 +5,7 @@
 //! exist.
 
 mod checks;
+mod horcrux;
 mod kubernetes;
 mod machines;
 mod page;
@@ -15,15 +16,13 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner::frost::deal::deal;
-use cosigner::types::{Algorithm, PublicKey, Threshold};
-use getrandom::SysRng;
+use cosigner::types::{Algorithm, PublicKey};
 use serde_json::Value;
 
 use crate::support::ceremony::key_file;
 use crate::support::kms_fault::MockKms;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::states::{Precommit, horcrux_shard, tmkms};
+use crate::support::states::{Precommit, tmkms};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
 
@@ -664,58 +663,30 @@ fn documented_migration_from_cometkms_works() {
 }
 
 #[test]
-fn documented_migration_from_horcrux_works() {
+fn documented_migration_from_horcrux_works_one_chain_at_a_time() {
     let mut page = Page::open("docs/migrate/horcrux.md");
     let mut machines = Machines::new();
-    let mut validator = default_mock_node(&mut machines);
     for machine in COSIGNERS {
         machines.map_address(&format!("{machine}:2224"), &format!("127.0.0.1:{}", ports::free()));
     }
 
     machines.run("desk", &page.take("cosigner init"));
-    let [start, import, name, stop, begin, export] = [
-        "chown",
-        "cosigner share",
-        "cat",
-        "systemctl disable --now horcrux",
-        "for i in",
-        "systemctl",
-    ]
-    .map(|prefix| page.take(prefix));
+    let start = page.take("chown");
     for machine in COSIGNERS {
         machines.run(machine, &start);
     }
 
-    let dealt = deal(&seed(), Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap();
-    for (machine, behind) in COSIGNERS.into_iter().zip([1, 0, 9]) {
-        let last = Precommit::new(CHAIN, LAST_HEIGHT - behind, 1);
-        let state = |kind: &str| format!("root/.horcrux/state/{CHAIN}_{kind}_state.json");
-        machines.write(machine, &state("priv_validator"), &last.horcrux());
-        machines.write(machine, &state("share_sign"), &last.share());
-        let number = machine.strip_prefix("10.0.0.1").unwrap().parse().unwrap();
-        let shard = format!("root/.horcrux/{CHAIN}_shard.json");
-        machines.write(machine, &shard, &horcrux_shard(&dealt, number));
-    }
+    let steps = horcrux::Steps::take(&mut page);
+    let [mut hub, mut osmosis] = horcrux::install(&mut machines);
+    hub.migrate(&mut machines, &steps);
+    hub.assert_signs_next();
+    osmosis.assert_served_by_horcrux(&machines);
 
-    for machine in COSIGNERS {
-        machines.wait_linked(machine);
-    }
-    let output = COSIGNERS.map(|machine| machines.run(machine, &import));
-    assert!(
-        output[0].contains("cosigner 2 has not imported the key yet")
-            && output[2].contains("2-of-3"),
-        "{output:?}"
-    );
+    osmosis.migrate(&mut machines, &steps);
+    osmosis.assert_signs_next();
+    hub.assert_signs_next();
 
-    for machine in COSIGNERS {
-        machines.run(machine, &name);
-        machines.run(machine, &stop);
-    }
-    COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
-    machines.run("10.0.0.11", &begin);
-    approve_begin(&mut machines);
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-
+    let export = page.take("systemctl");
     for machine in COSIGNERS {
         let output = machines.run(machine, &export);
         assert!(output.contains(&format!("horcrux state set {CHAIN} ")), "{output}");

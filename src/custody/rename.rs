@@ -113,9 +113,24 @@ impl RenameProgress {
         online.count() > self.matching_stages().count()
     }
 
+    /// The cosigners that have answered, and have yet to add the new ID.
+    pub fn lacking(&self) -> impl Iterator<Item = MemberId> {
+        self.stages().filter(|(_, stage)| *stage < RenameStage::Added).map(|(member, _)| member)
+    }
+
+    /// How many cosigners serve the new ID.
+    pub fn served(&self) -> usize {
+        self.stages().filter(|(_, stage)| *stage == RenameStage::Served).count()
+    }
+
     pub fn is_finished(&self) -> bool {
-        self.replies.iter().all(|(_, reply)| {
-            matches!(reply, RenameReply::Report(report) if report.stage == RenameStage::Served)
+        self.served() == self.replies.len()
+    }
+
+    fn stages(&self) -> impl Iterator<Item = (MemberId, RenameStage)> {
+        self.replies.iter().filter_map(|(member, reply)| match reply {
+            RenameReply::Report(report) => Some((*member, report.stage)),
+            _ => None,
         })
     }
 }

@@ -15,7 +15,9 @@ use crate::support::holders::{join, leave, reload, reshare};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
-use crate::support::script::{changes_all, changes_none, script, twice_on_all, write_private};
+use crate::support::script::{
+    changes_all, changes_none, script, script_typing, twice_on_all, write_private,
+};
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -200,6 +202,7 @@ fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
     }
     let partial = script(cluster.home(3), &rename(CHAIN, NEW));
     assert!(partial.code == 1 && partial.message.contains("cosigner 5: is offline"), "{partial:?}");
+    wait_key_state(&cluster, NEW, Some("staged"));
     changes_all(&cluster, &begin(NEW, 0));
     for id in cluster.running() {
         let (old, new) = (format!("chain_id = \"{CHAIN}\""), format!("chain_id = \"{NEW}\""));
@@ -271,7 +274,8 @@ fn restored_standalone_signer_cannot_return_to_an_old_id_from_height_0() {
     cluster.terminate(1);
     fs::remove_dir_all(cluster.home(1)).unwrap();
     cluster.reboot(1);
-    let report = script(cluster.home(1), &format!("restore {backup} --state-height {NEW}=50"));
+    let restore = format!("restore {backup} --state-height {NEW}=50");
+    let report = script_typing(cluster.home(1), &restore, "restore");
     assert_eq!(report.code, 0, "{report:?}");
     cluster.start(1);
     wait_key_state(&cluster, NEW, Some("active"));

@@ -6,7 +6,7 @@ use super::proposal::reports;
 use crate::cli::address::chain_id;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::running::ask_across_restarts;
-use crate::cli::common::script::{POLL_INTERVAL, is_interactive, keeps_waiting};
+use crate::cli::common::script::{is_interactive, keeps_waiting};
 use crate::cli::{Failure, Outcome, note};
 use crate::custody::{
     APPROVAL_TIMEOUT, Action, HolderReport, HolderState, Rename, RenameProgress, RenameReply,
@@ -16,8 +16,10 @@ use crate::home::Home;
 use crate::node::control::{AdvanceRename, ApproveRename};
 use crate::types::{ChainId, Height};
 
-/// How long the cosigners may take to add the new ID and reload, one at a time.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Each poll makes every cosigner read its home directory.
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
+/// How long the next cosigner may take to add the new ID and reload.
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the command waits for a cosigner that may only be restarting.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -132,9 +134,15 @@ const RECOVERING: &str = "this cosigner is still in state recovery. See `cosigne
 fn wait_until_served(home: &Home, rename: &Rename) -> Result<Option<String>, Failure> {
     let mut waiting_since = Instant::now();
     let mut is_announced = false;
+    let mut most_served = 0;
     loop {
         let progress = advance(home, rename)?;
-        let is_late = waiting_since.elapsed() > FINISH_TIMEOUT && !keeps_waiting(false);
+        let served = progress.as_ref().map_or(0, RenameProgress::served);
+        if served > most_served {
+            (most_served, waiting_since) = (served, Instant::now());
+        }
+
+        let is_late = waiting_since.elapsed() > STEP_TIMEOUT && !keeps_waiting(false);
         match progress {
             Some(progress) if progress.is_finished() => return Ok(None),
             Some(progress) if !progress.is_agreed() && !progress.has_started() => {

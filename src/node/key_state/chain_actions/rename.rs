@@ -86,8 +86,8 @@ impl ChainActions {
         }
 
         let call = ApplyRename(rename.clone());
-        let others = self.peers.ask_each(self.peers.others(), &call).collect::<Vec<_>>();
-        let (own, others) = tokio::join!(self.apply_rename(ApplyRename(rename)), others);
+        let others = self.peers.ask_each(progress.lacking(), &call).collect::<Vec<_>>();
+        let (own, others) = tokio::join!(self.add_if_agreed(&rename, &progress), others);
         for (member, result) in others.into_iter().chain([(self.me, own)]) {
             let reply = progress.replies.iter_mut().find(|(known, _)| *known == member);
             if let (Some((_, reply)), Err(error)) = (reply, result) {
@@ -119,14 +119,22 @@ impl ChainActions {
         &self,
         ApplyRename(rename): ApplyRename,
     ) -> Result<bool, CallError> {
-        let progress = self.rename_progress(&rename).await?;
-        if !progress.is_agreed() {
+        self.add_if_agreed(&rename, &self.rename_progress(&rename).await?).await
+    }
+
+    /// `progress` must be what this cosigner has collected itself.
+    async fn add_if_agreed(
+        &self,
+        rename: &Rename,
+        progress: &RenameProgress,
+    ) -> Result<bool, CallError> {
+        if !progress.is_agreed() || progress.own.stage >= RenameStage::Added {
             return Ok(false);
         }
 
         // This lock also keeps a removal from editing the file at the same time.
         let _applying = self.applying.lock().await;
-        let Plan { report, key, settings, .. } = self.plan(&rename).await?;
+        let Plan { report, key, settings, .. } = self.plan(rename).await?;
         if settings.is_none() || report.setup != progress.own.setup {
             return Ok(false);
         }
@@ -140,7 +148,7 @@ impl ChainActions {
         }
 
         // Read the file again, because an import may have added a chain during the writes.
-        if let Some(settings) = self.settings_after(&rename).await? {
+        if let Some(settings) = self.settings_after(rename).await? {
             let path = self.home.cosigner_toml();
             let write = move || {
                 replace(&path, settings.as_bytes())
@@ -148,7 +156,7 @@ impl ChainActions {
             };
             spawn_blocking(write).await??;
         }
-        self.renames().remove(&rename);
+        self.renames().remove(rename);
         info!(chain = %rename.from, to = %rename.to, "added the key under a new chain ID");
         Ok(true)
     }

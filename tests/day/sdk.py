@@ -15,7 +15,7 @@ from pathlib import Path
 
 from changes import YES, status
 from hosts import Desk, Host, Terminal, install
-from manual import PAGES, example, quote
+from manual import PAGES, quote
 from sdk_chain import CHAIN_ID, RPC, SIGNER, STAKE, Json, Node, SdkChain
 from tools import HUB, READ_ERRORS, ScenarioError, wait_until
 from verdict import ranges
@@ -96,7 +96,6 @@ class Operator:
     def generate_key(self) -> None:
         self.type(self.hosts[0], f"{quote('members-first', 'cosigner keygen')} --rpc http://{RPC}")
         self.until_all("all have the key", lambda reported: reported["chains"] and not reported.get("fence"))
-        self.change_settings(lambda text: f"{text}\n{example('members-first', '[[validator]]')}")
         self.chain.ours.configure({"priv_validator_laddr": SIGNER})
         self.fetch_pubkey()
 

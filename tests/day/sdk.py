@@ -26,6 +26,7 @@ NEW_CHAIN_ID = "cosmoshub-5"
 STEADY_BLOCKS = 5
 # After the node has caught up, the height in progress and the next one may still lack its vote.
 REJOIN_BLOCKS = 2
+STANDING_FINDINGS = {"jail_near", "not_in_set", "tombstoned"}
 
 def expect(is_true: object, what: str) -> None:
     if not is_true:
@@ -128,6 +129,18 @@ class Operator:
     def check_counter(self, expected: int) -> None:
         counter = int(self.chain.signing_info(self.pubkey).get("missed_blocks_counter", 0))
         expect(counter == expected, f"the slashing module's counter is {expected}, not {counter}")
+        self.check_standing("active", missed_blocks=counter, allowed_missed_blocks=self.chain.allowed_misses,
+                            window=self.chain.window)
+
+    def check_standing(self, state: str, finding: str | None = None, **fields: int) -> None:
+        """Every cosigner must report this standing. Only a jailed validator may be told to unjail."""
+        def is_reported(reported: Json) -> bool:
+            standing, found = reported["chains"][0].get("standing", {}), findings(reported)
+            advises_unjail = any("unjail" in entry["remedy"] for entry in found.values())
+            return (standing.items() >= {"state": state, **fields}.items() and advises_unjail == (state == "jailed")
+                    and (finding in found if finding else not STANDING_FINDINGS & found.keys()))
+
+        self.until_all(f"all report {state} {fields or ''}", is_reported)
 
 def findings(reported: Json) -> dict[str, Json]:
     return {finding["word"]: finding for finding in reported["findings"]}
@@ -188,6 +201,7 @@ def genesis(day: Operator) -> None:
 def create_validator(day: Operator, account: str = "operator") -> None:
     chain = day.chain
     chain.wait_for_our_node()
+    day.check_standing("not_registered", "not_in_set")
     day.type(day.desk, quote("validator", "cat >validator.json"))
     created = day.transact("tx staking create-validator", account)
     expect(created["code"] == 0, f"the validator is created: {created['log']}")
@@ -199,7 +213,7 @@ def create_validator(day: Operator, account: str = "operator") -> None:
 
 def jail(day: Operator) -> None:
     """A DKG key joins a running chain. Its node is stopped until the validator is jailed."""
-    chain = day.new_chain("jail", other_stake=9 * STAKE, window=16)
+    chain = day.new_chain("jail", other_stake=9 * STAKE, window=20)
     chain.collect_gentxs()
     day.start_keyless_cluster()
     day.generate_key()
@@ -208,19 +222,19 @@ def jail(day: Operator) -> None:
 
     stopped = chain.height()
     chain.ours.stop()
+    day.check_standing("active", "jail_near")
     wait_until("the validator is jailed", lambda: chain.other.query("/validators")["total"] != "1", 120)
     left = chain.height()
-    day.until_all("all know that it has left the set", lambda reported: "not_in_set" in findings(reported))
+    printed = day.type(day.desk, quote("validator", "signing-info"))
+    jailed_until = datetime.fromisoformat(re.findall(r'jailed_until: "(.+)"', printed)[0])
+    day.check_standing("jailed", "not_in_set", jailed_until=int(jailed_until.timestamp()))
 
     chain.ours.start()
     chain.wait_for_our_node()
-    jailed_until = re.findall(r'jailed_until: "(.+)"', day.type(day.desk, quote("validator", "signing-info")))[0]
-    wait_until("the jail time is over", lambda: datetime.fromisoformat(jailed_until) > datetime.fromisoformat(
-        chain.other.query("/status")["sync_info"]["latest_block_time"]))
+    wait_until("the jail time is over", lambda: chain.time() < jailed_until, 120)
     unjailed = day.transact("tx slashing unjail")
     expect(unjailed["code"] == 0, f"the validator is unjailed: {unjailed['log']}")
     chain.reach(unjailed["height"] + 3 + STEADY_BLOCKS)
-    day.until_all("all know that it is back", lambda reported: "not_in_set" not in findings(reported))
 
     charged = day.check_misses("jail", 1, outage=range(stopped + 1, left + 1))
     expect(len(charged) > chain.allowed_misses, "the outage has used up the allowance")
@@ -290,8 +304,16 @@ def tombstone(day: Operator) -> None:
     old.stop()
     expect("tombstoned: true" in day.type(day.desk, quote("validator", "signing-info")), "the validator is tombstoned")
     day.until_all("all know of the double sign", lambda reported: "double_sign_evidence" in findings(reported))
+    day.check_standing("tombstoned", "tombstoned")
     expect(day.transact("tx slashing unjail")["code"] != 0, "a tombstoned validator cannot be unjailed")
     day.check_misses("tombstone", outage.stop)
+
+    for host in day.hosts:
+        host.stop()
+    for host in day.hosts:
+        host.start()
+    day.wait_for_cluster()
+    day.check_standing("tombstoned", "tombstoned")
 
     start_over(day)
 

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -133,6 +134,9 @@ class SdkChain:
 
     def height(self) -> int:
         return self.other.height()
+
+    def time(self) -> datetime:
+        return datetime.fromisoformat(self.other.query("/status")["sync_info"]["latest_block_time"])
 
     def reach(self, height: int) -> None:
         wait_until(f"the chain is at {height}", lambda: self.height() < height, 120)

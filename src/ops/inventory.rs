@@ -28,6 +28,8 @@ pub struct InventoryChanges {
     /// Whether a member has a new certificate, after a rotation or a move to another machine.
     pub certificates: bool,
     pub added: Vec<String>,
+    /// The added chains that have the very shares of an earlier one, as the old and the new ID.
+    pub renamed: Vec<(String, String)>,
     pub removed: Vec<String>,
     pub reshared: Vec<String>,
 }
@@ -52,7 +54,11 @@ impl Inventory {
 
         for (chain, now) in &self.keys {
             match earlier.keys.get(chain).filter(|then| then.key_id == now.key_id) {
-                None => changes.added.push(chain.clone()),
+                None => {
+                    let old = earlier.keys.iter().find(|(_, then)| *then == now);
+                    changes.renamed.extend(old.map(|(old, _)| (old.clone(), chain.clone())));
+                    changes.added.push(chain.clone());
+                }
                 Some(then) if then.generation < now.generation => {
                     changes.reshared.push(chain.clone())
                 }
@@ -73,12 +79,25 @@ impl InventoryChanges {
             );
         }
 
-        let import = if self.members || self.certificates || !self.reshared.is_empty() {
-            String::new()
-        } else {
+        let has_only_additions = !self.members && !self.certificates && self.reshared.is_empty();
+        if has_only_additions && self.renamed.len() == self.added.len() {
+            let command = |(from, to): &(String, String)| {
+                format!("`cosigner chain rename --chain-id {from} --to {to}`")
+            };
+            let commands: Vec<String> = self.renamed.iter().map(command).collect();
+            return format!(
+                "run {} while cosigner {member} is running. If the others have removed the old ID, \
+                 then remove it there too",
+                commands.join(" and ")
+            );
+        }
+
+        let import = if has_only_additions {
             format!(
                 "if you have the missing share files, import them on cosigner {member}. Otherwise "
             )
+        } else {
+            String::new()
         };
         format!(
             "{import}empty the home directory of cosigner {member} while it is stopped, and \
@@ -146,6 +165,8 @@ mod tests {
                 "--replace",
             ),
             (inventory("abc", &[("x", "l", 1), ("y", "m", 1)]), "2 chains were added", "--replace"),
+            (inventory("abc", &[("x", "k", 2), ("y", "k", 2)]), "chain y was added", "x --to y"),
+            (inventory("abc", &[("x", "k", 2), ("y", "k", 3)]), "chain y was added", "--replace"),
         ] {
             let changes = now.changes_since(&backup).unwrap();
             assert_eq!(changes.to_string(), description);

@@ -214,7 +214,7 @@ fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
     }
 
     cluster.start(5);
-    assert!(wait_finding(&cluster, 5, "share_missing").contains("`cosigner chain rename`"));
+    assert!(wait_finding(&cluster, 5, "home_obsolete").contains(&rename(CHAIN, NEW)));
     let repeated = script(cluster.home(4), &rename(CHAIN, NEW));
     assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
     wait_key_state(&cluster, NEW, Some("active"));

@@ -22,10 +22,3 @@ def quote(page, words, ours=None):
             raise ScenarioError(f"docs/{page}.md no longer has `{example}` in `{command}`")
         command = command.replace(example, value)
     return re.sub(r" +# .*", "", command).replace("10.0.0.", "10.77.0.")
-
-def example(page: str, words: str) -> str:
-    """The page's first block of settings containing `words`."""
-    blocks = [block for block in re.findall(r"(?ms)^```toml\n(.*?)^```", PAGES[page]) if words in block]
-    if not blocks:
-        raise ScenarioError(f"docs/{page}.md has no settings with `{words}`")
-    return blocks[0].replace("10.0.0.", "10.77.0.")

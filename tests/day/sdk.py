@@ -198,16 +198,20 @@ def genesis(day: Operator) -> None:
     day.check_counter(0)
     change_chain_id(day)
 
-def create_validator(day: Operator, account: str = "operator") -> None:
-    chain = day.chain
-    chain.wait_for_our_node()
-    day.check_standing("not_registered", "not_in_set")
+def register(day: Operator, account: str) -> int:
+    """Registers the key in pubkey.json, and returns the height of the transaction."""
+    day.chain.wait_for_our_node()
     day.type(day.desk, quote("validator", "cat >validator.json"))
     created = day.transact("tx staking create-validator", account)
     expect(created["code"] == 0, f"the validator is created: {created['log']}")
+    return created["height"]
 
-    chain.reach(created["height"] + 3 + STEADY_BLOCKS)
-    expect(min(chain.votes(day.pubkey, range(1, chain.height()))) == created["height"] + 2, "it joins after two blocks")
+def create_validator(day: Operator, account: str = "operator") -> None:
+    chain = day.chain
+    day.check_standing("not_registered", "not_in_set")
+    height = register(day, account)
+    chain.reach(height + 3 + STEADY_BLOCKS)
+    expect(min(chain.votes(day.pubkey, range(1, chain.height()))) == height + 2, "it joins after two blocks")
     day.check_misses("create-validator", 1)
     day.check_counter(0)
 
@@ -249,7 +253,6 @@ def cut_over(day: Operator) -> range:
     day.start_cluster()
     day.fetch_pubkey()
     chain.ours.configure({"priv_validator_laddr": SIGNER})
-    chain.reach(STEADY_BLOCKS)
 
     chain.ours.stop()
     state = json.loads((chain.ours.home / "data/priv_validator_state.json").read_text())
@@ -282,20 +285,18 @@ def start_over(day: Operator) -> None:
 def tombstone(day: Operator) -> None:
     """A validator migrates from its key file. Later, somebody starts an old node that still has the file."""
     chain = day.new_chain("tombstone", other_stake=3 * STAKE, window=100)
-    chain.ours.run("genesis", "gentx", "operator", f"{STAKE}uatom", "--chain-id", CHAIN_ID)
     chain.collect_gentxs()
     old = chain.add_node("old", 26636)
     shutil.copy(chain.ours.key_file, old.key_file)
     chain.start()
-    chain.wait_for_our_node()
-    # The other node does not wait for ours at genesis.
-    joined = chain.height() + REJOIN_BLOCKS + 1
+    # A validator from the genesis file could miss the first blocks, because the other node does not wait for it.
+    day.type(day.desk, "gaiad comet show-validator >pubkey.json")
+    chain.reach(register(day, "operator") + STEADY_BLOCKS)
 
     outage = cut_over(day)
     chain.reach(outage.stop + STEADY_BLOCKS + 1)
     day.check_placeholder()
-    day.check_misses("cutover", joined, outage)
-    day.check_counter(len(chain.charged_misses(day.valcons, range(1, chain.height() - 1))))
+    day.check_counter(len(day.check_misses("cutover", 1, outage)))
 
     # By default, the chain check often suspends the key in time. This story needs the double sign.
     day.change_settings(lambda text: text.replace("\n[[chain]]\n", '\n[[chain]]\nchain_check = "warn"\n'))

@@ -34,7 +34,8 @@ pub use networks::{
     required_settings,
 };
 pub use new_home::{
-    NewChain, NewHome, NewNode, validator_table, with_required_settings, with_rpc, with_tables,
+    NewChain, NewHome, NewNode, rpc_line, validator_table, with_required_settings, with_rpc,
+    with_tables,
 };
 pub use read::PublicKeyText;
 pub use remove_chain::{commented_out_chains, without_chain};

@@ -149,7 +149,7 @@ pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> String {
 }
 
 /// The line of `cosigner.toml` that sets `rpc`, with all credentials.
-pub(super) fn rpc_line(urls: &RpcUrls) -> String {
+pub fn rpc_line(urls: &RpcUrls) -> String {
     format!("rpc = {}\n", urls.to_toml(|url| url.expose().to_owned()))
 }
 

@@ -290,7 +290,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     /// Sends lines of `cosigner.toml` to cosigners, which apply them if the chain is new to them.
-    async fn offer_settings<'m>(
+    pub async fn offer_settings<'m>(
         &self,
         chain: &ChainId,
         members: impl IntoIterator<Item = &'m MemberId>,

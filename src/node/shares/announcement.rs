@@ -70,9 +70,11 @@ impl AnnounceKey {
         let problem = |(member, reply): (MemberId, Result<bool, CallError>)| match reply {
             Ok(true) => None,
             Ok(false) => Some((member, DIFFERENT_SETTINGS.to_owned())),
+            // Earlier releases are offered `rpc` after the DKG.
+            Err(CallError::Unsupported) if bech32_prefix.is_none() && validators.is_empty() => None,
             Err(error @ CallError::Unsupported) => Some((
                 member,
-                format!("{error}. Upgrade it, or leave out --validator, --bech32-prefix and --rpc"),
+                format!("{error}. Upgrade it, or leave out --validator and --bech32-prefix"),
             )),
             // A repeated request needs no peer.
             Err(_) if is_repeated && member != peers.me => None,

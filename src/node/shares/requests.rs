@@ -12,6 +12,7 @@ use tracing::info;
 use super::announcement::AnnounceKey;
 use super::maker::ShareMaker;
 use crate::call::{Call, CallError};
+use crate::config::rpc_line;
 use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
 use crate::node::control::{CreatedShares, GenerateKey, ImportShards, Reshare, ShareProgress};
@@ -133,7 +134,7 @@ impl ShareRequest for GenerateKey {
     async fn run(self, requests: &ShareRequests, replies: &Replies) -> Result<(), CallError> {
         let maker = &requests.maker;
         let announcement = AnnounceKey(self.clone());
-        let Self { chain, threshold, is_bls, .. } = self;
+        let Self { chain, threshold, is_bls, rpc, .. } = self;
         let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
         let order =
             format!("generate a new {algorithm} key for chain {chain}; threshold {threshold}");
@@ -160,6 +161,11 @@ impl ShareRequest for GenerateKey {
             key => key?,
         };
 
+        // Earlier releases know no announcement.
+        if let Some(urls) = &rpc {
+            let holders = key.verifying_shares.keys();
+            maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
+        }
         // A cosigner that restarted during the run has lost the announcement.
         for (member, problem) in announcement.send(maker.vault(), &requests.peers).await {
             report_step(format!("WARNING: check the settings of cosigner {member}: {problem}"));

@@ -1,6 +1,7 @@
 //! A cluster keeps signing during a rolling upgrade to the binary of this checkout, and during a
 //! rolling downgrade to the previous release.
 
+use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use crate::support::cli::run;
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::second_chain::SecondChain;
 use crate::support::staged::{has_staged_key, wait_recovered};
@@ -321,4 +322,14 @@ fn cluster_with_one_older_cosigner_cuts_over_pauses_and_reshares() {
         [1, 2].map(|id| drop(scope.spawn(move || run_on(id, "chain pause --wait 30"))))
     });
     assert_eq!(count_ceilings(), 3);
+
+    let rename = ["chain", "rename", "--chain-id", CHAIN, "--to", "renamed-2"];
+    let (code, output) = run(cluster.home(1), &rename, "");
+    assert!(code == 1 && output.contains("cosigner 3: is running an older release"), "{output}");
+
+    let rpc = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", rpc.local_addr().unwrap());
+    run_on(1, &format!("keygen --chain-id new-1 --threshold 2 --rpc {url}"));
+    let settings = |id| fs::read_to_string(cluster.home(id).join("cosigner.toml")).unwrap();
+    assert!(cluster.ids().into_iter().all(|id| settings(id).contains(&url)));
 }

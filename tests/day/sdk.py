@@ -170,7 +170,7 @@ def change_chain_id(day: Operator) -> None:
     day.approve(second)
     day.until_all("all have only the new ID", lambda reported: not reported.get("fence")
                   and [served["id"] for served in reported["chains"]] == [NEW_CHAIN_ID])
-    begin = quote("chains", "begin --chain-id juno-2", new | {"height 0": f"height {initial_height - 1}"})
+    begin = quote("chains", "begin --chain-id juno-2", new)
     day.type(first, begin, YES)
     day.approve(second)
 

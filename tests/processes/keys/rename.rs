@@ -53,7 +53,7 @@ fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&str>) {
     }
 }
 
-fn wait_recovered(cluster: &Cluster, id: usize) {
+fn wait_proven(cluster: &Cluster, id: usize) {
     let is_recovered = || cluster.try_status(id).is_some_and(|status| status["fence"].is_null());
     wait::until(TIMEOUT, || cluster.log(id), is_recovered);
 }
@@ -100,7 +100,7 @@ fn key_from_a_dkg_follows_its_chain_from_height_1() {
     let mut node = MockNode::listen();
     let mut cluster = Cluster::new(ClusterSpec::without_key(3));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
-    cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
+    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
     cluster.wait_peers_connected();
     run_ok(cluster.home(1), &["keygen", "--chain-id", CHAIN, "--threshold", "2"], "");
     cluster.add_validator(&node.address());
@@ -250,7 +250,7 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     assert!(!settings(cluster.home(2)).contains(NEW));
 
     cluster.start(3);
-    wait_recovered(&cluster, 2);
+    wait_proven(&cluster, 2);
     let repeated = script(cluster.home(2), &rename(CHAIN, NEW));
     assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
 
@@ -316,7 +316,7 @@ fn interrupted_rename_is_finished_by_repeating_it_after_a_membership_change() {
     cluster.terminate(2);
     edit(&cluster, 2, |_| before);
     cluster.start(2);
-    wait_recovered(&cluster, 2);
+    wait_proven(&cluster, 2);
     let repeated = script(cluster.home(3), &rename(CHAIN, NEW));
     assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
     wait_key_state(&cluster, NEW, Some("staged"));

@@ -85,9 +85,7 @@ pub(in crate::cli) fn approve(home: &Home, rename: &Rename, yes: bool) -> Result
              cosigner begin --chain-id {to} --state-height 0\n"
         )
     } else {
-        format!(
-            "  2. The key has been used on {to}. `cosigner status` shows whether it is active.\n"
-        )
+        format!("  2. Check in `cosigner status` whether {to} is active, and how to continue.\n")
     };
     Outcome::Changed.report(&format!(
         "all cosigners have the key of {from} as {to}\n\nNext:\n  \

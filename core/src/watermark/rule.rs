@@ -486,7 +486,7 @@ impl Record {
         limit: JumpLimit,
     ) -> Result<u64, Denial> {
         // A chain may start at any height, like the first signature of a new key.
-        if recorded == Height::GENESIS {
+        if self.mark == Self::staged_at_genesis(now).mark {
             return Ok(limit.most);
         }
 

@@ -8,6 +8,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
@@ -48,13 +49,17 @@ impl Observer {
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
         loop {
+            // A poll lasts seconds if a peer has vanished, so the first connection interrupts it.
+            let connected = first_connection(self.source.clone());
             let is_connected = tokio::select! {
                 biased;
-                () = self.first_connection() => true,
-                _ = ticker.tick() => false,
+                () = connected => true,
+                () = ticker.tick().then(|_| self.poll_peers()) => false,
             };
-            self.poll_peers().await;
-            self.observed.send_modify(|observed| observed.has_asked_peers |= is_connected);
+            if is_connected {
+                self.poll_peers().await;
+                self.observed.send_modify(|observed| observed.has_asked_peers = true);
+            }
 
             let Some(engine) = self.source.engine_status().await else { return };
             self.note_faults(&engine.snapshot.faults);
@@ -66,18 +71,6 @@ impl Observer {
                 .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
             self.source.chains.values().for_each(|facts| facts.watched.observe(&view));
             self.source.standings.observe(&view);
-        }
-    }
-
-    /// Resolves when a peer is connected, unless the peers have been asked since the first one was.
-    /// This cosigner is not ready until then, so it should not wait for the next regular poll.
-    async fn first_connection(&self) {
-        if self.source.cluster.is_none() || self.observed.borrow().has_asked_peers {
-            return pending().await;
-        }
-        let is_alone = |engine: EngineStatus| engine.snapshot.reachable.is_empty();
-        while self.source.engine_status().await.is_some_and(is_alone) {
-            sleep(CONNECTION_CHECK_INTERVAL).await;
         }
     }
 
@@ -160,5 +153,17 @@ impl Observer {
                 .extend(new.map(|(&(member, kind), _)| (member, (kind, Instant::now()))));
         });
         self.faults.clone_from(faults);
+    }
+}
+
+/// Resolves when a peer is connected, unless the peers have been asked since the first one was.
+/// This cosigner is not ready until then, so it should not wait for the next regular poll.
+async fn first_connection(source: StatusSource) {
+    if source.cluster.is_none() || source.observed.borrow().has_asked_peers {
+        return pending().await;
+    }
+    let is_alone = |engine: EngineStatus| engine.snapshot.reachable.is_empty();
+    while source.engine_status().await.is_some_and(is_alone) {
+        sleep(CONNECTION_CHECK_INTERVAL).await;
     }
 }

@@ -469,7 +469,7 @@ impl Cluster {
     /// Whether a cosigner is ready and has something to sign for.
     /// `no_validator` is ignored, because a standby cosigner waits in the node's accept backlog.
     /// So is `watermark_ahead`, which ends only when the test signs above the watermark.
-    fn can_sign(&self, id: usize) -> bool {
+    pub fn can_sign(&self, id: usize) -> bool {
         self.try_status(id).is_some_and(|status| {
             let mut codes = status["not_ready"].as_array().unwrap().iter();
             codes.all(|code| code == "no_validator" || code == "watermark_ahead")

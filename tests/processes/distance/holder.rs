@@ -91,6 +91,9 @@ fn start_behind_a_vanished_standby(block_interval: Duration) -> (Sites, PacedNod
     cluster.kill(2);
 
     cluster.start(1);
+    // The requests replace a real node's pings, without which cosigner 3 would hang up.
+    let is_ready = || node.ask_public_key(TIMEOUT).is_some() && cluster.can_sign(1);
+    wait::until(TIMEOUT, || cluster.log(1), is_ready);
     cluster.wait_ready(1);
     wait_in_backlog(cluster, 1, &node.address());
     (sites, PacedNode::start(node, Pace::new(1, block_interval)))

@@ -121,6 +121,12 @@ impl Node {
         self.wire = None;
     }
 
+    /// Closes the current connection, and continues under another chain ID at the same address.
+    pub fn restart_as(&mut self, chain: &str) {
+        self.hang_up();
+        chain.clone_into(&mut self.chain);
+    }
+
     /// Returns the current connection, or accepts the first signer in the backlog.
     pub async fn accept(&mut self) -> Result<&mut Wire, Fault> {
         let wire = match self.wire.take() {

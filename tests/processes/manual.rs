@@ -797,8 +797,8 @@ fn documented_chain_list_pause_resume_and_remove_work() {
 
 #[test]
 fn documented_chain_id_change_signs_the_first_height() {
-    let (mut machines, mut old) = active_cluster();
-    assert_signs_after(&mut old, LAST_HEIGHT);
+    let (mut machines, mut node) = active_cluster();
+    assert_signs_after(&mut node, LAST_HEIGHT);
     let approve = page::block("docs/migrate/out.md", APPROVE);
     let steps = [
         format!("{CHAIN_COMMAND} rename"),
@@ -811,11 +811,8 @@ fn documented_chain_id_change_signs_the_first_height() {
         machines.run("10.0.0.12", &approve);
     }
 
-    let address = old.address();
-    drop(old);
-    let mut new = MockNode::listen_as(&address, "juno-2");
-    new.verify_with(key::public_of(&machines.path("desk", "key.json")));
-    let first = new.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
+    node.restart_as("juno-2");
+    let first = node.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
     assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
 }
 

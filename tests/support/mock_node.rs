@@ -108,6 +108,11 @@ impl MockNode {
         self.node.address()
     }
 
+    /// Continues under another chain ID. The port stays bound, so that no other test can take it.
+    pub fn restart_as(&mut self, chain: &str) {
+        self.node.restart_as(chain);
+    }
+
     /// The number of connections accepted so far.
     pub fn accepted(&self) -> u32 {
         self.node.accepted()

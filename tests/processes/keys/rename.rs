@@ -63,15 +63,6 @@ fn remove_on_all(cluster: &Cluster, chain: &str) {
     wait_key_state(cluster, chain, None);
 }
 
-/// Restarts a node at the same address, with another chain ID.
-fn restart_node(node: MockNode, chain: &str, key: PublicKey) -> MockNode {
-    let address = node.address();
-    drop(node);
-    let mut node = MockNode::listen_as(&address, chain);
-    node.verify_with(key);
-    node
-}
-
 fn conflicting(height: i64) -> NodeRequest {
     NodeRequest::new(Kind::Precommit, height, [2; 32])
 }
@@ -87,8 +78,8 @@ fn follows_its_chain(cluster: &Cluster, mut node: MockNode, key: PublicKey, init
     remove_on_all(cluster, CHAIN);
     changes_all(cluster, &begin(NEW, 0));
 
-    let mut node = restart_node(node, NEW, key.clone());
-    assert_eq!(node.ask_public_key(TIMEOUT), Some(key));
+    node.restart_as(NEW);
+    assert_eq!(wait::some(TIMEOUT, || cluster.log(1), || node.ask_public_key(TIMEOUT)), key);
     signs(&mut node, initial_height);
     assert_refused(cluster, &mut node, &conflicting(initial_height));
     wait_key_state(cluster, NEW, Some("active"));
@@ -172,7 +163,7 @@ fn renaming_back_keeps_each_ids_watermark() {
         changes_all(&cluster, &rename(CHAIN, NEW));
         remove_on_all(&cluster, CHAIN);
         changes_all(&cluster, &begin(NEW, 0));
-        let mut node = restart_node(node, NEW, cluster.public_key());
+        node.restart_as(NEW);
         signs(&mut node, 1);
 
         changes_all(&cluster, &rename(NEW, CHAIN));
@@ -187,7 +178,7 @@ fn renaming_back_keeps_each_ids_watermark() {
         }
 
         changes_all(&cluster, &begin(CHAIN, 50));
-        let mut node = restart_node(node, CHAIN, cluster.public_key());
+        node.restart_as(CHAIN);
         assert_refused(&cluster, &mut node, &conflicting(50));
         signs(&mut node, 51);
     }
@@ -195,7 +186,7 @@ fn renaming_back_keeps_each_ids_watermark() {
 
 #[test]
 fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
-    let (mut cluster, node) = started(ClusterSpec::new(3, 5));
+    let (mut cluster, mut node) = started(ClusterSpec::new(3, 5));
     cluster.terminate(5);
     for id in [1, 2] {
         assert!(script(cluster.home(id), &rename(CHAIN, NEW)).is(0, "pending", Some(true)));
@@ -225,19 +216,20 @@ fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
     let output = run_ok(cluster.home(5), &["reshare", "--chain-id", NEW], "");
     assert!(output.contains("have the same key"), "{output}");
     [1, 2].into_iter().for_each(|id| cluster.terminate(id));
-    signs(&mut restart_node(node, NEW, cluster.public_key()), 1);
+    node.restart_as(NEW);
+    signs(&mut node, 1);
 }
 
 /// The new chain stands at height 1, as it does until enough validators have started.
 #[test]
 fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
-    let (mut cluster, node) = started(ClusterSpec::new(2, 3));
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     let image = snapshot(&mut cluster, 2, "", "before-rename");
     changes_all(&cluster, &rename(CHAIN, NEW));
     remove_on_all(&cluster, CHAIN);
     cluster.terminate(3);
     changes_all(&cluster, &begin(NEW, 0));
-    let mut node = restart_node(node, NEW, cluster.public_key());
+    node.restart_as(NEW);
     signs(&mut node, 1);
 
     cluster.kill(2);

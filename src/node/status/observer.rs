@@ -47,18 +47,17 @@ impl Observer {
     pub(in crate::node) async fn run(mut self) {
         let mut ticker = interval(POLL_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let source = self.source.clone();
 
         loop {
             // A poll lasts seconds if a peer has vanished, so the first connection interrupts it.
-            let connected = first_connection(self.source.clone());
-            let is_connected = tokio::select! {
+            tokio::select! {
                 biased;
-                () = connected => true,
-                () = ticker.tick().then(|_| self.poll_peers()) => false,
-            };
-            if is_connected {
-                self.poll_peers().await;
-                self.observed.send_modify(|observed| observed.has_asked_peers = true);
+                () = first_connection(&source) => {
+                    self.poll_peers().await;
+                    self.observed.send_modify(|observed| observed.has_asked_peers = true);
+                }
+                () = ticker.tick().then(|_| self.poll_peers()) => {}
             }
 
             let Some(engine) = self.source.engine_status().await else { return };
@@ -158,7 +157,7 @@ impl Observer {
 
 /// Resolves when a peer is connected, unless the peers have been asked since the first one was.
 /// This cosigner is not ready until then, so it should not wait for the next regular poll.
-async fn first_connection(source: StatusSource) {
+async fn first_connection(source: &StatusSource) {
     if source.cluster.is_none() || source.observed.borrow().has_asked_peers {
         return pending().await;
     }

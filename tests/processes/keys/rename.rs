@@ -79,6 +79,7 @@ fn follows_its_chain(cluster: &Cluster, mut node: MockNode, key: PublicKey, init
     changes_all(cluster, &begin(NEW, 0));
 
     node.restart_as(NEW);
+    // The backlog may still hold connections from before the cosigners restarted.
     assert_eq!(wait::some(TIMEOUT, || cluster.log(1), || node.ask_public_key(TIMEOUT)), key);
     signs(&mut node, initial_height);
     assert_refused(cluster, &mut node, &conflicting(initial_height));

@@ -1,16 +1,15 @@
 //! Counts the approvals to use a whole key, and creates the receipt for a complete set.
 //!
 //! With an approval, a cosigner states that its double-sign rule permits these bytes, and that its
-//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals from one session,
-//! including the coordinator's own (I7). Any two such sets have a cosigner in common, and no
-//! cosigner approves two contents at one height, round and step (I1). So a whole key never signs
-//! two.
+//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals from one
+//! [session], including the coordinator's own (I7). Any two such sets have a cosigner in common,
+//! and no cosigner approves two contents at one height, round and step (I1). So a whole key never
+//! signs two.
 //!
 //! Approvals are not signed. The caller must attribute each one to the link that delivered it. They
 //! cannot stop a malicious cosigner that has access to the key itself.
 //!
-//! A *whole key* is not split into shares. A *session* is one attempt to sign. An *incarnation* is
-//! a version of a cosigner's identity that rises with each state recovery.
+//! [session]: crate::protocol::SessionId
 
 use std::collections::{BTreeMap, BTreeSet};
 

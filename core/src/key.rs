@@ -1,8 +1,7 @@
 //! One chain's key, as this cosigner holds it.
 //!
-//! A key is either *split* into shares, or *whole*: kept in one piece in a backend, and used only
-//! after a majority of the cosigners have approved. A *receipt* is a value whose type proves that a
-//! check has passed.
+//! A key is either split into shares, or whole. A whole key stays in its backend, and is used only
+//! after a majority of the cosigners have approved.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;

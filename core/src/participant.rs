@@ -9,11 +9,6 @@
 //!
 //! This module writes no files. The binary must write every [`Transition`] that it is given, and
 //! must use only one [`Participant`] for each chain and key.
-//!
-//! A *caller* is the coordinator that sent a request, locally or over a *link* (a peer connection).
-//! Each reshare creates a new *generation* of key shares, which its *setup hash* identifies. An
-//! *incarnation* is a version of a cosigner's identity that rises with each state recovery.
-//! `non_rp` is the part of a vote extension without replay protection.
 
 mod approvals;
 mod commands;

@@ -1,10 +1,8 @@
 //! The requests that a coordinator sends to a cosigner, and the cosigner's answers, as validated
 //! values.
 //!
-//! A *link* is a connection between two cosigners. A *whole key* is not split, so cosigners approve
-//! its use instead of giving shares. An *incarnation* is a version of a cosigner's identity that
-//! rises with each *state recovery*, in which a cosigner whose disk may be stale asks its peers
-//! what was signed. Each reshare creates a new *generation* of key shares.
+//! A coordinator asks for signature shares, or for approvals if the key is whole. A cosigner whose
+//! disk may be stale asks its peers what was signed, and gets a [`RecoveryAnswer`] from each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +15,7 @@ use crate::types::{
 };
 use crate::watermark::{Denial, Epochs, InactiveReason, Mark, PeerReport, Record};
 
-/// Identifies a link. A process never uses a number twice.
+/// Identifies a *link*: one connection between two cosigners. A process never uses a number twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LinkId(pub u64);
 
@@ -27,7 +25,7 @@ impl fmt::Display for LinkId {
     }
 }
 
-/// Identifies a signing session of a coordinator. Random.
+/// Identifies a *session*: one attempt of a coordinator to collect shares or approvals. Random.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId(pub [u8; 16]);
 
@@ -139,7 +137,8 @@ pub struct ApprovalRequest {
     pub asked: BTreeMap<MemberId, Incarnation>,
 }
 
-/// The cosigners that sign together, each with its nonce commitment.
+/// The t cosigners whose FROST shares are aggregated into one signature, each with its nonce
+/// commitment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningSet {
     /// Number of the set within its session.
@@ -201,7 +200,7 @@ impl AnswerBody {
 }
 
 /// A cosigner's statement that its rule has agreed to these bytes, and that its watermark is on
-/// disk (I7).
+/// disk (I7). It takes the place of a signature share if the key is whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Approval {
     /// The cosigner that asked, identified by the certificate of the link.

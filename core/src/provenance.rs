@@ -7,14 +7,13 @@
 //! either another signer has the key, or that state is stale.
 //!
 //! A cosigner denies only what it knows for certain. Anything that it may have forgotten never
-//! counts against a vote. The check can therefore miss a foreign vote, but it cannot be made to
+//! counts against a vote. The check can therefore miss a [foreign vote], but it cannot be made to
 //! reject one of the cluster's own.
 //!
 //! A vote that too few cosigners have answered for is not forgotten. [`SeenVotes`] keeps it, and a
 //! [`Hold`] withholds signatures until they have.
 //!
-//! An *incarnation* is a version of a cosigner's identity that rises with each state recovery. A
-//! process with a lower one is *superseded*, and may have a stale disk.
+//! [foreign vote]: crate::provenance::ForeignVote
 
 mod hold;
 mod seen;
@@ -264,8 +263,11 @@ pub fn judge(own: &Statement, others: &BTreeMap<MemberId, Statement>) -> Provena
     }
 }
 
-/// The receipt for a vote whose signature this cosigner has verified, and that a threshold of
-/// cosigners deny. Suspending a key requires it, so a mere claim from an RPC cannot suspend one.
+/// The receipt for a *foreign vote*: a vote on the chain that has this key's signature, but that
+/// these cosigners did not sign.
+///
+/// This cosigner has verified the signature, and a threshold of cosigners deny the vote. Suspending
+/// a key requires the receipt, so a mere claim from an RPC cannot suspend one.
 #[derive(Clone, Debug)]
 pub struct ForeignVote(SignedVote);
 

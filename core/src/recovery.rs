@@ -1,20 +1,21 @@
 //! State recovery (I8): a cosigner whose disk may be rolled back asks its peers what it has signed,
 //! and adopts their watermarks.
 //!
+//! Each attempt begins a new [incarnation]. Peers record it and then refuse earlier ones, which
+//! shuts out other copies of the disk.
+//!
 //! [`Recovery::handle_answer`] checks and counts each answer. Once there are enough,
-//! [`Recovery::adopt`] merges them into the local records. The cosigner may sign only when those
-//! records are on disk (see [`Adoption`]).
+//! [`Recovery::adopt`] merges their watermarks and [limits] into the local records. The cosigner
+//! may sign only when those records are on disk (see [`Adoption`]).
 //!
 //! Recovery relies on truthful answers. It rejects a watermark that is implausibly high, but cannot
 //! detect one that is too low.
 //!
 //! - `answers` decides whose answers are needed.
-//! - `unserved` tracks and reports the chains that this cosigner does not serve.
+//! - `unserved` tracks and reports the chains that this cosigner does not sign for.
 //!
-//! Each attempt has a new *incarnation*: a version of the cosigner's identity. Peers record it and
-//! then refuse earlier ones, which shuts out other copies of the disk. A cosigner *serves* the
-//! chains that it signs for. A *limit* is a maximum height, a handover to another signer, or the
-//! retirement of old key shares.
+//! [incarnation]: crate::types::Incarnation
+//! [limits]: crate::watermark::Record#limits
 
 mod answers;
 #[cfg(test)]

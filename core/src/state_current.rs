@@ -4,7 +4,7 @@
 //!
 //! 1. [`StandaloneDisk::start`]: a standalone signer, if nothing on its machine contradicts its
 //!    disk.
-//! 2. [`DiskAtStart::start`]: a cosigner in a cluster, if the boot record of this boot proves its
+//! 2. [`DiskAtStart::start`]: a cosigner in a cluster, if the [boot record] of this boot proves its
 //!    disk.
 //! 3. [`Adoption::complete`]: a cosigner in a cluster, once state recovery has enough answers and
 //!    has written what they report. After a planned stop, fewer are enough (see [`StopRecord`]).
@@ -12,11 +12,7 @@
 //! These are pure functions, and they trust the evidence that the caller has read. They cannot
 //! detect a VM snapshot with memory, which also restores the boot record and the receipt.
 //!
-//! The *boot record* is an in-memory file with each watermark file's write count, and a *tag*: a
-//! random ID of the last start, which is also on the disk. It *proves* a disk whose tag matches and
-//! whose counts are not lower. In *state recovery*, a cosigner fetches the watermarks from its
-//! peers under a new *incarnation*, a version of its identity that supersedes older copies of its
-//! disk. A chain is *served* if this process signs for it.
+//! [boot record]: crate::watermark::BootRecord
 
 mod standalone;
 mod stop_record;
@@ -38,6 +34,9 @@ pub const INCARNATIONS: &str = "incarnations";
 
 /// The receipt that the disk holds what this cosigner last agreed to. Every share and approval
 /// requires it.
+///
+/// A disk is *current* if it has not been rolled back. It is *proven* once the process has this
+/// receipt, and *unproven* until then.
 ///
 /// ```
 /// # use cosigner_core::state_current::StateCurrent;

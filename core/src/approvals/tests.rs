@@ -1,9 +1,7 @@
 //! Tests which approvals count, and what the receipt for a complete set contains.
 //!
-//! A key that is not split may sign only after a majority of the cosigners, including the
-//! coordinator, have approved the same bytes. The *receipt* (`Approved`) proves that. An
-//! *incarnation* is a version of a cosigner's identity, and `non_rp` is the part of a vote
-//! extension without replay protection.
+//! A whole key may sign only after a majority of the cosigners, including the coordinator, have
+//! approved the same bytes. The receipt `Approved` proves that.
 
 use super::*;
 use crate::privval::{BlockId, Version, Vote, VoteKind, sign_bytes};

@@ -5,10 +5,6 @@
 //! The order is the same as for FROST shares: check the request, apply the rule, write the
 //! watermark, and only then respond (I3). An approval states that this cosigner's rule has agreed
 //! to the bytes. [`crate::approvals`] defines what a complete set of approvals permits.
-//!
-//! A *whole key* is not split into shares. `request.asked` lists the cosigners that the request was
-//! sent to, each with its *incarnation*: the version of its identity, which rises with each state
-//! recovery. `non_rp` is the part of a vote extension without replay protection.
 
 use std::sync::Arc;
 

@@ -1,10 +1,7 @@
 //! Pausing, resuming and handing over a key while its cosigner is running.
 //!
-//! These are the events of `state ceiling` and `state export`. The caller has to know that a
-//! threshold of operators have approved the command.
-//!
-//! A pause sets the *ceiling*, the highest height that may be signed. A key is *suspended* if
-//! another signer's vote with it was found on the chain.
+//! These are the events of `state ceiling` and `state export`: a pause sets the key's ceiling. The
+//! caller has to know that a threshold of operators have approved the command.
 
 use super::Participant;
 use crate::types::{ChainId, Height, SetupHash, UnixMillis};

@@ -1,10 +1,9 @@
-//! Holds shares and approvals back until their watermark is on disk (I3).
+//! Holds shares and [approvals] back until their watermark is on disk (I3).
 //!
 //! They are created inside a [`PendingResponse`], which cannot be sent. Only the receipt of a write
 //! that covers it turns it into a [`ReadyResponse`]. Denials and failures need no receipt.
 //!
-//! An *approval* takes the place of a signature share if the key is whole (not split). A *signing
-//! set* is one group of t cosigners whose shares are aggregated.
+//! [approvals]: crate::protocol::Approval
 
 use std::sync::Arc;
 

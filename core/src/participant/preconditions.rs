@@ -1,9 +1,11 @@
-//! Checks that apply to every request for a share or an approval: key, setup, signing sets and
-//! incarnations.
+//! Checks that apply to every request for a share or an approval, before the double-sign rule.
 //!
-//! The *setup* hash identifies one generation of key shares. A *signing set* is the t cosigners
-//! that sign together. An *incarnation* is a version of a cosigner's identity that rises with each
-//! state recovery, so a process with a lower one may be running on a stale disk.
+//! The request must name this cosigner's key and [setup], and valid [signing sets] (I6). It must
+//! not name a superseded [incarnation], because that process may be running on a stale disk (I8).
+//!
+//! [setup]: crate::types::SetupHash
+//! [signing sets]: crate::protocol::SigningSet
+//! [incarnation]: crate::types::Incarnation
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

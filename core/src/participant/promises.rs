@@ -1,10 +1,8 @@
-//! The participant's part in state recovery (I8): which watermarks and incarnations it reports to
-//! its peers, and how it adopts theirs.
+//! The participant's part in state recovery (I8): which watermarks, [limits] and [incarnations] it
+//! reports to its peers, and how it adopts theirs.
 //!
-//! A disk is *proven* once it is known not to have been rolled back. An *incarnation* is a version
-//! of a cosigner's identity that rises with each recovery. A *limit* is a maximum height, a
-//! handover to another signer, or a minimum *generation* of key shares (each reshare creates a new
-//! one).
+//! [limits]: crate::watermark::Record#limits
+//! [incarnations]: crate::types::Incarnation
 
 use std::collections::{BTreeMap, BTreeSet};
 

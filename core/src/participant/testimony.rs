@@ -1,9 +1,11 @@
 //! A cosigner's part in the chain check: testifying about a vote, withholding signatures, and
 //! suspending and resuming its key.
 //!
-//! The *chain check* looks for *foreign votes*: votes on the chain with this key that the cluster
-//! did not sign. A *claim* describes a vote, and each cosigner *testifies* whether it agreed to
-//! that vote. If a threshold deny it, the key is suspended and signs nothing until it is resumed.
+//! The chain check looks for [foreign votes]. Each cosigner testifies whether it agreed to a vote
+//! that was seen on the chain. If a threshold deny it, the key is suspended and signs nothing until
+//! it is resumed.
+//!
+//! [foreign votes]: crate::provenance::ForeignVote
 
 use super::Participant;
 use crate::provenance::{Claim, ForeignVote, Hold, Statement, Testimony, Withheld};

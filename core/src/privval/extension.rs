@@ -62,7 +62,9 @@ impl Extension {
         &self.0.bytes
     }
 
-    /// v2's bytes without replay protection. `Some`, possibly empty, if the chain signs them.
+    /// The part without replay protection, which CometBFT v2 adds to an extension. It is signed as
+    /// it is, without the height, round and chain ID. `Some`, possibly empty, if the chain signs
+    /// it.
     pub fn non_rp(&self) -> Option<&Bytes> {
         self.0.non_rp.as_ref()
     }

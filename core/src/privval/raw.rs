@@ -1,8 +1,9 @@
 //! Decides which raw bytes a consensus key may sign.
 //!
-//! Raw bytes have no height, so the watermark does not cover them. If they could encode a vote, a
-//! raw signature could be a double sign. They are therefore signed only with a [`RawAllowed`],
-//! which proves that they are not a vote, a proposal or a vote extension (I3).
+//! *Raw bytes* are application data that a node wants signed with the consensus key. They have no
+//! height, so the watermark does not cover them. If they could encode a vote, a raw signature could
+//! be a double sign. They are therefore signed only with a [`RawAllowed`], which proves that they
+//! are not a vote, a proposal or a vote extension (I3).
 //!
 //! Everything that consensus signs is a length-prefixed protobuf message, so input of that shape is
 //! refused. Input of exactly 32 bytes gets a narrower check, so that hashes can be signed. The

@@ -1,7 +1,7 @@
 //! The verified votes of a key that are not known to be these cosigners' own.
 //!
 //! The highest of them is the fact that cosigners store, share and merge, and that commands
-//! consult. A vote stays *unexplained* until enough cosigners have answered for that very vote, so
+//! consult. A vote stays unexplained until enough cosigners have answered for that very vote, so
 //! an own vote cannot clear a foreign one below it.
 
 use super::{Provenance, Testimony};

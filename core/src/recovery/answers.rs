@@ -8,11 +8,6 @@
 //!
 //! An exhaustive search (`tests/model` in the repository) has determined the conditions. Each has a
 //! test that fails without it. They assume that the peers answer truthfully.
-//!
-//! An *incarnation* is a version of a cosigner's identity. Each recovery starts a higher one, which
-//! *supersedes* every process with a lower one. A reshare creates a new *generation* of key shares,
-//! and *retired* generations no longer sign. In [`KnownSigners`], `members` may have signed with
-//! any generation, and `present` hold the active one.
 
 use std::collections::{BTreeMap, BTreeSet};
 

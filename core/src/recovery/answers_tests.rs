@@ -1,10 +1,8 @@
 //! Tests how the answers to a state recovery are counted.
 //!
-//! Cosigner `ME` may have a rolled-back disk, and asks its peers what was signed. An *incarnation*
-//! is a version of a cosigner's identity: each recovery starts a higher one, which supersedes the
-//! others. In `KnownSigners`, `members` may have signed and `present` hold the active shares. An
-//! empty list with `is_changing` means that the sender's shares are retired. The last argument of
-//! `set_signers` is how many peers must report a replacement or a departure.
+//! Cosigner `ME` may have a rolled-back disk, and asks its peers what was signed. Each answer also
+//! names the members that may have signed (`KnownSigners`). The last argument of `set_signers` is
+//! how many peers must report a replacement or a departure.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,8 +1,7 @@
-//! Chains that this process does not serve. It signs nothing for them, but recovering peers rely on
-//! its reports of who holds shares of their keys, and of what was signed.
+//! Chains that this process does not [serve]. It signs nothing for them, but recovering peers rely
+//! on its reports of who holds shares of their keys, and of what was signed.
 //!
-//! Each reshare creates a new *generation* of key shares. Generations below a record's
-//! `min_generation` are *retired* and no longer sign.
+//! [serve]: crate::recovery::UnservedChains
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,8 +36,11 @@ pub struct UnservedKey {
     pub has_share: bool,
 }
 
-/// The keys and records of the chains that this cosigner does not serve. They can change while the
-/// process is running, because a new member serves a chain only after its next start.
+/// The keys and records of the chains that this cosigner does not serve.
+///
+/// A cosigner *serves* the chains that it signs for. It can also have a key or a watermark of other
+/// chains, such as those that are not in its settings. These can change while the process is
+/// running, because a new member serves a chain only after its next start.
 pub struct UnservedChains {
     records: BTreeMap<(ChainId, KeyId), Record>,
     keys: BTreeMap<(ChainId, KeyId), UnservedKey>,

@@ -1,15 +1,14 @@
 //! The verdict on the disk of a standalone signer (I8). Pure functions.
 //!
 //! A standalone signer has no peers to ask, so it trusts its disk unless something on its machine
-//! contradicts it. Each watermark file counts its writes, and a file is *stale* if it has fewer
-//! than the evidence requires. Boot records vanish at a reboot, so a stale file is also noted on
-//! the disk. It stays stale until `state raise` gives it a count above the note.
+//! contradicts it. Each watermark file counts its writes, and a file is stale if it has fewer than
+//! the evidence requires. [Boot records] vanish at a reboot, so a stale file is also noted on the
+//! disk. It stays stale until `state raise` gives it a count above the note.
 //!
 //! A disk that is restored across a reboot leaves no evidence, except in its own history, so such a
 //! rollback can go undetected.
 //!
-//! A *boot record* is an in-memory copy of the write counts. A *staged* key is inactive until the
-//! previous signer stops, and a *handed-over* key was exported to another signer.
+//! [Boot records]: crate::watermark::BootRecord
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,7 @@
 //! a [`StopRecord`] to its disk, after all other writes. A disk with that record therefore has
 //! everything that the incarnation has signed. It is stale only if a later incarnation has signed.
 //!
-//! The record names half of the peers as its *confirmers*. A later incarnation can prove its disk
+//! The record names half of the peers as its confirmers. A later incarnation can prove its disk
 //! only with the answers of all confirmers, or of more than half of the peers. Either way, some
 //! confirmer records it. So if each confirmer reports the stopped incarnation as the direct
 //! [`Predecessor`] of the one that is asking, no other has signed, and the disk is current.

@@ -1,8 +1,7 @@
 //! Tests the decisions about whether a disk is current.
 //!
-//! The in-memory *boot record* proves a disk current if it is from this boot, has the same *tag*
-//! (the ID of the last start), and matches the files' write counts. Otherwise the cosigner recovers
-//! its state from its peers. It need not wait for them if the operator vouches for the disk.
+//! A cosigner whose boot record does not prove its disk recovers its state from its peers. It need
+//! not wait for them if the operator vouches for the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 

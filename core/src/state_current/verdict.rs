@@ -1,8 +1,9 @@
 //! The verdict on the disk of a home directory. A start and every command that writes act on the
 //! same verdict.
 //!
-//! The main evidence is the *boot record*: an in-memory copy of each file's write count, which
-//! survives a restore of the disk but not a reboot.
+//! The main evidence is the [boot record], which survives a restore of the disk but not a reboot.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -3,10 +3,11 @@
 //! This module validates and hashes the list. The `config` module reads and writes it as
 //! `cluster.toml`.
 //!
-//! An *edition* is a version of the list, numbered by its serial. A *whole key* is not split into
-//! shares. A list gets a *name*, the hash of its original members, when its members or share
-//! holders first change. Only a list with a name may have gaps in its IDs, or members without a
-//! share.
+//! The list is versioned in [editions]. It gets a *name*, the hash of its original members, when
+//! its members or share holders first change. Only a list with a name may have gaps in its IDs, or
+//! members without a share.
+//!
+//! [editions]: crate::types::Edition
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +22,12 @@ use super::{Algorithm, ChainId, MemberId, PublicKey, Threshold, ValueError};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CertificatePin(pub [u8; 32]);
 
-/// A hash of part of the member list. It never covers addresses, so that a member can move.
+/// A hash of part of the member list, by which cosigners check that they agree on that part. It
+/// never covers addresses, so that a member can move.
+///
+/// The *setup* of a key is its [`Cluster::key_hash`]. It covers the key, the threshold, the public
+/// shares and the holders' fingerprints, and so identifies one [generation](ClusterKey::generation)
+/// of shares.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SetupHash(pub [u8; 32]);
 
@@ -45,7 +51,8 @@ pub struct ClusterKey {
     pub public_key: PublicKey,
     /// The threshold, or `None` for a whole key that every member can reach.
     pub threshold: Option<Threshold>,
-    /// The generation of the shares, starting at 1.
+    /// The generation of the shares, starting at 1. Each reshare creates a new generation of shares
+    /// of the same key. Shares of different generations cannot be combined.
     pub generation: u32,
     /// Each member's public share, compressed; empty for a whole key.
     pub verifying_shares: BTreeMap<MemberId, Vec<u8>>,

@@ -1,10 +1,11 @@
-//! Compares editions (versions) of the member list, to tell an outdated cosigner how to catch up.
+//! Compares editions of the member list, to tell an outdated cosigner how to catch up.
 
 use std::collections::BTreeSet;
 
 use super::{Cluster, MemberId, members_and_verb, name_members};
 
-/// The members in one edition of the member list.
+/// The members in one edition of the member list. An *edition* is a version of the list, numbered
+/// by its serial.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Edition {
     /// The edition number.

@@ -27,6 +27,9 @@ pub struct Threshold {
 /// A cosigner keeps its incarnation across a restart if its boot record proves that the disk is
 /// current. Every other start begins a new incarnation. Signing sets name the incarnation, so that
 /// requests to an earlier one are refused. Incarnations are totally ordered, by number first.
+///
+/// A process is *superseded* once its member has begun a higher incarnation. It may be running on a
+/// stale copy of the disk, so peers that have recorded the higher one refuse to sign with it.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
 )]

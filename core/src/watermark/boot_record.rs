@@ -2,7 +2,7 @@
 //! next start whether the disk was rolled back (I8).
 //!
 //! Each write to a watermark file raises its sequence number. Each start with a current disk stores
-//! a *tag*, which identifies that start, on the disk and in the boot record.
+//! its [tag] on the disk and in the boot record.
 //!
 //! The boot record proves that a disk is current if three conditions hold: it was written in this
 //! boot, it has the tag of the last start from this disk, and no file on the disk is older than it
@@ -12,6 +12,8 @@
 //! A reboot erases the boot record, and a VM snapshot with memory rolls it back with the disk.
 //! Without proof, a cosigner in a cluster runs state recovery. A standalone signer has no peers, so
 //! it only checks whether a boot record contradicts its disk.
+//!
+//! [tag]: crate::watermark::Tag
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -39,6 +41,13 @@ use file::BootRecordFile;
 use format::ENTRY_BYTES;
 
 /// The boot record of one state directory, locked, with the content that the previous process left.
+///
+/// A boot record is a file in memory with the sequence number of each watermark file, and the
+/// [`Tag`] of the start that wrote it. It survives a restore of the disk, but not a reboot. It
+/// [proves](Self::proves) a disk if it shows that no write was lost, and
+/// [contradicts](Self::contradicts) a disk if it shows a lost write. It may do neither.
+///
+/// Released names, such as the file's extension and some error variants, call it the *witness*.
 #[derive(Debug)]
 pub struct BootRecord {
     path: PathBuf,

@@ -1,9 +1,7 @@
 //! Tests the watermark file together with its boot record.
 //!
-//! The boot record (*witness* in error names) is an in-memory copy of each file's sequence number,
-//! or write count, which reveals a disk rollback. Its *tag* identifies a process start.
-//! `WatermarkFile::prove` attaches the file's entry (slot) in the boot record, and every later
-//! write updates it. A write returns a *receipt* once it is durable.
+//! `WatermarkFile::prove` attaches the file's entry in the boot record. Every later write must
+//! update that entry before it returns its receipt.
 
 use std::cell::RefCell;
 use std::fs;

@@ -1,11 +1,10 @@
 //! Epochs: the versions of a key's ceiling and handover. Pure functions.
 //!
-//! A *limit* is a ceiling (the highest height that a key may sign) or a handover to another signer.
-//! A limit spreads between cosigners in state recovery, so that a restored disk cannot forget it.
-//! But a cosigner that missed the lifting of a limit must not bring it back. Each change of a limit
-//! therefore gets a new epoch, and a peer's limit is ignored (*superseded*) if a threshold of
-//! cosigners have lifted it in later epochs. A start on a disk that the operator trusts, and that
-//! gets too few answers, ignores any limit that it has itself lifted later.
+//! A [limit] spreads between cosigners in state recovery, so that a restored disk cannot forget it.
+//! But a cosigner that missed the lifting of a limit must not bring it back. Each change of a
+//! ceiling or a handover therefore gets a new epoch. A peer's limit is *superseded*, and ignored,
+//! if a threshold of cosigners have lifted it in later epochs. A start on a disk that the operator
+//! trusts, and that gets too few answers, ignores any limit that it has itself lifted later.
 //!
 //! Commands run on stopped cosigners, which cannot agree on a counter, so epochs come from the wall
 //! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored
@@ -15,14 +14,14 @@
 //! A suspension needs no epoch: heights order it against its lifting ([`Record::resumed_through`]).
 //! One lifting supersedes it, because one operator can resume the key anyway.
 //!
-//! A peer that is *left out* does not sign for the chain, but has not handed the key over either.
-//! `own` is the local cosigner's record.
+//! [limit]: crate::watermark::Record#limits
 
 use super::merge::PeerReport;
 use super::rule::{InactiveReason, Record};
 use crate::types::UnixMillis;
 
-/// The version of a limit: when it was last set or lifted, in milliseconds since 1970.
+/// The version of a ceiling or a handover: when it was last set or lifted, in milliseconds since
+/// 1970. Cosigners compare epochs to tell a new limit from one that they have already lifted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 

@@ -1,10 +1,7 @@
 //! Tests when a peer's limit is superseded, and how epochs are stored.
 //!
-//! A *limit* stops a key from signing. It is a ceiling (the highest height that may be signed) or a
-//! handover to another signer. Its *epoch* is its version: the time at which it was last set or
-//! lifted. In state recovery, a starting cosigner adopts the limits that its peers report, so that
-//! a restored disk cannot forget one. It ignores a *superseded* limit: one that a threshold of
-//! cosigners, including itself, have lifted in a later epoch.
+//! In state recovery, a cosigner adopts the ceilings and handovers that its peers report. It
+//! ignores one that a threshold of cosigners, including itself, have lifted in a later epoch.
 //!
 //! In these tests, `stale` is the record of a cosigner that missed the lifting of a limit, and
 //! `lifted` is the record of one that lifted it.

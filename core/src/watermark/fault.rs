@@ -1,7 +1,6 @@
-//! What can be wrong with a watermark file, and how to fix it.
+//! What can be wrong with a [watermark file], and how to fix it.
 //!
-//! A file has two *slots* that are written in turn, each with a record and a sequence number.
-//! *Witness* is the released name of the boot record, the in-memory file that detects rollbacks.
+//! [watermark file]: crate::watermark::WatermarkFile
 
 use std::io;
 use std::path::{Path, PathBuf};

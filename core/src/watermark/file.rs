@@ -6,11 +6,9 @@
 //! cannot leave such a file (see `slot`).
 //!
 //! The file cannot detect that it was replaced by an older copy between two starts. That is the job
-//! of the boot record and of state recovery (I8).
+//! of the [boot record] and of state recovery (I8).
 //!
-//! Besides the watermark, a record has a *ceiling* (the highest height that may be signed) and may
-//! mark a *handover* of the key to another signer. The *boot record* is an in-memory copy of each
-//! file's sequence number. *State recovery* fetches the watermarks from the peers.
+//! [boot record]: crate::watermark::BootRecord
 
 pub(super) mod repair;
 

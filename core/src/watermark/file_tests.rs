@@ -1,9 +1,7 @@
 //! Tests the watermark file on a fake disk with injected faults, and on a real disk.
 //!
-//! The file has two *slots* that are written in turn: even sequence numbers go to slot 0. A record
-//! is in the first 512-byte sector of its slot. A durable write returns a *receipt*. A *ceiling* is
-//! the highest height that may be signed, and a *floor* is a watermark at the end of a height.
-//! `set_elsewhere` deactivates a key because another signer may be using it.
+//! The file's two slots are written in turn, and even sequence numbers go to slot 0. A record is in
+//! the first 512-byte sector of its slot.
 
 use std::cell::RefCell;
 use std::fs;

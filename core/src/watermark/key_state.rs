@@ -9,6 +9,9 @@ use std::fmt;
 use crate::types::Height;
 
 /// Whether a cosigner may use a key now.
+///
+/// A key is *inactive* while another signer may be using it: when it is staged, left out, handed
+/// over or suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyState {
     /// The previous signer still has the key, and its last signature is not known yet.

@@ -1,17 +1,15 @@
 //! Merges a cosigner's own record with its peers' reports, so that a rolled-back disk regains its
-//! watermark and its limits (I8).
+//! watermark and its [limits] (I8).
 //!
 //! The highest watermark wins. Its content is kept only if all watermarks at that step agree,
 //! because a cosigner may sign only one content per step (I1). A limit is adopted if enough peers
-//! report it. The limits are the ceiling (the highest height that may be signed), a handover to
-//! another signer, and the minimum share generation (key shares from earlier reshares are retired).
+//! report it. The reports can also make the key [inactive].
 //!
 //! The functions are pure, and judge only the reports that they are given. The caller must collect
 //! reports from enough peers, and reject implausible heights ([`Record::allows_rise_to`]).
 //!
-//! `own` is the local record. A peer *serves* a chain if it signs for it. A chain is *left out* on
-//! a cosigner that was started without it, and *staged* while the previous signer still has the
-//! key. In both cases the key is inactive, as after a handover.
+//! [limits]: crate::watermark::Record#limits
+//! [inactive]: crate::watermark::KeyState
 
 use std::cmp::Reverse;
 

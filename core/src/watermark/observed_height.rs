@@ -1,10 +1,9 @@
 //! Limits height jumps by the signatures that a cosigner has observed, including those of its
 //! peers.
 //!
-//! A watermark never goes down, so one request for a huge height would block the key. A request may
-//! therefore be ahead of the last signature only by a jump allowance, which grows
-//! with the time since that signature ([`JumpLimit`]). The double-sign rule measures the jump from
-//! the cosigner's own record. This module also measures it from a higher observed signature.
+//! A request may be ahead of the last signature only by the credit that [`JumpLimit`] allows. The
+//! double-sign rule measures the jump from the cosigner's own record. This module also measures it
+//! from a higher observed signature.
 
 use super::Denial;
 use super::rule::{JumpLimit, Record};

@@ -1,8 +1,7 @@
 //! Tests how a cosigner that can ask its peers opens and repairs damaged files.
 //!
-//! A watermark file has two *slots*, each with a record and a sequence number. It is damaged if a
-//! slot is unreadable or the numbers are not consecutive. `Opened::Whole` is an intact file, and
-//! `begin` opens it for writing.
+//! A watermark file is damaged if one of its two slots is unreadable, or if their sequence numbers
+//! are not consecutive.
 
 use std::fs;
 

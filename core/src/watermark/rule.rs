@@ -6,13 +6,7 @@
 //! releases anything (I3).
 //!
 //! The order of the comparisons and the texts of the denials follow `CheckHRS` in CometBFT's
-//! `privval/file.go`. This project adds the ceiling, which is the highest height that may be
-//! signed, and the height-jump limit. A jump spends *credit*, an allowance of heights that grows
-//! with time, so that one request for a huge height cannot block the key.
-//!
-//! A *foreign vote* is a vote on the chain with this key that the cosigners did not sign. It
-//! suspends the key. An *epoch* is the version of a ceiling or a handover. Each reshare creates a
-//! new *generation* of key shares.
+//! `privval/file.go`. This project adds the ceiling and the height-jump limit ([`JumpLimit`]).
 
 use std::cmp::Ordering;
 
@@ -24,8 +18,11 @@ use crate::types::{ChainId, Height, Hrs, Round, Step, UnixMillis};
 /// initial credit of a watermark that does not come from this cosigner's own signature.
 pub const MAX_CREDIT: u64 = 10_000;
 
-/// How far a height may be ahead of the last signed one. This protects only liveness, so each
-/// cosigner may have its own limit.
+/// How far a height may be ahead of the last signed one.
+///
+/// A watermark never goes down, so one request for a huge height would block the key. A jump
+/// therefore spends *credit*: an allowance of heights that grows with time. This protects only
+/// liveness, so each cosigner may have its own limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JumpLimit {
     /// The maximum credit, in heights. A key has this much credit after its first signature.
@@ -88,7 +85,19 @@ pub enum InactiveReason {
     LeftOut,
 }
 
-/// The record of a cosigner for one chain and key.
+/// The record of a cosigner for one chain and key: its watermark, its credit for height jumps
+/// ([`JumpLimit`]), its [`KeyState`] and its limits.
+///
+/// # Limits
+///
+/// A *limit* restricts signing independently of the watermark. There are three:
+///
+/// - the [ceiling](Self::ceiling);
+/// - a handover to another signer ([`InactiveReason::HandedOver`]);
+/// - the [minimum share generation](Self::min_generation).
+///
+/// Limits spread between cosigners in state recovery, so that a restored disk cannot forget one.
+/// The first two can be lifted again, so they have [`Epochs`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The watermark, or `None` if the key has never signed.
@@ -181,7 +190,7 @@ impl Record {
     }
 
     /// A record that permits nothing at or below `height`, in any round (`state init|raise
-    /// --height`).
+    /// --height`). Its watermark is a *floor*: it is at the end of that height, and has no content.
     #[must_use]
     pub const fn floor(height: Height, now: UnixMillis) -> Self {
         let hrs = Hrs { height, round: Round::MAX, step: Step::Precommit };
@@ -408,7 +417,7 @@ impl Record {
         self
     }
 
-    /// The minimum share generation that may still sign. Earlier generations are retired, because
+    /// The minimum share generation that may still sign. Earlier generations are *retired*, because
     /// the set of share holders may have changed since.
     pub const fn min_generation(&self) -> u32 {
         self.min_generation

@@ -1,9 +1,7 @@
 //! Tests the double-sign rule with truth tables and with random requests.
 //!
-//! A request may be ahead of the watermark only by the record's *credit*: an allowance of heights
-//! that grows with time. At most `JumpLimit::most` can be saved up. A *ceiling* is the highest
-//! height that may be signed. A *floor* is a watermark at the end of a height, with unknown
-//! content.
+//! Besides regressions and conflicts, the rule must deny a request above the ceiling, and a height
+//! jump that exceeds the record's credit.
 
 use std::collections::BTreeMap;
 

@@ -1,17 +1,16 @@
 //! The format of a slot: one of the two copies of the record in a watermark file.
 //!
-//! Besides the watermark, a record has *credit* (the allowance of heights for a jump), a ceiling
-//! on the height, and a handover to another signer. Each of these two limits has an *epoch*, its
-//! version. A key is inactive if it was handed over, or *left out* of the cosigner's settings.
+//! Besides the watermark, a slot stores the record's [credit] and [limits], and why its key is
+//! [inactive].
 //!
 //! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
 //! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
 //!
 //! The [`Epochs`] follow, if there are any. Older releases do not read them, and write zeros there.
-//! Their checksum covers those limits but not the watermark, so they survive the interrupted write
-//! of a vote. If the checksum does not match, the limits have no epochs.
+//! Their checksum covers the ceiling and the handover but not the watermark, so they survive the
+//! interrupted write of a vote. If the checksum does not match, the limits have no epochs.
 //!
-//! Three *notes* follow in the same way: the height at which another signer's vote suspended the
+//! Three notes follow in the same way: the height at which another signer's vote suspended the
 //! key, the time of the last reset, and the height of the last resumption. Without them, a
 //! suspended key reads as left out, and still signs nothing. The rest of the slot is zero.
 //!
@@ -50,6 +49,10 @@
 //!
 //! The checksum of the epochs is the SHA-256 of both epochs, the configured ceiling (0 for none),
 //! and one byte: 0 for active, 1 for left out, 2 for handed over.
+//!
+//! [credit]: crate::watermark::JumpLimit
+//! [limits]: crate::watermark::Record#limits
+//! [inactive]: crate::watermark::KeyState
 
 use sha2::{Digest as _, Sha256};
 

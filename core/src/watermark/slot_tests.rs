@@ -1,8 +1,6 @@
 //! Tests the encoding of one of the two copies (slots) of the record in a watermark file.
 //!
-//! The record and its checksum fill the first 512-byte sector. *Credit* is the allowance of heights
-//! for a jump, and the *ceiling* is the highest height that may be signed. A *floor* is a watermark
-//! at the end of a height, without sign bytes.
+//! The record and its checksum fill the first 512-byte sector.
 
 use sha2::{Digest as _, Sha256};
 

@@ -4,17 +4,13 @@
 //! [`Event`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark file
 //! takes the `Transition`. The function is pure, so the model and the simulation run it, too.
 //!
-//! A *limit* is any restriction that a record holds besides its watermark: the ceiling (the highest
-//! height that may be signed), a handover to another signer, or the minimum share generation. Each
-//! reshare creates a new generation of key shares. A cosigner *serves* a chain if it signs for it.
-//!
-//! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
-//! started without the chain), *handed over*, or *suspended* after a foreign vote (one by this key
-//! that the cosigners did not sign).
+//! Besides the key state, an event can change the record's watermark and its [limits].
 //!
 //! The function judges only the values that it is given. The caller must ensure that its disk was
 //! not rolled back (I8), that enough peers have answered, and that the operator has confirmed a
 //! command.
+//!
+//! [limits]: crate::watermark::Record#limits
 
 mod commands;
 mod epochs;

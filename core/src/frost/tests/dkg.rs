@@ -1,8 +1,6 @@
 //! Tests that DKG and resharing produce working shares, and identify every malicious dealer.
 //!
-//! A *plan* names the dealers, the receivers and the threshold. Each dealer publishes a *dealing*
-//! (commitments and a proof), and sends each receiver a secret *part* of its new share. The
-//! *transcript* holds all verified dealings.
+//! Each dealer publishes a `Dealing`, and sends each receiver a secret part of its new share.
 
 use curve25519_dalek::scalar::Scalar;
 use serde_json::Value;

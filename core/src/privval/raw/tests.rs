@@ -1,8 +1,8 @@
 //! Tests of which raw bytes may be signed.
 //!
 //! Raw bytes bypass the watermark, so anything that could decode as a vote, a proposal or an
-//! extension must be refused. A `non_rp` extension (CometBFT v2, no replay protection) is signed
-//! unchanged, and gets the same check.
+//! extension must be refused. An extension without replay protection is signed unchanged, and gets
+//! the same check.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,4 @@
 //! Tests of parsing and validating a node's requests.
-//!
-//! `non_rp` is CometBFT v2's part of a vote extension without replay protection.
 
 use proptest::prelude::*;
 

@@ -1,7 +1,8 @@
 //! The identity of a boot, and of a start of a cosigner.
 //!
-//! The boot record, an in-memory file that detects disk rollbacks, stores both. It can show that a
-//! disk is current only if both match.
+//! The [boot record] stores both. It can show that a disk is current only if both match.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::{fmt, fs, io};
 

@@ -1,12 +1,10 @@
-//! Compares the content of a boot record with a disk, because a rolled-back disk must not sign
+//! Compares the content of a [boot record] with a disk, because a rolled-back disk must not sign
 //! (I8). Pure functions.
 //!
-//! A boot record is a file in memory. It has each file's sequence number, which every write raises,
-//! and a tag that identifies the start that wrote it.
+//! The comparison can show that the disk has lost no write, that it has lost one, or neither.
+//! `disk` always maps file names to their sequence numbers on disk.
 //!
-//! It *proves* a disk if it shows that the disk has lost no write, and *contradicts* a disk if it
-//! shows a lost write. It may do neither. `disk` always maps file names to their sequence numbers
-//! on disk.
+//! [boot record]: crate::watermark::BootRecord
 
 use std::collections::BTreeMap;
 

@@ -1,9 +1,8 @@
-//! Why a boot record does not prove a disk, and what can be wrong with its file.
+//! Why a [boot record] does not prove a disk, and what can be wrong with its file.
 //!
-//! The boot record is an in-memory file that detects disk rollbacks. It has the sequence number
-//! (write count) of each watermark file, and a *tag*: the ID of the process start that wrote it,
-//! which is also stored on the disk. Public names call it the *witness*, its name in earlier
-//! releases.
+//! The fields named `witness` hold the value in the boot record.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::io;
 use std::path::{Path, PathBuf};

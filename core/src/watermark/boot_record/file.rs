@@ -1,7 +1,7 @@
-//! Keeps a boot record's file open and locked for the life of its process.
+//! Keeps the file of a [boot record] open and locked for the life of its process. The lock keeps a
+//! second copy of the cosigner from running.
 //!
-//! The boot record is an in-memory file that counts the writes to each watermark file, so that the
-//! next start can detect a rollback. Its lock keeps a second copy of the cosigner from running.
+//! [boot record]: crate::watermark::BootRecord
 
 use std::fs::File;
 use std::io;

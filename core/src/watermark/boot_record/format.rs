@@ -20,8 +20,10 @@
 //! | 9..96 | name, then zero |
 //! | 96..128 | SHA-256 of bytes 0..96 |
 //!
-//! The *tag* identifies the process start that wrote the record, and the *owner* is a hash that
-//! identifies the home directory. An entry's sequence number counts the writes to the named file.
+//! The [tag] identifies the start that wrote the record, and the owner is a hash that identifies
+//! the home directory. An entry's sequence number counts the writes to the named file.
+//!
+//! [tag]: crate::watermark::Tag
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,9 +1,10 @@
 //! Opens and locks boot records and lock files, and checks their location: it must be in memory and
 //! private to its owner.
 //!
-//! A boot record counts the writes to each watermark file, to detect a disk rollback. If it were on
-//! a disk, it could be rolled back, too. The `owner` argument is a hash that identifies a home
-//! directory, not a Unix user.
+//! A [boot record] on a disk could be rolled back together with the files that it checks. The
+//! `owner` argument is a hash that identifies a home directory, not a Unix user.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::fs::{DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io::{self, Read as _};

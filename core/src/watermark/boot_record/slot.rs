@@ -1,7 +1,9 @@
-//! The entry of one file in the boot record. The writer of that file owns the entry.
+//! The entry of one file in the [boot record]. The writer of that file owns the entry.
 //!
-//! The boot record is kept in memory. Each entry has the sequence number of a file's last write, so
-//! a lower number on disk at the next start reveals a rollback.
+//! The entry has the sequence number of the file's last write, so a lower number on disk at the
+//! next start reveals a rollback.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::io;
 use std::sync::Arc;

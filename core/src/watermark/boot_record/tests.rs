@@ -1,10 +1,7 @@
 //! Tests the boot record across restarts, reboots, copies and rolled-back disks.
 //!
-//! The boot record (*witness* in public names) is an in-memory file with each file's sequence
-//! number, or write count, and a *tag* that identifies the process start. It *proves* a disk
-//! current if the boot and the tag match and no file is older. It *contradicts* a disk with an
-//! older or missing file. `begin` writes a new record, `note` updates one entry, and `disown`
-//! clears the tag.
+//! It must prove a disk only if the boot and the tag match and no file is older, and must
+//! contradict a disk with an older or missing file.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};

@@ -1,12 +1,13 @@
 //! Opens a watermark file without writing it, and repairs or replaces a damaged one.
 //!
-//! A repair never goes below a slot that can still be read (I2), and keeps that slot's ceiling. It
-//! cannot know what a lost slot held, so the caller must supply a record that covers every
-//! signature.
+//! The file keeps its record in two slots. A repair never goes below a slot that can still be read
+//! (I2), and keeps that slot's ceiling. It cannot know what a lost slot held, so the caller must
+//! supply a record that covers every signature.
 //!
-//! A file has two *slots*, each with a record and the sequence number of its write. The boot record
-//! keeps a copy of that number in memory, and treats a lower number on disk as a rollback. The
-//! *ceiling* is the highest height that may be signed.
+//! Sequence numbers matter too, because the [boot record] treats a lower number on disk as a
+//! rollback.
+//!
+//! [boot record]: crate::watermark::BootRecord
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,9 +1,9 @@
 //! Events that come from this cosigner's own operator.
 //!
-//! Each function takes the current record (`own`) and returns the next one. A key is inactive while
-//! another signer may be using it: it is *staged* until the previous signer's last signature is
-//! known, *handed over* after an export, and *left out* if the cosigner was started without the
-//! chain. The *ceiling* is the highest height that may be signed.
+//! They set the ceiling, raise or reset the watermark, and change the [state of the key]. Each
+//! function takes the current record (`own`) and returns the next one.
+//!
+//! [state of the key]: crate::watermark::KeyState
 
 use super::{FileCondition, Refusal};
 use crate::types::{Height, UnixMillis};

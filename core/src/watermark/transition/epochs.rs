@@ -1,7 +1,7 @@
-//! Assigns an epoch to each change of a limit, regardless of the event that caused it.
+//! Assigns an [epoch] to each change of a ceiling or a handover, regardless of the event that
+//! caused it. Peers need the epoch to distinguish a new limit from one that was lifted.
 //!
-//! A *limit* is a ceiling (the highest height that may be signed) or a handover to another signer.
-//! Its *epoch* is its version, by which peers distinguish a new limit from one that was lifted.
+//! [epoch]: crate::watermark::Epoch
 
 use super::Event;
 use crate::types::UnixMillis;

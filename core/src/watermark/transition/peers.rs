@@ -1,10 +1,12 @@
 //! Merges peers' records into the local one, so that a rolled-back disk regains its watermark (I8).
 //! Only [`activate_from_peers`] activates a key.
 //!
-//! State recovery also covers chains that this cosigner does not serve (sign for), because it may
-//! serve them again. The parent module defines limits and the reasons for being inactive.
+//! State recovery also covers chains that this cosigner does not [serve], because it may serve them
+//! again.
 //!
 //! `own` is the local record, or `None` if none can be read.
+//!
+//! [serve]: crate::recovery::UnservedChains
 
 use super::{Refusal, Reports, suspension};
 use crate::types::UnixMillis;

@@ -1,8 +1,9 @@
 //! Events that add a key or a share to a home directory that may already have its watermark.
 //!
-//! `own` is the existing record, and `initial` is the one that the operator supplies. A key is
-//! inactive if it is *staged* (the previous signer still has it) or *left out* (this cosigner has
-//! run without the chain, so another signer may have used the key).
+//! `own` is the existing record, and `initial` is the one that the operator supplies. Either may be
+//! [inactive], because another signer may have used the key.
+//!
+//! [inactive]: crate::watermark::KeyState
 
 use super::Reports;
 use super::peers::merged;

@@ -1,7 +1,4 @@
-//! Suspends a key because of a foreign vote, and resumes it. A foreign vote is one on the chain
-//! that has this key's signature, but that the cosigners did not sign.
-//!
-//! `own` is this cosigner's current record.
+//! Suspends a key because of a [foreign vote], and resumes it.
 //!
 //! A foreign vote means that another signer has the key, or that the cosigners were rolled back.
 //! Either can cause a double sign, so only an operator can reactivate the key.
@@ -9,6 +6,8 @@
 //! Each record keeps the height up to which suspensions were lifted. State recovery adopts a
 //! suspension above that height, and drops one at or below it. A restored disk therefore neither
 //! loses a suspension nor brings one back.
+//!
+//! [foreign vote]: crate::provenance::ForeignVote
 
 use super::epochs::peer_records;
 use super::{Event, Refusal, Reports};

@@ -1,10 +1,5 @@
 //! Tests the state diagram of docs/internals/design.md, and exhaustively checks on small values
 //! what every event preserves.
-//!
-//! An inactive key is *staged* (the previous signer still has it), *left out* (the cosigner was
-//! started without the chain) or *handed over* (exported). `Activate` activates a key on the
-//! operators' approval, and `Follow` because its peers are active. `Recover` merges the peers'
-//! records in a state recovery. A *floor* is a watermark at the end of a height.
 
 use super::{Event, FileCondition, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};

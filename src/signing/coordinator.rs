@@ -1,17 +1,14 @@
 //! The leader's side: orders requests, opens signing sets, aggregates shares and finishes requests.
 //!
-//! Safety does not depend on the coordinator. Each participant applies the double-sign rule itself,
-//! whatever the coordinator does.
+//! Safety does not depend on the coordinator. Each cosigner's [`Participant`] applies the
+//! double-sign rule itself, whatever the coordinator does.
 //!
-//! A *session* signs one vote or proposal, with any extension. With FROST, it opens *signing sets*
-//! of t cosigners, and *hedges* by opening a further set when one is late. With a split BLS key or
-//! a whole key, it asks all cosigners at once. Each leadership change starts an *epoch*, in which
-//! the coordinator first collects the peers' watermarks. That recovery is unrelated to state
-//! recovery (I8), by which a restarted cosigner verifies that its disk is not rolled back.
+//! A [session] signs one vote or proposal, with any extension. With FROST, it opens a signing set
+//! of t cosigners, and a further set when one is late. With a split BLS key or a whole key, it asks
+//! all cosigners at once. After each leadership change, the coordinator first collects the peers'
+//! watermarks (see [`chain_queue`]).
 //!
-//! A *participant* is the part of each cosigner that keeps its watermark and answers the
-//! coordinator. Each state recovery raises a cosigner's *incarnation* number, which excludes its
-//! older processes. A *settled* signature is complete and verified.
+//! [session]: signing_session::SigningSession
 
 mod approvals;
 mod bls;
@@ -102,7 +99,8 @@ pub(crate) enum Action {
 pub struct Coordinator {
     chain_queues: BTreeMap<ChainId, ChainQueue>,
     member_table: MemberTable,
-    /// Counts leadership changes.
+    /// Counts leadership changes. The period between two of them is an *epoch*. It is unrelated to
+    /// the epochs in a watermark record.
     epoch: u64,
     session_base: u64,
     last_session: u64,

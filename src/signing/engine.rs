@@ -7,8 +7,9 @@
 //! The engine only dispatches. A node's request passes through [`Requests`] to the [`Coordinator`]
 //! of one of the cosigners, and from there to the [`Participant`] of each signer.
 //!
-//! *Raw bytes* are application data that cannot be a vote. A disk is *proven* once it is known not
-//! to be rolled back, and a cosigner signs nothing before that (I8).
+//! A cosigner signs nothing until its disk is [proven] not to be rolled back (I8).
+//!
+//! [proven]: crate::signing::StateCurrent
 
 pub(crate) mod context;
 mod faults;

@@ -1,14 +1,10 @@
 //! State recovery (I8): keeps a cosigner with a rolled-back disk from contradicting its earlier
 //! signatures.
 //!
-//! A cosigner that cannot prove that its disk is current announces a new incarnation, and asks its
-//! peers what it has signed. Once enough peers have answered, it writes their highest watermarks to
-//! disk. It then writes the boot record, and only then signs. A peer answers only after the new
-//! incarnation and the watermarks that it reports are durable.
-//!
-//! An *incarnation* is a number that a cosigner raises in each recovery, so that peers can refuse
-//! to sign with older copies of it. The *boot record* is a file in memory that *proves*, until the
-//! next reboot, that the disk is current.
+//! A cosigner that cannot [prove] that its disk is current announces a new [incarnation], and asks
+//! its peers what it has signed. Once enough peers have answered, it writes their highest
+//! watermarks to disk. It then writes the [boot record], and only then signs. A peer answers only
+//! after the new incarnation and the watermarks that it reports are durable.
 //!
 //! `cosigner_core::recovery` makes the decisions. This module sends the messages, orders the
 //! writes, and answers the recovery requests of peers.
@@ -16,8 +12,9 @@
 //! Recovery relies on truthful answers. It cannot detect a resumed VM snapshot that includes
 //! memory. If the operator vouches for the disk, it continues without the missing answers.
 //!
-//! A cosigner's *standing* is the message with its incarnation, and whether its disk is proven. An
-//! *unserved* chain has a key or a watermark here, but is not in the settings.
+//! [prove]: crate::signing::StateCurrent
+//! [incarnation]: crate::types::Incarnation
+//! [boot record]: crate::watermark::BootRecord
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -468,8 +465,9 @@ impl StateRecovery {
     }
 
     /// Adopts the answers if they suffice. Even if the operator vouches for the disk, this waits
-    /// while another peer may still confirm a limit that too few peers have reported. A *limit* is
-    /// a ceiling, a handover to another signer, or a minimum share generation.
+    /// while another peer may still confirm a [limit] that too few peers have reported.
+    ///
+    /// [limit]: crate::watermark::Record#limits
     fn adopt_if_enough(&mut self, cx: &mut Context) {
         if matches!(&self.phase, Phase::Asking(recovery) if recovery.is_enough(&cx.participant, cx.wall))
         {

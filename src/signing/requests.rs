@@ -3,9 +3,11 @@
 //!
 //! A remote coordinator is not trusted: its signatures are verified before the node gets them (I5).
 //!
-//! A *deputy* is a coordinator that is not the leader. The *local rule* is this cosigner's own
-//! double-sign rule. A disk is *proven* once it is known not to be rolled back. A chain is *given
-//! up on* once it has failed for so long that its node gets errors instead of being asked to retry.
+//! If the leader fails, a [deputy] coordinates instead. A chain that has failed for too long is
+//! [given up on], and its node then gets errors instead of being asked to retry.
+//!
+//! [deputy]: coordinator_health
+//! [given up on]: failure_timer::FailureTimer
 
 mod coordinator_health;
 pub(crate) mod failure_timer;
@@ -94,8 +96,8 @@ struct PendingRequest {
     checking: BTreeSet<MemberId>,
     /// The reason of the first failure. Later failures follow from it, and are less informative.
     failed_with: Option<String>,
-    /// The first coordinator that denied the request although the local rule would allow it. A
-    /// second coordinator is then asked.
+    /// The first coordinator that denied the request although this cosigner's double-sign rule
+    /// would allow it. A second coordinator is then asked.
     denied: Option<(MemberId, Denial)>,
     /// The cosigners that deny the request for a reason that their peers may not have.
     deniers: BTreeSet<MemberId>,
@@ -503,9 +505,10 @@ impl Requests {
         self.conclude(cx, ticket, outcome, trace, peer);
     }
 
-    /// Whether to ask one more coordinator after a denial. A peer's denial needs a second opinion if
-    /// the local rule does not explain it, because a malicious coordinator could otherwise deny every
-    /// precommit. A denial that may be local needs as many as it takes to rule out every signing set.
+    /// Whether to ask one more coordinator after a denial. A peer's denial needs a second opinion
+    /// if this cosigner's own rule does not explain it, because a malicious coordinator could
+    /// otherwise deny every precommit. A denial that may be local needs as many as it takes to rule
+    /// out every signing set.
     fn needs_second_opinion(
         &mut self,
         cx: &Context,

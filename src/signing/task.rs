@@ -12,8 +12,9 @@
 //!   (I3). The task returns such shares in a [`PendingResponse`], which cannot be sent without the
 //!   receipt of that write.
 //!
-//! *Raw bytes* are application data that cannot be a vote. They have no watermark, so their
-//! signature shares can be sent at once.
+//! [Raw bytes] have no watermark, so their signature shares can be sent at once.
+//!
+//! [Raw bytes]: crate::privval::RawAllowed
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,5 @@
 //! Verifies the signatures from whole keys, from BLS aggregation and from the Raft log. A signature
 //! is released only after it has been verified over the request's sign bytes (I5).
-//!
-//! A *whole key* is not split, and signs in a backend such as an HSM. A `Mark` is the position that
-//! a watermark records.
 
 use std::borrow::Cow;
 

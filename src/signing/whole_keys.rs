@@ -1,6 +1,6 @@
-//! Schedules the calls to *whole keys*: keys that are not split, in a file, a PKCS#11 token or AWS
-//! KMS. Each key signs one request at a time, with votes before *raw bytes* (application data that
-//! cannot be a vote). This module also tracks whether this cosigner can access each key.
+//! Schedules the calls to whole keys, which are in a file, a PKCS#11 token or AWS KMS. Each key
+//! signs one request at a time, with votes before raw bytes. This module also tracks whether this
+//! cosigner can access each key.
 //!
 //! It does not decide what may be signed: a call needs an [`Approved`] receipt from a quorum (I7),
 //! or a [`RawAllowed`] one. The backend is not trusted, so its signatures are verified before they

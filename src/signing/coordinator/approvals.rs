@@ -1,11 +1,11 @@
 //! Signs votes with a whole key. The coordinator collects approvals, uses the key once a quorum has
 //! approved, and distributes the signatures.
 //!
-//! A whole key is a key that is not split. A cosigner *approves* a vote by applying its double-sign
-//! rule and writing its watermark. The approvals must come from a majority in one session, and
-//! include the coordinator's own (I7). [`ApprovalSet`] enforces that. Any two majorities overlap,
-//! and an honest cosigner in both refuses the second of two conflicting votes. This module only
-//! decides whom to ask, and when to retry.
+//! A cosigner approves a vote by applying its double-sign rule and writing its watermark. The
+//! approvals must come from a majority in one session, and include the coordinator's own (I7).
+//! [`ApprovalSet`] enforces that. Any two majorities overlap, and an honest cosigner in both
+//! refuses the second of two conflicting votes. This module only decides whom to ask, and when to
+//! retry.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

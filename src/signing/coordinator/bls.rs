@@ -1,8 +1,7 @@
 //! Signs votes with a split BLS key. The coordinator asks all share holders, and aggregates the
 //! first t signature shares off the signing thread.
 //!
-//! A *session* is one attempt to collect those shares. It is *live* while t valid shares can still
-//! arrive. Otherwise a new one replaces it at `hedge_at`.
+//! If t valid shares can no longer arrive, a new attempt replaces the current one at `hedge_at`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

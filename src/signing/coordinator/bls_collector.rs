@@ -10,8 +10,7 @@ use crate::types::MemberId;
 /// The answers of the cosigners that were asked in one session.
 ///
 /// Signature shares from different sessions would form a valid signature, but are never mixed. Each
-/// cosigner has checked only the *incarnations* that its own request named: the numbers that
-/// distinguish a cosigner from older copies of it, whose disks may be rolled back (I8).
+/// cosigner has checked only the incarnations that its own request named (I8).
 pub(crate) struct BlsCollector {
     pub(crate) asked: BTreeSet<MemberId>,
     /// Cosigners that have refused, have disconnected, or have sent an invalid share.

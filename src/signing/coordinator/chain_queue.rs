@@ -1,9 +1,11 @@
 //! One chain at the coordinator: its open and waiting requests, its highest signature, and the
 //! watermarks that peers have reported.
 //!
-//! An *epoch* is the period between two leadership changes. In each epoch, new votes wait until
-//! enough peers have reported their watermarks, so that the coordinator learns what its predecessor
-//! has signed. This file calls that *recovery*. It is unrelated to state recovery after a reboot.
+//! After each leadership change (a new [epoch]), new votes wait until enough peers have reported
+//! their watermarks, so that the coordinator learns what its predecessor has signed. The
+//! coordinator calls that *recovery*. It is unrelated to state recovery after a reboot (I8).
+//!
+//! [epoch]: super::Coordinator::epoch
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
 //! Stores the nonce commitments that cosigners have sent in advance, and detects replays.
 //!
-//! A *commitment* is the public half of a FROST nonce. Each signer uses a nonce only once, because
-//! reuse would reveal its key share. A replayed commitment therefore only makes a signing attempt
-//! fail. *Raw* commitments have not been decoded yet.
+//! A commitment is the public half of a FROST nonce, and a [`RawCommitment`] has not been decoded
+//! yet. Each signer uses a nonce only once, because reuse would reveal its key share. A replayed
+//! commitment therefore only makes a signing attempt fail.
 
 use std::collections::{HashSet, VecDeque};
 

@@ -1,10 +1,11 @@
 //! Which members can be asked for signature shares, how fast each one is, and which of their nonce
 //! commitments are available.
 //!
-//! A member is asked only once its disk is *current*, which means known not to be rolled back. Each
-//! state recovery raises a member's *incarnation* number, and a process with an earlier number is
-//! *superseded* and is not asked, because its watermark may be stale. A member that was recently
-//! late or has misbehaved is *suspect*, and is never relied on alone.
+//! A member is asked only once its disk is known not to be rolled back. A process with a superseded
+//! [incarnation] is not asked, because its watermark may be stale. A member that was recently late
+//! or has misbehaved is never relied on alone.
+//!
+//! [incarnation]: crate::types::Incarnation
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -307,6 +308,8 @@ impl MemberTable {
         }
     }
 
+    /// Whether the member is *suspect*: it was recently late, has misbehaved or is silent. A
+    /// suspect member is never relied on alone.
     pub(crate) fn is_suspect(&self, member: MemberId, now: Instant) -> bool {
         self.entries.get(&member).is_some_and(|entry| entry.is_suspect(now))
     }

@@ -1,8 +1,6 @@
 //! The FROST signing sets of one session, and the signature shares that have arrived for them.
 //!
-//! A *signing set* is a group of t cosigners that are asked to sign together. It runs one
-//! [`FrostInstance`] for each message (*part*), such as a vote and its extension. A set is *live*
-//! until it has failed. Votes and raw bytes collect their signature shares here in the same way.
+//! Votes and raw bytes collect their signature shares here in the same way.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +18,11 @@ pub(crate) struct OpenSets {
     next_instance_id: u32,
 }
 
+/// A signing set: t cosigners that have been asked to sign together. It runs one [`FrostInstance`]
+/// for each [`Part`], such as a vote and its extension.
+///
+/// A set is *live* while it can still complete: until one of its members refuses, fails or
+/// disconnects.
 pub(crate) struct OpenSet {
     pub(crate) members: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,

@@ -1,8 +1,9 @@
 //! How requests end: signed, repeated, denied or expired.
 //!
-//! A *session* collects the signatures for all requests with the same content, and is *settled*
-//! once it has them. A *repeat* returns an earlier signature. A *hedge* asks a further group of t
-//! cosigners (a *signing set*) because the first is late.
+//! A [session] that has all its signatures answers its requests. A request for a vote that is
+//! already signed gets the earlier signature again.
+//!
+//! [session]: super::signing_session::SigningSession
 
 use std::time::Instant;
 

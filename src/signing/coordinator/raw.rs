@@ -1,20 +1,20 @@
-//! Coordinates the signing of *raw bytes*: application data that a node wants signed with the
-//! consensus key, and that is neither a vote nor a proposal.
+//! Coordinates the signing of raw bytes, which a node wants signed with the consensus key although
+//! they are neither a vote nor a proposal.
 //!
 //! No watermark covers raw bytes, so a vote disguised as raw bytes could be a double sign. Every
 //! cosigner that signs therefore builds the bytes itself, and refuses them if they could be a vote,
 //! a proposal or a vote extension. [`RawAllowed`] is the proof of that check, and nothing else is
 //! signed here. The check says nothing about what the bytes mean to the application.
 //!
-//! With FROST, a request opens its own *signing sets*: groups of t cosigners that each spend one
-//! nonce commitment. A set is *live* until one of its members refuses, fails or disconnects. A
-//! split BLS key asks all share holders at once, and a whole key needs no peers.
+//! With FROST, a request opens its own [signing sets], in which each cosigner spends one nonce
+//! commitment. A split BLS key asks all share holders at once, and a whole key needs no peers.
 //!
 //! Votes have priority: commitments are reserved for them, and they are computed first. A vote can
 //! still wait for a call to a whole key that is already running, or for an earlier raw-bytes
 //! request on the same node connection.
 //!
 //! [`RawAllowed`]: crate::privval::RawAllowed
+//! [signing sets]: super::open_sets::OpenSet
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,5 +1,4 @@
-//! Signing sessions for *raw bytes*: application data that is neither a vote nor a proposal. They
-//! need no watermark, no Raft and no leader.
+//! Signing sessions for [raw bytes]. They need no watermark, no Raft and no leader.
 //!
 //! The cosigner that is connected to the node coordinates. Each signer receives the request as the
 //! node sent it, builds the bytes itself, and checks them against its own settings
@@ -7,6 +6,7 @@
 //! coordinator claims. A whole key signs only after the same check.
 //!
 //! [`RawAllowed`]: crate::privval::RawAllowed
+//! [raw bytes]: super::raw
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,17 +1,15 @@
 //! Handles peer failures, unsolicited answers and share-generation mismatches.
 //!
-//! A *denial* means that the request breaks a cosigner's double-sign rule. A *failure* is any other
-//! reason for not signing. A malicious peer can spoil every signing set (group of t signers) that
-//! includes it. Each of its answers can abort at most one signing attempt. Later requests ask other
+//! A cosigner denies a request that breaks its double-sign rule, and reports a [`Failure`] if it
+//! does not sign for any other reason. A malicious peer can spoil every [signing set] that includes
+//! it. Each of its answers can abort at most one signing attempt. Later requests ask other
 //! cosigners first.
 //!
 //! The session records a failure in `failed`. A transient one also puts the peer in `retry_later`;
 //! after any other, it is `excluded` from the session. A peer without the chain or the current
 //! shares is `unable_to_serve`, which also applies to later sessions.
 //!
-//! A signer is *superseded* if its member has since started a later *incarnation*, the number that
-//! each state recovery raises. A *setup* hash identifies a key's configuration, including its
-//! share generation and its holders' fingerprints.
+//! [signing set]: super::open_sets::OpenSet
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

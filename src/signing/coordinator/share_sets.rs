@@ -1,9 +1,11 @@
-//! Opens, sends, ends and replaces signing sets.
+//! Opens, sends, ends and replaces the [signing sets] of a FROST key.
 //!
-//! A *signing set* is a group of t cosigners that are asked for FROST signature shares. It is
-//! *live* until one of its members refuses, fails or disconnects. A *hedge* is a further set that
-//! is opened because a live one is late. A peer is *suspect* if it was recently late or has
-//! misbehaved. Whole keys and split BLS keys use no sets, and are passed on to their own modules.
+//! A set ends when one of its members refuses, fails or disconnects. A further set is opened if one
+//! is late, or if it would rely on a [suspect] peer. Whole keys and split BLS keys use no sets, and
+//! are passed on to their own modules.
+//!
+//! [signing sets]: super::open_sets::OpenSet
+//! [suspect]: super::member_table::MemberTable::is_suspect
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -2,16 +2,16 @@
 //! cannot contribute.
 //!
 //! A session needs up to three signatures, one for each [`Part`]: the vote or proposal, the vote
-//! extension, and CometBFT v2's *non-replay-protected* extension (`non_rp`). The last one is signed
-//! as it is, without the height, round and chain ID.
+//! extension, and CometBFT v2's [extension without replay protection].
 //!
 //! How the signatures are collected depends on the key:
 //!
-//! - A FROST key uses *signing sets* of t cosigners. Each set runs one FROST *instance* per part,
-//!   and is *live* while it can still complete. Opening a further set because one is late is called
-//!   *hedging*.
+//! - A FROST key asks a [signing set] of t cosigners, and a further set if that one is late.
 //! - A split BLS key asks all share holders at once for their signature shares.
 //! - A whole key asks all cosigners at once for their approval, and then signs by itself.
+//!
+//! [extension without replay protection]: crate::privval::Extension::non_rp
+//! [signing set]: super::open_sets::OpenSet
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,7 +59,8 @@ pub(crate) struct SigningRequest {
     pub(crate) deadline: Instant,
 }
 
-/// A signing session for one request, or for several with the same content.
+/// A signing session, which collects the signatures for one request, or for several with the same
+/// content. It is *settled* once it has all of them, and they are verified.
 pub(crate) struct SigningSession {
     pub(crate) id: SessionId,
     pub(crate) key: Arc<ChainKey>,
@@ -92,7 +93,8 @@ pub(crate) struct SigningSession {
     pub(crate) retry_later: BTreeSet<MemberId>,
     /// How often each member was busy, had a transient failure, or lost its link.
     failure_counts: BTreeMap<MemberId, u32>,
-    /// When to open a further signing set, or to replace the approval or BLS session.
+    /// When to *hedge* against late answers: to open a further signing set, or to replace the
+    /// approval or BLS session.
     pub(crate) hedge_at: Option<Instant>,
     /// The exponent of the backoff for `hedge_at`.
     pub(crate) hedges: u32,

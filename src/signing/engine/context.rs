@@ -1,8 +1,5 @@
 //! The state that all parts of the engine share: this cosigner's participant and coordinator, its
 //! links, the time and the pending effects.
-//!
-//! A disk is *proven* once it is known not to be rolled back. Each state recovery raises a
-//! cosigner's *incarnation* number, which *supersedes* older copies of that cosigner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The inputs and effects of an engine.
 //!
-//! The *composition root* is the code that owns the engine, and its sockets, disks and clocks. A
-//! disk is *proven* once it is known not to be rolled back, and a cosigner signs nothing before
-//! that (I8). Each state recovery raises a cosigner's *incarnation* number, so that peers can
-//! refuse older copies of it. *Raw bytes* are application data that cannot be a vote.
+//! The engine has no sockets, disks or clocks. The [composition root] owns them: it passes each
+//! event to the engine as an [`Input`], and carries out each [`Effect`].
+//!
+//! [composition root]: crate::node
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,7 +1,9 @@
 //! Generates nonces ahead of time for every coordinator, and sends it their commitments.
 //!
-//! Each coordinator (`Caller`) has its own *pool* of unused FROST nonces on this cosigner. No
-//! nonces are generated until the disk is *proven*: known not to be rolled back.
+//! Each coordinator (`Caller`) has its own pool of unused FROST nonces on this cosigner. No nonces
+//! are generated until the disk is [proven].
+//!
+//! [proven]: crate::signing::StateCurrent
 
 use std::collections::BTreeMap;
 

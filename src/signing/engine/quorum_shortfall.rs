@@ -1,7 +1,9 @@
 //! Explains a missing quorum to the operator: which cosigners cannot sign, why, and what to do.
 //!
-//! A cosigner is *unproven* while it cannot rule out that its disk was rolled back. It signs
-//! nothing until enough peers have answered with their watermarks.
+//! One cause is an [unproven] disk. That cosigner signs nothing until enough peers have answered
+//! with their watermarks.
+//!
+//! [unproven]: crate::signing::StateCurrent
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

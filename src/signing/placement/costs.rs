@@ -1,7 +1,7 @@
 //! Estimates how long a vote takes in each placement, and chooses the best. These are pure functions
 //! of round-trip times.
 //!
-//! A vote travels from the node to the *holder* of its connection, on to the coordinator, and from
+//! A vote travels from the node to the holder of its connection, on to the coordinator, and from
 //! there to the nearest t − 1 other signers. Its *cost* is the sum of those three round trips. Disks
 //! and CPUs are left out, because they take about as long in every placement.
 

@@ -1,9 +1,8 @@
 //! Tracks how well each peer coordinates this cosigner's requests, and chooses the coordinator.
 //!
 //! A malicious leader cannot cause a double sign, but it could deny every request or stay silent.
-//! Raft would keep it as leader, so requests must be able to avoid it.
-//!
-//! A *deputy* is a cosigner that coordinates in place of the leader.
+//! Raft would keep it as leader, so requests must be able to avoid it. They then go to a *deputy*:
+//! a cosigner that coordinates in place of the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

@@ -1,7 +1,6 @@
 //! Cosigners that do not serve a chain that their peers serve.
 //!
-//! A *deputy* is a cosigner that coordinates a request in place of the leader. `trace.sets` counts
-//! the groups of t cosigners that were asked to sign.
+//! `trace.sets` counts the signing sets that were opened.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
 //! Activation of a staged key.
 //!
-//! A *staged* key is installed, but does not sign yet because its previous signer may still be
-//! running. `Input::Begin` activates it at that signer's last vote, and `Input::Follow` activates
-//! it because peers are signing. A *ceiling* is the highest height that a key may sign.
+//! `Input::Begin` activates the key at its previous signer's last vote, and `Input::Follow`
+//! activates it because peers are signing.
 //!
 //! The tests make a key inactive with `Input::TakeOver`, which adopts the given watermark records.
 

@@ -1,9 +1,7 @@
 //! Threshold BLS: the coordinator asks all cosigners at once, and aggregates the first t valid
 //! shares.
 //!
-//! The result must equal the signature of the *whole key*, from which the shares were dealt. An
-//! *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes* its
-//! older processes.
+//! The result must equal the signature of the whole key, from which the shares were dealt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,8 @@
 //! Malicious cosigners. Each kind of misbehaviour is detected and attributed only to its author,
 //! and the other cosigners still sign.
 //!
-//! Cosigner 1 is the leader. It asks a *signing set* of t cosigners for shares, and opens another
-//! set if that one fails. With a *whole* (unsplit) key, it asks for approvals instead. A *deputy*
-//! is a cosigner that coordinates a request in place of the leader. Votes are written as
+//! Cosigner 1 is the leader. It asks a set of t cosigners for shares, and opens another set if that
+//! one fails. With a whole key, it asks for approvals instead. Votes are written as
 //! `prevote(height, block, seconds)`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,10 @@
 //! Liveness with a malicious cosigner. It cannot stop the others through its answers, as the
 //! leader, or by inventing a height.
 //!
-//! Cosigner 1 starts as the leader. A *deputy* is a cosigner that coordinates a request in place of
-//! the leader. The *credit* is the allowance for skipping heights, which jumps use up and time
-//! refills. A cosigner is *unproven* until it knows that its disk is not rolled back.
-//!
 //! Watermarks do not go down, so an invented height would block signing until the chain reached it.
-//! The credit limits that outage.
+//! The credit for height jumps (`JumpLimit`) limits that outage.
+//!
+//! Cosigner 1 starts as the leader.
 
 use std::time::Duration;
 

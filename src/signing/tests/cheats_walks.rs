@@ -1,12 +1,10 @@
 //! Random walks with one malicious cosigner, which sends replayed, mutated and invented messages to
 //! any peer at any time.
 //!
-//! No engine may panic, and no honest cosigner may agree to two contents, lower its watermark or be
-//! blamed for cheating. Once the malicious cosigner is gone, the others must sign.
-//!
-//! A *walk* is a seeded sequence of random events in a 3-of-4 cluster. Two *contents* are two
-//! different votes or proposals at one height, round and step. The *credit* is the allowance for
-//! skipping heights, which jumps use up and time refills.
+//! Each walk is a seeded sequence of random events in a 3-of-4 cluster. No engine may panic, and no
+//! honest cosigner may agree to two different votes or proposals at one height, round and step,
+//! lower its watermark or be blamed for cheating. Once the malicious cosigner is gone, the others
+//! must sign.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,9 +1,6 @@
 //! Pausing, resuming and handing over the key of a running cosigner.
 //!
-//! A pause sets a *ceiling*: the highest height that the key may sign. A *handed-over* key is
-//! inactive because another signer has taken over. A key is *suspended* after a *foreign vote*: one
-//! with its signature that this cluster did not sign. The *setup* is a hash that identifies how the
-//! key is shared. It is *settled* unless the share holders are changing.
+//! A pause sets the key's ceiling, and a handover deactivates the key.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! Deputies: a request bypasses a late leader, and goes to the previous leader during an election.
+//! Deputies, which coordinate in place of the leader: a request bypasses a late leader, and goes to
+//! the previous leader during an election.
 //!
-//! A *deputy* is a cosigner that coordinates a request in place of the leader. Cosigner 1 starts as
-//! the leader. Votes are written as `prevote(height, block, seconds)`.
+//! Cosigner 1 starts as the leader. Votes are written as `prevote(height, block, seconds)`.
 
 use std::time::Duration;
 

@@ -1,9 +1,7 @@
 //! Non-replay-protected vote extensions, and extensions of a megabyte.
 //!
-//! In this file, "raw bytes" are the non-replay-protected part of an extension.
-//!
-//! That part (`non_rp`, CometBFT v2) is signed without the height, round and chain ID, so it must
-//! never be a valid vote. A *signing set* is a group of t cosigners that are asked for shares.
+//! In this file, "raw bytes" are the non-replay-protected part of an extension (`non_rp`). That
+//! part is signed without the height, round and chain ID, so it must never be a valid vote.
 
 use std::time::Duration;
 

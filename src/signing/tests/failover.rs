@@ -1,12 +1,8 @@
 //! Failover: cosigners that crash, hang or are slow, and changes of leader.
 //!
-//! Cosigner 1 starts as the leader. It asks a *set* of t cosigners for shares, and prefers peers
-//! that are not *suspect* (recently late or misbehaving). The verdict `NotNow` asks the node to
-//! retry, and `GivenUp` gives it an error.
-//!
-//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
-//! its older processes. A `Standing` message announces it, and whether the disk is *current* (known
-//! not to be rolled back).
+//! Cosigner 1 starts as the leader. It asks t cosigners for shares, and avoids peers that were
+//! recently late or have misbehaved. The verdict `NotNow` asks the node to retry, and `GivenUp`
+//! gives it an error.
 
 use std::time::Duration;
 

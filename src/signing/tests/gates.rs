@@ -1,9 +1,7 @@
 //! The checks that must pass before a share or signature is released (I3, I4, I5, I8).
 //!
-//! The watermark must be durable, the nonce unused, the signature verified, and no signer
-//! superseded. An *incarnation* is a number that a cosigner raises in each state recovery, which
-//! *supersedes* its older processes. A *ceiling* is the highest height that a cosigner may sign.
-//! Votes are written as `prevote(height, block, seconds)`.
+//! The watermark must be durable, the nonce unused, the signature verified, and no signer's
+//! incarnation superseded. Votes are written as `prevote(height, block, seconds)`.
 //!
 //! Without these checks, a crash could erase the record of a vote, a reused nonce could reveal a
 //! key share, a node could get an invalid signature, or a process with a stale watermark could

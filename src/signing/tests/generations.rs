@@ -1,8 +1,8 @@
 //! Resharing: cosigners that hold several generations of shares of one key.
 //!
-//! Each reshare deals a new *generation* of shares of the same public key, identified by its
-//! *setup* hash. The *holders* are the cosigners that have shares. `Input::TakeOver` adopts
-//! watermarks from peers, and retires the generations below `min_generation`.
+//! All generations have the same public key, and requests tell them apart by their `SetupHash`.
+//! `Input::TakeOver` adopts watermarks from peers, and retires the generations below
+//! `min_generation`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

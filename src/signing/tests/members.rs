@@ -1,7 +1,4 @@
 //! Membership changes while the cluster is signing.
-//!
-//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
-//! its older processes.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,8 @@
 //! The lifecycle of a simulated cosigner process: its disk, and how it starts, crashes and is
 //! cloned.
 //!
-//! A *seat* is the address of a process: its member ID, or another ID for a clone. A cosigner signs
-//! only once its disk is *current*: known not to be rolled back. After a reboot, it proves the disk
-//! by announcing a higher *incarnation* (a number and a random ID) and adopting its peers'
-//! watermarks. The *boot record* keeps the proof until the next reboot.
+//! Each process has a seat in the `Cluster`: its member ID, or another ID for a clone. A process
+//! that starts with a boot record signs at once. After a reboot, it first runs state recovery.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;

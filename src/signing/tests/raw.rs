@@ -1,7 +1,6 @@
 //! Raw bytes with a split key. Each cosigner checks the bytes itself, and votes take priority.
 //!
-//! *Raw bytes* are application data that is neither a vote nor a proposal, so no watermark covers
-//! them. A vote that was signed as raw bytes could therefore be a double sign.
+//! No watermark covers raw bytes, so a vote that was signed as raw bytes could be a double sign.
 
 use std::time::Duration;
 

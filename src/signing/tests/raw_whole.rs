@@ -1,8 +1,7 @@
 //! Raw bytes with a whole key. Each cosigner uses its own access to the key, and votes take
 //! priority.
 //!
-//! *Raw bytes* are application data that is neither a vote nor a proposal, so no watermark covers
-//! them. A *whole key* is not split into shares, and handles one call at a time.
+//! Raw bytes cannot be a vote, so they need no approvals. The key handles one call at a time.
 
 use std::time::Duration;
 

@@ -1,13 +1,11 @@
 //! State recovery (I8): when a cosigner's disk counts as current, and what happens to a superseded
 //! process.
 //!
-//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
-//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
-//! its peers' watermarks. Processes with a lower incarnation are then *superseded*. The *boot
-//! record* keeps the proof until the next reboot.
+//! After a reboot, a cosigner signs only once it has announced a higher incarnation and adopted its
+//! peers' watermarks. That supersedes its earlier processes. The boot record keeps the proof until
+//! the next reboot.
 //!
-//! `start_with_recovery(seat, member, disk)` starts a process at a *seat* (its address; a clone has
-//! its own). `reboot` does so on the same disk, and `join` connects a process to the given peers.
+//! `process.rs` has the helpers that start, reboot and clone a process.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,9 +1,8 @@
 //! State recovery (I8): what a peer answers and when, and what the recovering cosigner adopts.
 //!
-//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
-//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
-//! its peers' watermarks. An *unconfigured* chain has a watermark on disk, but is not in the
-//! settings. A *ceiling* is the highest height that a key may sign.
+//! A recovering cosigner announces a higher incarnation, and adopts the watermarks and limits in
+//! its peers' answers. The answers also cover chains that have a watermark on disk, but are not in
+//! the settings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,10 @@
 //! State recovery (I8) at the recovering cosigner: which answers count, how damaged files are
 //! repaired, and what the cosigner refuses until its disk is current.
 //!
-//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
-//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
-//! its peers' watermarks. Until then, it answers signing requests with `Fenced`. In most tests, b
-//! is recovering, and x and y are its peers.
+//! Until it has adopted its peers' watermarks, the cosigner answers signing requests with `Fenced`.
+//! In most tests, b is recovering, and x and y are its peers.
 //!
-//! `start_with_recovery(seat, member, disk)` starts a process at a *seat* (its address; a clone has
-//! its own). `reboot` does so on the same disk, and `join` connects a process to the given peers.
+//! `process.rs` has the helpers that start, reboot and clone a process.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

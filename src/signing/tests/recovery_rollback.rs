@@ -4,13 +4,8 @@
 //! B is the cosigner whose disk is rolled back or cloned, and x and y are its peers. Each scenario
 //! checks that the second, conflicting signature is not produced.
 //!
-//! A cosigner signs only once its disk is *current*: known not to be rolled back. After a reboot,
-//! it checks the disk by announcing a higher *incarnation* (a number and a random ID) and adopting
-//! its peers' watermarks. Processes with a lower incarnation are then *superseded*.
-//! `start_without_recovery` treats a disk as current, even if it is stale.
-//!
-//! `start_with_recovery(seat, member, disk)` starts a process at a *seat* (its address; a clone has
-//! its own). `reboot` does so on the same disk, and `join` connects a process to the given peers.
+//! `process.rs` has the helpers that start, reboot and clone a process. `start_without_recovery`
+//! treats a disk as current, even if it is stale.
 
 use std::time::Duration;
 

@@ -1,12 +1,8 @@
 //! State recovery (I8) in random walks. No height, round and step may ever get two signed contents.
 //!
-//! Messages are delayed, duplicated, lost and reordered, and disks are slow. Processes crash at any
-//! point, and return with a boot record or through state recovery. One cosigner is rolled back and
-//! cloned any number of times.
-//!
-//! A *walk* is a seeded sequence of such events. A *boot record* shows that the disk is current.
-//! Without one, a process first recovers the watermarks from its peers. A *seat* is the address of
-//! a process, so a clone has its own.
+//! Each walk is a seeded sequence of events. Messages are delayed, duplicated, lost and reordered,
+//! and disks are slow. Processes crash at any point, and return with a boot record or through state
+//! recovery. One cosigner is rolled back and cloned any number of times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

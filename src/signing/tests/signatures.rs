@@ -1,7 +1,7 @@
-//! The replies that a node gets: signatures, repeats and denials.
+//! The replies that a node gets: new signatures, earlier signatures for a repeated vote, and
+//! denials.
 //!
-//! A *repeat* returns an earlier signature for the same vote. Votes are written as `prevote(height,
-//! block, seconds)`. Block 0 is nil.
+//! Votes are written as `prevote(height, block, seconds)`. Block 0 is nil.
 
 use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::privval::{extension_sign_bytes, sign_bytes};

@@ -1,7 +1,6 @@
 //! Slow cosigners and disks: which peers the leader waits for, and when it steps down.
 //!
-//! The leader asks a *set* of t cosigners for shares. A peer that was recently late is *suspect*,
-//! and is never relied on alone.
+//! The leader asks t cosigners for shares, and never relies only on a peer that was recently late.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};

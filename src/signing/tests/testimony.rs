@@ -1,9 +1,8 @@
 //! What a cosigner says about a vote on the chain, and when it acts on a foreign one.
 //!
-//! A *foreign* vote has a valid signature of the validator's key, but this cluster did not sign it.
-//! Finding one suspends the key. A cosigner's *testimony* about a vote is `Agreed` if it remembers
-//! agreeing to it, `Denied` if it knows that it did not, `Covered` if its watermark leaves both
-//! possible, and `Unknown` while its disk may be rolled back.
+//! A vote with the validator's signature that this cluster did not sign suspends the key. A
+//! cosigner may therefore deny a vote only if it knows that it did not agree to it. `Testimony`
+//! describes the possible answers.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,9 @@
 //! Whole keys: cosigners give approvals instead of shares, and the key is used only with a complete
 //! set of approvals (I7).
 //!
-//! A *whole key* is not split. A cosigner *approves* a vote by writing it to its watermark. The
-//! coordinator needs approvals from a majority in one session, including its own. Any two
-//! majorities overlap, so conflicting votes cannot both be approved. A cosigner is *unproven* until
-//! it knows that its disk is not rolled back. An *incarnation* is a number that a cosigner raises
-//! in each state recovery, which *supersedes* its older processes.
+//! A cosigner approves a vote by writing it to its watermark. The coordinator needs approvals from
+//! a majority in one session, including its own. Any two majorities overlap, so conflicting votes
+//! cannot both be approved.
 
 use std::time::Duration;
 

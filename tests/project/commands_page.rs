@@ -1,34 +1,15 @@
 //! docs/reference/commands.md lists every command with the first line of its `--help`.
-//!
-//! `COSIGNER_TEST_WRITE_PAGES=1 cargo test --test project commands_page` regenerates it.
 
 use std::fmt::Write as _;
-use std::fs;
 
 use clap::Command;
 use cosigner::cli::GROUPS;
 
-use crate::code::root;
-
-const PAGE: &str = "docs/reference/commands.md";
-
-/// If this variable is set, the page is written instead of compared.
-const WRITE_PAGES_ENV: &str = "COSIGNER_TEST_WRITE_PAGES";
+use crate::pages::{WRITE_PAGES_ENV, assert_page_is_current};
 
 #[test]
 fn commands_page_matches_the_help_output() {
-    let path = root().join(PAGE);
-    let page = page(&cosigner::cli::program());
-    if std::env::var_os(WRITE_PAGES_ENV).is_some() {
-        fs::write(&path, &page).unwrap();
-    }
-
-    let found = fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        found == page,
-        "{PAGE} does not match --help; paste the text below, or regenerate it:\n\
-         {WRITE_PAGES_ENV}=1 cargo test --test project commands_page\n\n{page}"
-    );
+    assert_page_is_current("docs/reference/commands.md", &page(&cosigner::cli::program()));
 }
 
 fn page(program: &Command) -> String {

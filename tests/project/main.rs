@@ -15,5 +15,6 @@ mod links;
 mod model_conditions;
 mod monitoring_files;
 mod offered;
+mod pages;
 mod security_page;
 mod settings_page;

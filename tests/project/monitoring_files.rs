@@ -1,29 +1,39 @@
-//! Checks `deploy/monitoring` against the exported metrics and the page about alerts.
-//! `tests/processes/ops/monitoring.rs` tests both files with a real Prometheus.
+//! Generates the table of metrics, and checks `deploy/monitoring` against the exported metrics and
+//! the page about alerts. `tests/processes/ops/monitoring.rs` uses a real Prometheus.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fmt::Write as _;
 
-use cosigner::ops::descriptions;
+use cosigner::ops::{Metric, descriptions};
 use serde_json::Value;
 
-use crate::code::root;
+use crate::pages::{assert_sections_are_current, read};
 
 const ALERTS: &str = "deploy/monitoring/alerts.yml";
 const PAGE: &str = "docs/alerts.md";
+const METRICS_PAGE: &str = "docs/reference/metrics.md";
 
-fn text(path: &str) -> String {
-    fs::read_to_string(root().join(path)).unwrap()
+#[test]
+fn metrics_page_lists_the_exported_metrics() {
+    let mut table = String::from("| metric | type | labels | what it says |\n|---|---|---|---|\n");
+    for &Metric { name, kind, labels, help, .. } in descriptions() {
+        let kind = kind.as_str();
+        let total = if kind == "counter" { "_total" } else { "" };
+        let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
+        let labels = if labels.is_empty() { "–".to_owned() } else { labels.join(", ") };
+        writeln!(table, "| `{name}{total}` | {kind} | {labels} | {help} |").unwrap();
+    }
+    assert_sections_are_current(METRICS_PAGE, &[("src/ops/metrics/table.rs", table)]);
 }
 
 #[test]
-fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
+fn dashboard_alerts_and_examples_name_only_exported_metrics() {
     let metric_names: BTreeSet<&str> =
         descriptions().map(|metric| metric.name.trim_start_matches("cosigner_")).collect();
     let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
 
-    for path in [ALERTS, "deploy/monitoring/dashboard.json"] {
-        let text = text(path);
+    for path in [ALERTS, "deploy/monitoring/dashboard.json", METRICS_PAGE] {
+        let text = read(path);
         let words = text.split(|c| !is_name(c)).filter_map(|word| word.strip_prefix("cosigner_"));
         for name in words {
             let base = ["_total", "_bucket"].iter().find_map(|end| name.strip_suffix(end));
@@ -38,7 +48,7 @@ fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
 /// The dashboard's panels fit the grid, have unique IDs and do not overlap.
 #[test]
 fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
-    let dashboard: Value = serde_json::from_str(&text("deploy/monitoring/dashboard.json")).unwrap();
+    let dashboard: Value = serde_json::from_str(&read("deploy/monitoring/dashboard.json")).unwrap();
     let mut occupied_cells = BTreeSet::new();
     let mut ids = BTreeSet::new();
     for panel in dashboard["panels"].as_array().unwrap() {
@@ -54,7 +64,7 @@ fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
 
 /// The name, command and runbook link of each alert rule.
 fn alerts() -> Vec<[String; 3]> {
-    let text = text(ALERTS);
+    let text = read(ALERTS);
     let rules = text.split("- alert: ").skip(1);
     let parse_rule = |rule: &str| {
         let value = |key: &str| {
@@ -69,7 +79,7 @@ fn alerts() -> Vec<[String; 3]> {
 /// A section without a command of its own uses the last command of the introduction.
 #[test]
 fn each_alert_has_a_section_that_begins_with_its_command() {
-    let page = text(PAGE);
+    let page = read(PAGE);
     let (introduction, _) = page.split_once("\n### ").unwrap();
     let common = introduction.rsplit_once("```sh\n").and_then(|(_, block)| block.lines().next());
     let sections: Vec<&str> = page.split("\n### ").skip(1).collect();

@@ -1,5 +1,5 @@
-//! `/metrics` and `/status` of real processes: the text parses, the counters match the requests,
-//! and docs/reference/metrics.md lists the exported metrics.
+//! `/metrics` and `/status` of real processes: the text parses, and the counters match the
+//! requests.
 
 #![allow(
     clippy::unwrap_used,
@@ -9,8 +9,7 @@
     clippy::string_slice
 )]
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
+use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,7 +18,7 @@ use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
-use cosigner::ops::{Metric, descriptions};
+use cosigner::ops::descriptions;
 use serde_json::Value;
 
 /// Counters are updated before the reply, but connections to nodes and peers may take a moment.
@@ -139,41 +138,6 @@ fn scrape(cluster: &Cluster, id: usize) -> Scrape {
 fn assert_signs(mock_node: &mut MockNode, ask: &NodeRequest) {
     let ending = mock_node.ask(ask, TIMEOUT);
     assert!(matches!(ending, SignOutcome::Signed(_)), "{ending:?}");
-}
-
-/// The table of metrics that docs/reference/metrics.md must contain.
-fn metrics_table() -> String {
-    let mut table = String::from("| metric | type | labels | what it says |\n|---|---|---|---|\n");
-    for &Metric { name, kind, labels, help, .. } in descriptions() {
-        let kind = kind.as_str();
-        let total = if kind == "counter" { "_total" } else { "" };
-        let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
-        let labels = if labels.is_empty() { "–".to_owned() } else { labels.join(", ") };
-        writeln!(table, "| `{name}{total}` | {kind} | {labels} | {help} |").unwrap();
-    }
-    table
-}
-
-#[test]
-fn metrics_reference_matches_the_exported_metrics() {
-    let page = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
-    let table = metrics_table();
-    assert!(
-        page.contains(&table),
-        "docs/reference/metrics.md does not have this table; paste it:\n\n{table}"
-    );
-
-    // The example expressions must also use only existing metrics.
-    let known: BTreeSet<String> = descriptions()
-        .flat_map(|metric| {
-            let name = metric.name;
-            ["", "_total", "_bucket"].map(|suffix| format!("{name}{suffix}"))
-        })
-        .collect();
-    let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
-    for word in page.split(|c| !is_name(c)).filter(|word| word.starts_with("cosigner_")) {
-        assert!(known.contains(word), "there is no metric {word}");
-    }
 }
 
 /// The counters of a standalone signer match the requests of its node.

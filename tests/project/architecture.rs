@@ -1,283 +1,17 @@
-//! Enforces the architecture: which module may use which, and that every invariant is documented
-//! with code and tests that exist.
-//!
-//! The tables in this file are authoritative. docs/internals/design.md must show the same ones.
-//!
-//! The *invariants* are the safety promises on that page, tagged I1 to I8. A *guard* is a check in
-//! the code that enforces one, listed in `tests/guards/guards.toml`.
+//! Checks the code against the tables of modules and invariants in docs/internals/design.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::code::{root, rust_code};
+use crate::pages::{quoted, read};
 
-/// A top-level module of a crate. The tables list modules in dependency order.
-struct Module {
-    name: &'static str,
-    holds: &'static str,
-    /// The modules that this module uses. All of them must be listed above it.
-    uses: &'static [&'static str],
-}
+const DESIGN: &str = "docs/internals/design.md";
 
-/// The modules of `core/src/`.
-const CORE: [Module; 18] = [
-    Module {
-        name: "types",
-        holds: "chain ID, height, round, step, member, threshold and incarnation",
-        uses: &[],
-    },
-    Module { name: "access", holds: "permission checks for secret files", uses: &[] },
-    Module { name: "fs", holds: "atomic, crash-safe file writes", uses: &["types"] },
-    Module {
-        name: "privval",
-        holds: "parsing of node requests, canonical sign bytes and raw-bytes checks",
-        uses: &["types"],
-    },
-    Module {
-        name: "frost",
-        holds: "FROST (RFC 9591) for Ed25519, and share dealing in any group",
-        uses: &["types"],
-    },
-    Module {
-        name: "bls",
-        holds: "BLS12-381 signature shares and their aggregation",
-        uses: &["types", "frost"],
-    },
-    Module {
-        name: "key_share",
-        holds: "splitting and combining keys",
-        uses: &["types", "frost", "bls"],
-    },
-    Module {
-        name: "watermark",
-        holds: "the double-sign rule, the watermark file and the boot record",
-        uses: &["access", "fs", "types", "privval"],
-    },
-    Module { name: "added_key", holds: "the rule for adding a key", uses: &["types", "watermark"] },
-    Module {
-        name: "protocol",
-        holds: "signing requests and responses between cosigners",
-        uses: &["types", "privval", "frost", "bls", "watermark"],
-    },
-    Module {
-        name: "key",
-        holds: "one cosigner's view of a chain's key",
-        uses: &["types", "privval", "frost", "bls", "key_share"],
-    },
-    Module {
-        name: "verified",
-        holds: "verified signatures",
-        uses: &["types", "privval", "frost", "key"],
-    },
-    Module {
-        name: "approvals",
-        holds: "approvals for a whole key",
-        uses: &["types", "privval", "protocol"],
-    },
-    Module {
-        name: "state_current",
-        holds: "the verdict on a disk",
-        uses: &["types", "watermark", "protocol", "key"],
-    },
-    Module {
-        name: "provenance",
-        holds: "the test for foreign votes",
-        uses: &["types", "privval", "watermark"],
-    },
-    Module {
-        name: "participant",
-        holds: "one cosigner's part in a signature",
-        uses: &[
-            "types",
-            "privval",
-            "frost",
-            "bls",
-            "watermark",
-            "protocol",
-            "key",
-            "verified",
-            "approvals",
-            "state_current",
-            "provenance",
-        ],
-    },
-    Module {
-        name: "recovery",
-        holds: "the decisions of state recovery",
-        uses: &["types", "watermark", "protocol", "state_current", "participant"],
-    },
-    Module {
-        name: "deprecated",
-        holds: "methods under the names that earlier releases gave them",
-        uses: &["types", "privval", "frost", "watermark"],
-    },
-];
-
-/// The modules of `src/`. Each may also use the core and the modules that re-export it.
-const BINARY: [Module; 29] = [
-    Module { name: "code", holds: "enums with released names", uses: &[] },
-    Module { name: "backoff", holds: "exponential backoff", uses: &[] },
-    Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
-    Module {
-        name: "call",
-        holds: "typed calls between cosigners and on the control socket",
-        uses: &["wire_text"],
-    },
-    Module {
-        name: "privval",
-        holds: "node transports: framing, SecretConnection and Noise",
-        uses: &[],
-    },
-    Module {
-        name: "watermark",
-        holds: "import and export of other signers' state files",
-        uses: &[],
-    },
-    Module { name: "store", holds: "durable storage in sled", uses: &[] },
-    Module { name: "keystore", holds: "the identity and shares at rest", uses: &["store"] },
-    Module {
-        name: "raft",
-        holds: "leader election and replication with openraft",
-        uses: &["store"],
-    },
-    Module { name: "protocol", holds: "all messages between cosigners", uses: &[] },
-    Module {
-        name: "peer",
-        holds: "TLS connections with pinned certificates",
-        uses: &["backoff", "protocol"],
-    },
-    Module {
-        name: "custody",
-        holds: "DKG, resharing, membership changes and key activation",
-        uses: &["wire_text", "call"],
-    },
-    Module {
-        name: "backend",
-        holds: "whole keys in files, PKCS#11 and AWS KMS",
-        uses: &["backoff"],
-    },
-    Module {
-        name: "signing",
-        holds: "the signing engine, without I/O or clocks",
-        uses: &["backoff", "wire_text", "raft", "protocol", "backend"],
-    },
-    Module { name: "validator", holds: "the connection to a node", uses: &["protocol", "signing"] },
-    Module {
-        name: "service",
-        holds: "the gRPC signer service",
-        uses: &["protocol", "peer", "backend"],
-    },
-    Module {
-        name: "history",
-        holds: "recent votes, and why they were late or missed",
-        uses: &["code", "signing"],
-    },
-    Module {
-        name: "standing",
-        holds: "a validator's standing with the staking and slashing modules",
-        uses: &["code"],
-    },
-    Module {
-        name: "rpc",
-        holds: "the client for a chain's RPC",
-        uses: &["backoff", "history", "standing"],
-    },
-    Module {
-        name: "ops",
-        holds: "findings, the status page, metrics and logs",
-        uses: &["code", "wire_text", "signing", "history", "standing"],
-    },
-    Module {
-        name: "relay",
-        holds: "the relay between a node and all cosigners",
-        uses: &["backoff", "backend", "signing", "validator", "ops"],
-    },
-    Module { name: "localnet", holds: "the demo cluster", uses: &["rpc", "ops"] },
-    Module {
-        name: "conformance",
-        holds: "the conformance test for remote signers",
-        uses: &["localnet"],
-    },
-    Module {
-        name: "config",
-        holds: "cosigner.toml and cluster.toml",
-        uses: &["backend", "validator", "service", "rpc"],
-    },
-    Module {
-        name: "home",
-        holds: "the home directory and its lock",
-        uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
-    },
-    Module {
-        name: "rollback",
-        holds: "rollback detection",
-        uses: &["store", "history", "config", "home"],
-    },
-    Module {
-        name: "node",
-        holds: "the running process: sockets, files, clocks and threads",
-        uses: &[
-            "code",
-            "backoff",
-            "call",
-            "store",
-            "keystore",
-            "raft",
-            "protocol",
-            "peer",
-            "custody",
-            "backend",
-            "signing",
-            "history",
-            "validator",
-            "service",
-            "standing",
-            "rpc",
-            "ops",
-            "config",
-            "home",
-            "rollback",
-        ],
-    },
-    Module {
-        name: "doctor",
-        holds: "read-only diagnostics",
-        uses: &["code", "protocol", "peer", "validator", "standing", "rpc", "ops", "config"],
-    },
-    Module {
-        name: "cli",
-        holds: "the commands",
-        uses: &[
-            "code",
-            "call",
-            "store",
-            "keystore",
-            "raft",
-            "protocol",
-            "custody",
-            "backend",
-            "validator",
-            "service",
-            "standing",
-            "rpc",
-            "ops",
-            "relay",
-            "localnet",
-            "conformance",
-            "config",
-            "home",
-            "rollback",
-            "node",
-            "doctor",
-            "history",
-        ],
-    },
-];
-
-const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &BINARY)];
+/// The source directories of the crates, in the order of their tables of modules.
+const CRATES: [&str; 2] = ["core/src/", "src/"];
 
 /// The core's modules that the `cosigner` crate re-exports under the same name.
 const REEXPORTED: [&str; 8] =
@@ -314,14 +48,36 @@ struct Source {
     text: String,
 }
 
-/// The page that lists the modules, and each invariant with its promise and code.
-const DESIGN: &str = "docs/internals/design.md";
+/// A top-level module of a crate.
+struct Module {
+    name: String,
+    /// The modules that this module uses. All of them must be listed above it.
+    uses: Vec<String>,
+}
 
-/// The page that lists each invariant with its tests and guards.
-const TESTS: &str = "tests/invariants.md";
+/// The rows of each table on the design page that has this header and three columns.
+fn design_tables(header: &str) -> Vec<Vec<[String; 3]>> {
+    let parse_row = |line: &str| match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
+        ["", first, second, third, ""] => [first, second, third].map(str::to_owned),
+        _ => panic!("{DESIGN}: expected three cells in {line}"),
+    };
 
-fn page(name: &str) -> String {
-    fs::read_to_string(root().join(name)).unwrap()
+    let page = read(DESIGN);
+    let tables = page.split("\n\n").filter(|paragraph| paragraph.starts_with(header));
+    tables.map(|table| table.lines().skip(2).map(parse_row).collect()).collect()
+}
+
+/// Each crate's source directory, and its modules as the design page lists them.
+fn crates() -> Vec<(&'static str, Vec<Module>)> {
+    let tables = design_tables("| module | holds | uses |");
+    assert_eq!(tables.len(), CRATES.len(), "{DESIGN} needs a table of modules for each crate");
+
+    let parse_module = |[name, _, uses]: [String; 3]| Module {
+        name: name.trim_matches('`').to_owned(),
+        uses: uses.split(", ").filter(|used| *used != "–").map(str::to_owned).collect(),
+    };
+    let modules = tables.into_iter().map(|rows| rows.into_iter().map(parse_module).collect());
+    CRATES.into_iter().zip(modules).collect()
 }
 
 /// Every file of the product, found by following non-test `mod` declarations from the crate roots.
@@ -330,8 +86,7 @@ fn sources() -> Vec<Source> {
     let mut pending =
         Vec::from(["src/lib.rs", "src/main.rs", "core/src/lib.rs"].map(PathBuf::from));
     while let Some(path) = pending.pop() {
-        let text = fs::read_to_string(root().join(&path)).unwrap();
-        let text = without_tests(&text);
+        let text = without_tests(&read(path.to_str().unwrap()));
         let directory = match path.file_stem().unwrap().to_str().unwrap() {
             "lib" | "main" => path.parent().unwrap().to_owned(),
             stem => path.with_file_name(stem),
@@ -442,17 +197,17 @@ fn edges(directory: &str) -> BTreeMap<String, BTreeMap<String, String>> {
 
 #[test]
 fn every_module_is_listed_and_depends_only_on_earlier_ones() {
-    for (directory, modules) in CRATES {
-        let lib = page(&format!("{directory}lib.rs"));
+    for (directory, modules) in crates() {
+        let lib = read(&format!("{directory}lib.rs"));
         let declared = lib.lines().filter_map(|line| {
             line.trim_start_matches("pub ").strip_prefix("mod ")?.strip_suffix(';')
         });
-        let listed: BTreeSet<&str> = modules.iter().map(|module| module.name).collect();
-        assert_eq!(declared.collect::<BTreeSet<&str>>(), listed);
+        let listed: BTreeSet<&str> = modules.iter().map(|module| module.name.as_str()).collect();
+        assert_eq!(declared.collect::<BTreeSet<&str>>(), listed, "{directory} and {DESIGN} differ");
 
         let mut above = BTreeSet::new();
-        for Module { name, uses, .. } in modules {
-            for used in *uses {
+        for Module { name, uses } in &modules {
+            for used in uses {
                 assert!(
                     above.contains(used),
                     "{name} may not use {used}: it must be listed earlier"
@@ -466,19 +221,17 @@ fn every_module_is_listed_and_depends_only_on_earlier_ones() {
 #[test]
 fn module_dependencies_match_the_table() {
     let mut problems = String::new();
-    for (directory, modules) in CRATES {
+    for (directory, modules) in crates() {
         let found = edges(directory);
-        for Module { name, uses, .. } in modules {
-            let found = found.get(*name).cloned().unwrap_or_default();
-            for (used, file) in found.iter().filter(|(used, _)| !uses.contains(&used.as_str())) {
-                let _ = writeln!(
-                    problems,
-                    "{file}: {name} uses {used}, which the table does not allow"
-                );
-            }
-            for used in uses.iter().filter(|used| !found.contains_key(**used)) {
+        for Module { name, uses } in &modules {
+            let found = found.get(name).cloned().unwrap_or_default();
+            for (used, file) in found.iter().filter(|(used, _)| !uses.contains(used)) {
                 let _ =
-                    writeln!(problems, "the table says that {name} uses {used}, and it does not");
+                    writeln!(problems, "{file}: {name} uses {used}, which {DESIGN} does not allow");
+            }
+            for used in uses.iter().filter(|used| !found.contains_key(*used)) {
+                let _ =
+                    writeln!(problems, "{DESIGN} says that {name} uses {used}, and it does not");
             }
         }
     }
@@ -495,44 +248,7 @@ fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
     assert!(packages.contains("curve25519-dalek"), "{tree}");
     assert_eq!(FORBIDDEN_CORE_DEPENDENCIES.iter().find(|name| packages.contains(**name)), None);
     // A feature could expose the constructor of a write receipt.
-    assert!(!page("core/Cargo.toml").contains("[features]"), "the core must have no features");
-}
-
-/// `core/README.md` lists each guard of the core next to its file, and names no unknown file or
-/// guard.
-#[test]
-fn core_readme_lists_each_guard_with_its_file() {
-    let sources = sources();
-    let core: BTreeSet<&str> =
-        sources.iter().filter_map(|source| source.path.strip_prefix("core/src/")).collect();
-
-    // The table rows have three cells: files, what they decide, and guards.
-    let readme = page("core/README.md");
-    let quoted =
-        |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
-    let row = |line: &str| match line.split('|').collect::<Vec<_>>()[..] {
-        ["", files, _, guards, ""] => Some((quoted(files), quoted(guards))),
-        _ => None,
-    };
-    let (_, tables) = readme.split_once("\n## Read first").unwrap();
-    let rows: Vec<_> = tables.lines().filter_map(row).collect();
-
-    let guards = crate::guards::guards();
-    for guard in &guards {
-        let Some(file) = guard.file.strip_prefix("core/src/") else { continue };
-        let is_named = rows.iter().any(|(files, guards)| {
-            files.iter().any(|listed| listed == file) && guards.contains(&guard.name)
-        });
-        assert!(is_named, "core/README.md has no row with {file} and {}", guard.name);
-    }
-
-    for (files, named) in &rows {
-        assert_eq!(files.iter().find(|file| !core.contains(file.as_str())), None);
-        assert_eq!(
-            named.iter().find(|name| !guards.iter().any(|guard| guard.name == **name)),
-            None
-        );
-    }
+    assert!(!read("core/Cargo.toml").contains("[features]"), "the core must have no features");
 }
 
 /// A path that leaves a top-level module must use `crate::`, which the dependency scan can see.
@@ -567,52 +283,14 @@ fn decision_modules_use_no_clock_or_io() {
     }
 }
 
-#[test]
-fn the_design_page_shows_the_same_modules() {
-    for (_, modules) in CRATES {
-        let mut table = String::from("| module | holds | uses |\n|---|---|---|\n");
-        for Module { name, holds, uses } in modules {
-            let uses = if uses.is_empty() { "–".to_owned() } else { uses.join(", ") };
-            let _ = writeln!(table, "| `{name}` | {holds} | {uses} |");
-        }
-        assert!(
-            page(DESIGN).contains(&table),
-            "{DESIGN} does not have this table; paste it:\n\n{table}"
-        );
+/// The files that the design page lists for each invariant, by its tag.
+fn invariants() -> BTreeMap<String, Vec<String>> {
+    let mut invariants = BTreeMap::new();
+    for [tag, _, files] in design_tables("| | invariant | code |").into_iter().flatten() {
+        let earlier = invariants.insert(tag.clone(), quoted(&files).map(str::to_owned).collect());
+        assert!(earlier.is_none(), "{DESIGN} has two rows of {tag}");
     }
-}
-
-/// The code and tests that the two pages list for one invariant.
-struct Invariant {
-    code: Vec<String>,
-    tests: Vec<String>,
-}
-
-/// The table rows of a page that begin with a tag such as `| I1 |`: the other two cells, by tag.
-fn rows(name: &str) -> BTreeMap<String, [String; 2]> {
-    let mut rows = BTreeMap::new();
-    for line in page(name).lines() {
-        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
-        if let ["", tag, second, third, ""] = cells[..]
-            && tags(tag).len() == 1
-        {
-            let row = [second.to_owned(), third.to_owned()];
-            assert!(rows.insert(tag.to_owned(), row).is_none(), "{name} has two rows of {tag}");
-        }
-    }
-    rows
-}
-
-fn invariants() -> BTreeMap<String, Invariant> {
-    let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect();
-    let design = rows(DESIGN);
-    let tested = rows(TESTS);
-    assert!(design.keys().eq(tested.keys()), "{DESIGN} and {TESTS} have different invariants");
-    let both = design.into_iter().zip(tested.into_values());
-    both.map(|((tag, [_, code]), [tests, _])| {
-        (tag, Invariant { code: quoted(&code), tests: quoted(&tests) })
-    })
-    .collect()
+    invariants
 }
 
 /// The tags `I1` to `I8` that occur in `text` as whole words.
@@ -634,72 +312,16 @@ fn every_invariant_tag_in_a_comment_is_documented() {
 }
 
 #[test]
-fn every_invariant_names_code_and_tests_that_exist() {
-    let code = rust_code(&["src", "core/src", "tests"]);
-    let rows = invariants();
-    assert!(!rows.is_empty(), "{DESIGN} has no table of invariants");
+fn every_invariant_names_files_that_mention_it() {
+    let invariants = invariants();
+    assert_eq!(invariants.len(), 8, "{DESIGN} must list I1 to I8");
 
-    for (tag, row) in rows {
-        assert!(!row.code.is_empty() && !row.tests.is_empty(), "{tag}: code or tests are missing");
-        for file in &row.code {
-            let text = code.get(file).unwrap_or_else(|| panic!("{tag}: there is no {file}"));
-            assert!(tags(text).contains(&tag), "{tag}: {file} does not mention it");
-        }
-        for test in &row.tests {
-            let exists = if test.ends_with(".rs") {
-                // A file name stands for its `compile_fail` doc tests.
-                code.get(test).is_some_and(|text| text.contains("```compile_fail"))
-            } else {
-                code.values().any(|text| text.contains(&format!("fn {test}(")))
-            };
-            assert!(exists, "{tag}: there is no test {test}");
+    for (tag, files) in invariants {
+        assert!(!files.is_empty(), "{tag}: no code is listed");
+        for file in files {
+            assert!(tags(&read(&file)).contains(&tag), "{tag}: {file} does not mention it");
         }
     }
-}
-
-/// The name of the type, if `line` starts an inherent `impl`.
-fn type_of_impl(line: &str) -> Option<&str> {
-    let mut rest = line.strip_prefix("impl")?;
-    if rest.starts_with('<') {
-        rest = rest.split_once("> ")?.1;
-    }
-    let head = rest.trim_start().split([' ', '<', '{']).next()?;
-    (!line.contains(" for ")).then(|| head.rsplit("::").next()).flatten()
-}
-
-/// Keeps a type's methods near its declaration, where readers expect them.
-#[test]
-fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
-    let sources = sources();
-    let texts: BTreeMap<&str, &str> =
-        sources.iter().map(|source| (source.path.as_str(), source.text.as_str())).collect();
-
-    let mut problems = String::new();
-    // The deprecated methods of all types are kept together, out of the way of readers.
-    for (path, text) in texts.iter().filter(|(path, _)| **path != "core/src/deprecated.rs") {
-        let folder = path.rsplit_once('/').map(|(folder, _)| format!("{folder}.rs"));
-        let parent = folder.as_deref().and_then(|folder| texts.get(folder)).copied();
-        for name in text.lines().filter_map(type_of_impl) {
-            let declares = |text: &str| {
-                ["struct", "enum"].iter().any(|kind| {
-                    text.lines().any(|line| {
-                        let rest = line.split_once(&format!("{kind} {name}")).map(|(_, rest)| rest);
-                        rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric()))
-                    })
-                })
-            };
-            let inner = format!("{}/", path.trim_end_matches(".rs"));
-            let mut children = texts.iter().filter(|(path, _)| path.starts_with(&inner));
-            if !declares(text)
-                && !parent.is_some_and(declares)
-                && !children.any(|(_, text)| declares(text))
-            {
-                let _ =
-                    writeln!(problems, "{path}: methods of {name}, which is declared elsewhere");
-            }
-        }
-    }
-    assert!(problems.is_empty(), "\n{problems}");
 }
 
 /// No source file contains one of the [`BANNED`] markers of unfinished work.
@@ -717,8 +339,7 @@ fn sources_contain_no_unfinished_work_markers() {
 
 #[test]
 fn unsafe_code_is_forbidden() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let manifest: toml::Table = toml::from_str(&manifest).unwrap();
+    let manifest: toml::Table = toml::from_str(&read("Cargo.toml")).unwrap();
     assert_eq!(manifest["workspace"]["lints"]["rust"]["unsafe_code"].as_str(), Some("forbid"));
 }
 

@@ -3,8 +3,6 @@
 //! `tests/guards/guards.toml` lists each guard with its code, the replacement that disables it, and
 //! the tests that must then fail. The fast tests in this file check that the list matches the code.
 //! `scripts/guards` disables each guard and runs its tests, which takes minutes.
-//!
-//! The invariants are the safety promises I1 to I8 in docs/internals/design.md.
 
 pub mod list;
 pub mod run;
@@ -13,10 +11,14 @@ pub mod scratch;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
 
 use crate::code::{root, rust_code};
 pub use crate::guards::list::guards;
 use crate::guards::list::{Edit, Test};
+use crate::guards::scratch::{apply_edits, edits_by_file};
+use crate::pages::read;
 
 /// A lower count means that guards have been removed from the list.
 const MIN_GUARDS: usize = 90;
@@ -39,6 +41,30 @@ fn every_guard_occurs_exactly_once_in_its_listed_file() {
         }
     }
     assert!(problems.is_empty(), "tests/guards/guards.toml is not up to date:\n{problems}");
+}
+
+/// A switch around part of an expression or statement is usually a syntax error. rustfmt finds that
+/// without a build.
+#[test]
+fn every_file_parses_with_a_switch_around_its_guards() {
+    for (file, edits) in edits_by_file(&guards()) {
+        let code = apply_edits(read(&file), &edits);
+        let mut rustfmt = Command::new("rustfmt")
+            .args(["--edition", "2024"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("this test needs rustfmt");
+        rustfmt.stdin.take().unwrap().write_all(code.as_bytes()).unwrap();
+
+        let output = rustfmt.wait_with_output().unwrap();
+        assert!(
+            output.status.success(),
+            "{file}: `old` and `new` must be whole expressions or statements\n{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    }
 }
 
 /// Every test that the list expects to fail without a guard exists.
@@ -75,6 +101,8 @@ fn every_invariant_has_guards_and_guard_names_are_unique() {
 
     for number in 1..=8 {
         let tag = format!("I{number}");
-        assert!(guards.iter().any(|guard| guard.keeps == tag), "{tag} has no guard");
+        let own: Vec<_> = guards.iter().filter(|guard| guard.keeps == tag).collect();
+        let tests: BTreeSet<&Test> = own.iter().flat_map(|guard| &guard.tests).collect();
+        assert!(own.len() >= 3 && tests.len() >= 3, "{tag} has too few guards or tests");
     }
 }

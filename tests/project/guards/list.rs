@@ -1,13 +1,11 @@
 //! Parses the list of guards in `guards.toml`.
 //!
-//! A *guard* is a safety check in the product. Mutation tests disable each one in a scratch copy of
-//! the project, where the injected function `is_out(name)` says whether it is disabled.
-
-use std::fs;
+//! Mutation tests disable each guard in a scratch copy of the project, where the injected function
+//! `is_out(name)` says whether it is disabled.
 
 use serde::Deserialize;
 
-use crate::code::root;
+use crate::pages::read;
 
 /// The placeholder in `either` for the condition that the guard is disabled.
 const DISABLED_PLACEHOLDER: &str = "OUT";
@@ -22,6 +20,11 @@ pub struct Guard {
     pub keeps: String,
     /// What the guard rejects.
     pub what: String,
+    /// The conditions of the model that the guard keeps, as `MODEL.Condition`.
+    #[serde(default)]
+    pub model: Vec<String>,
+    /// The name of the reason why the guard keeps no condition of the model.
+    pub unmodelled: Option<String>,
     /// The file that contains the guard.
     pub file: String,
     /// The guard's code.
@@ -105,6 +108,6 @@ struct File {
 
 /// All guards, in the order of the list.
 pub fn guards() -> Vec<Guard> {
-    let text = fs::read_to_string(root().join("tests/guards/guards.toml")).unwrap();
+    let text = read("tests/guards/guards.toml");
     toml::from_str::<File>(&text).unwrap_or_else(|error| panic!("{error}")).guard
 }

@@ -1,6 +1,4 @@
 //! Disables the guards one at a time, and checks that their tests fail.
-//!
-//! A *guard* is a safety check in the product, listed with its tests in `tests/guards/guards.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

@@ -3,8 +3,6 @@
 //!
 //! The copy has its own target directory, so that a binary with switchable guards can never be
 //! mistaken for the real one.
-//!
-//! A *guard* is a safety check in the product, listed in `tests/guards/guards.toml`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -104,11 +102,7 @@ impl Scratch {
     }
 
     fn copy_all(&self, guards: &[Guard]) {
-        let mut edits: BTreeMap<String, Vec<Edit>> = BTreeMap::new();
-        for edit in guards.iter().flat_map(Guard::edits) {
-            edits.entry(edit.file.clone()).or_default().push(edit);
-        }
-
+        let edits = edits_by_file(guards);
         let files = self.files();
         for file in &files {
             let from = root().join(file);
@@ -268,8 +262,16 @@ fn binary_of(file: &str) -> &'static str {
     if file == "lib" { "lib" } else { "processes" }
 }
 
+pub fn edits_by_file(guards: &[Guard]) -> BTreeMap<String, Vec<Edit>> {
+    let mut edits: BTreeMap<String, Vec<Edit>> = BTreeMap::new();
+    for edit in guards.iter().flat_map(Guard::edits) {
+        edits.entry(edit.file.clone()).or_default().push(edit);
+    }
+    edits
+}
+
 /// Applies all edits, each located in the original text.
-fn apply_edits(text: String, edits: &[Edit]) -> String {
+pub fn apply_edits(text: String, edits: &[Edit]) -> String {
     let mut positions: Vec<(usize, &Edit)> = Vec::new();
     for edit in edits {
         let mut found = text.match_indices(&edit.old);

@@ -1,5 +1,8 @@
-//! Guesses the chain of a state file from its path. Files without sign bytes, such as those of
-//! tmkms, do not identify their chain in any other way.
+//! Guesses the chain of a state file from its path, because another chain's state could set the
+//! watermark too low. Files without sign bytes, such as those of tmkms, do not identify their chain
+//! in any other way.
+//!
+//! A path that names no chain is accepted, and the operator is asked to check the height.
 
 use std::path::Path;
 
@@ -41,31 +44,37 @@ pub(in crate::cli) fn check_chain(
 /// Returns the chain that `path` names, unless that is `chain`. The last path component that names
 /// a chain decides.
 fn other_chain<'p>(path: &'p Path, chain: &'p ChainId, known: &'p [ChainId]) -> Option<&'p str> {
-    let named_by = |part: &'p str| {
-        let ids = known.iter().chain([chain]).map(ChainId::as_str);
-        let is_word = |id: &&str| {
-            let is_boundary = |next: Option<char>| !next.is_some_and(char::is_alphanumeric);
-            part.split(id).zip(part.split(id).skip(1)).any(|(before, after)| {
-                is_boundary(before.chars().next_back()) && is_boundary(after.chars().next())
-            })
-        };
-
-        // Accept a name that differs only in its number, because a state file keeps its name when
-        // an upgrade changes the chain ID.
-        let is_unrelated = |id: &&str| {
-            without_number(id).is_some_and(|name| Some(name) != without_number(chain.as_str()))
-        };
-        let by_suffix = || {
-            FILE_NAME_SUFFIXES
-                .iter()
-                .find_map(|suffix| part.strip_suffix(suffix))
-                .filter(is_unrelated)
-        };
-        ids.filter(is_word).max_by_key(|id| id.len()).or_else(by_suffix)
-    };
-
-    let named = path.iter().rev().filter_map(|part| part.to_str()).find_map(named_by);
+    let mut components = path.iter().rev().filter_map(|component| component.to_str());
+    let named = components.find_map(|component| {
+        known_chain_in(component, chain, known).or_else(|| unrelated_chain_in(component, chain))
+    });
     named.filter(|id| *id != chain.as_str())
+}
+
+/// The longest ID, among `chain` and the `known` chains, that is a word of the path component.
+fn known_chain_in<'c>(
+    component: &str,
+    chain: &'c ChainId,
+    known: &'c [ChainId],
+) -> Option<&'c str> {
+    let ids = known.iter().chain([chain]).map(ChainId::as_str);
+    ids.filter(|id| contains_word(component, id)).max_by_key(|id| id.len())
+}
+
+/// The chain ID in the file name of another signer, unless it differs from `chain` only in its
+/// number. A state file keeps its name when an upgrade changes the chain ID.
+fn unrelated_chain_in<'f>(file_name: &'f str, chain: &ChainId) -> Option<&'f str> {
+    let id = FILE_NAME_SUFFIXES.iter().find_map(|suffix| file_name.strip_suffix(suffix))?;
+    let name = without_number(id)?;
+    (Some(name) != without_number(chain.as_str())).then_some(id)
+}
+
+/// Whether `word` occurs in `text` with no letter or digit directly before or after it.
+fn contains_word(text: &str, word: &str) -> bool {
+    let mut surroundings = text.split(word).zip(text.split(word).skip(1));
+    surroundings.any(|(before, after)| {
+        !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric)
+    })
 }
 
 /// Strips the number from a chain ID, so that `cosmoshub-4` becomes `cosmoshub`.

@@ -1,5 +1,9 @@
 //! Limits the memory that a message needs, before it is decoded. A list entry can take two bytes on
 //! the wire but up to two hundred in memory, so 4 MiB of empty signers would become 140 MiB.
+//!
+//! [`Codec`] therefore walks the encoded fields first, without allocating, and limits the bytes that
+//! can hold lists. Vote extensions and raw bytes are exempt, because they are long but do not grow
+//! when they are decoded. The answer to a state recovery has long lists, and limits of its own.
 
 use std::marker::PhantomData;
 
@@ -13,20 +17,42 @@ use super::{
     Envelope, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, RaftCall, RaftReply, WireError, check_limit,
 };
 
-/// Limits a message's outline: its lists and short fields, without the [`BULK_FIELDS`]. The largest
+/// Limits a message's outline: its lists and short fields, without the [`bulk_fields`]. The largest
 /// honest share request has 75 KiB.
 pub(super) const MAX_OUTLINE_BYTES: usize = 256 << 10;
 /// Limits a state recovery answer. 4096 watermarks with the longest content have 900 KiB.
 pub(super) const MAX_RECOVERY_ANSWER_BYTES: usize = 2 << 20;
 
-/// The fields that hold long byte strings and no list, as pairs of a field number in the envelope
-/// and a field number within that body. They are the vote extensions of share requests, approval
-/// requests and forwarded requests, and both kinds of raw bytes.
-const BULK_FIELDS: [(usize, usize); 5] = [(2, 7), (12, 6), (6, 4), (20, 5), (20, 6)];
-/// The field number of a state recovery answer in the envelope.
-const RECOVERY_ANSWER_FIELD: usize = 14;
-/// The field number of `given` in a state recovery answer.
-const GIVEN_FIELD: usize = 3;
+/// Field numbers from `proto/peer.proto`, by message.
+mod number {
+    // Envelope
+    pub(super) const SHARE_REQUEST: usize = 2;
+    pub(super) const FORWARD: usize = 6;
+    pub(super) const APPROVAL_REQUEST: usize = 12;
+    pub(super) const RECOVERY_ANSWER: usize = 14;
+    pub(super) const RAW_SHARE_REQUEST: usize = 20;
+
+    // The bodies of an envelope
+    pub(super) const SHARE_REQUEST_EXTENSION: usize = 7;
+    pub(super) const FORWARD_EXTENSION: usize = 4;
+    pub(super) const APPROVAL_REQUEST_EXTENSION: usize = 6;
+    pub(super) const RECOVERY_ANSWER_GIVEN: usize = 3;
+    pub(super) const RAW_SHARE_REQUEST_PLAIN: usize = 5;
+    pub(super) const RAW_SHARE_REQUEST_CELESTIA: usize = 6;
+}
+
+/// The fields of an envelope's body that hold long byte strings and no list.
+const fn bulk_fields(body_number: usize) -> &'static [usize] {
+    match body_number {
+        number::SHARE_REQUEST => &[number::SHARE_REQUEST_EXTENSION],
+        number::FORWARD => &[number::FORWARD_EXTENSION],
+        number::APPROVAL_REQUEST => &[number::APPROVAL_REQUEST_EXTENSION],
+        number::RAW_SHARE_REQUEST => {
+            &[number::RAW_SHARE_REQUEST_PLAIN, number::RAW_SHARE_REQUEST_CELESTIA]
+        }
+        _ => &[],
+    }
+}
 
 /// A message whose size is checked before it is decoded.
 pub(in crate::peer) trait Outlined {
@@ -41,13 +67,13 @@ impl Outlined for Envelope {
         let mut given_entries = 0;
 
         // Sum over all occurrences of a field, because protobuf merges them when it decodes.
-        for_each_field(encoded, |body, content, length| {
-            if body != RECOVERY_ANSWER_FIELD {
-                outline_bytes += length - bulk_bytes(body, content)?;
-                return Ok(());
+        for_each_field(encoded, |body| {
+            if body.number == number::RECOVERY_ANSWER {
+                answer_bytes += body.encoded_len;
+                given_entries += count_given_entries(body.content)?;
+            } else {
+                outline_bytes += body.encoded_len - count_bulk_bytes(body)?;
             }
-            answer_bytes += length;
-            given_entries += count_entries(content)?;
             Ok(())
         })?;
 
@@ -57,37 +83,42 @@ impl Outlined for Envelope {
             outline_bytes,
         )?;
         check_limit("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer_bytes)?;
-        // Besides its two lists, an answer has three other fields.
+        // Besides its two lists, `Given` has three other fields.
         let max_entries = 3 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
         check_limit("an answer to a state recovery", max_entries, given_entries)
     }
 }
 
-/// Counts the list entries in an answer to a state recovery.
-fn count_entries(answer: &[u8]) -> Result<usize, WireError> {
-    let mut found = 0;
-    for_each_field(answer, |number, given, _| {
-        if number != GIVEN_FIELD {
+/// Counts the fields of `Given` in an answer to a state recovery. Each list entry is one field.
+fn count_given_entries(answer: &[u8]) -> Result<usize, WireError> {
+    let mut entries = 0;
+    for_each_field(answer, |field| {
+        if field.number != number::RECOVERY_ANSWER_GIVEN {
             return Ok(());
         }
-        for_each_field(given, |_, _, _| {
-            found += 1;
+        for_each_field(field.content, |_| {
+            entries += 1;
             Ok(())
         })
     })?;
-    Ok(found)
+    Ok(entries)
 }
 
-/// Counts the bytes of vote extensions and raw bytes in a body.
-fn bulk_bytes(body: usize, content: &[u8]) -> Result<usize, WireError> {
-    let mut found = 0;
-    if BULK_FIELDS.iter().any(|(holder, _)| *holder == body) {
-        for_each_field(content, |number, content, _| {
-            found += if BULK_FIELDS.contains(&(body, number)) { content.len() } else { 0 };
-            Ok(())
-        })?;
+/// Counts the bytes of vote extensions and raw bytes in an envelope's body.
+fn count_bulk_bytes(body: Field<'_>) -> Result<usize, WireError> {
+    let bulk_fields = bulk_fields(body.number);
+    if bulk_fields.is_empty() {
+        return Ok(0);
     }
-    Ok(found)
+
+    let mut bytes = 0;
+    for_each_field(body.content, |field| {
+        if bulk_fields.contains(&field.number) {
+            bytes += field.content.len();
+        }
+        Ok(())
+    })?;
+    Ok(bytes)
 }
 
 /// Counts the fields of a message, including those of nested messages down to `depth`. A short
@@ -95,18 +126,27 @@ fn bulk_bytes(body: usize, content: &[u8]) -> Result<usize, WireError> {
 pub(crate) fn count_fields(encoded: &[u8], depth: u32) -> usize {
     let mut count = 0;
     // Content that is not valid protobuf is either a string, or will fail to decode anyway.
-    let _ = for_each_field(encoded, |_, content, _| {
-        count += 1 + if depth > 1 { count_fields(content, depth - 1) } else { 0 };
+    let _ = for_each_field(encoded, |field| {
+        count += 1 + if depth > 1 { count_fields(field.content, depth - 1) } else { 0 };
         Ok(())
     });
     count
 }
 
-/// Calls `visit` for each field with its number, its content (empty for a varint), and its encoded
-/// length.
+/// One field of an encoded protobuf message.
+#[derive(Clone, Copy)]
+struct Field<'m> {
+    number: usize,
+    /// Empty for a varint.
+    content: &'m [u8],
+    /// The size on the wire, including the key and the length prefix.
+    encoded_len: usize,
+}
+
+/// Calls `visit` for each top-level field of a message.
 fn for_each_field(
     mut encoded: &[u8],
-    mut visit: impl FnMut(usize, &[u8], usize) -> Result<(), WireError>,
+    mut visit: impl FnMut(Field<'_>) -> Result<(), WireError>,
 ) -> Result<(), WireError> {
     /// Lengths, keys and numbers are all varints.
     fn varint(encoded: &mut &[u8]) -> Result<usize, WireError> {
@@ -127,7 +167,7 @@ fn for_each_field(
 
         let (content, rest) = encoded.split_at_checked(length).ok_or(WireError::NotProtobuf)?;
         encoded = rest;
-        visit(key >> 3, content, before - rest.len())?;
+        visit(Field { number: key >> 3, content, encoded_len: before - rest.len() })?;
     }
     Ok(())
 }

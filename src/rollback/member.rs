@@ -1,9 +1,10 @@
-//! Reads the evidence on whether the disk of a cosigner in a cluster was rolled back: its watermark
-//! files, and its boot records, which are in memory and count the writes to those files.
+//! Gathers the evidence on whether the disk of a cosigner in a cluster was rolled back. A start
+//! (`member_start`) and a command (`command`) both use it, and the core then reaches the verdict.
 //!
-//! A boot record *proves* a disk to be current if the counts match, and both hold the same *tag*, a
-//! random ID of the previous start. [`StoredIncarnations`] is the disk's side of this: the tag, the
-//! database's own write count, and the results of earlier checks.
+//! The evidence has two sides. The disk has the watermark files and the [`StoredIncarnations`], each
+//! with its write count, as well as the [tag](crate::watermark::Tag) of the previous start and the
+//! results of earlier checks. The [`BootRecord`] in memory has the counts and the tag that the disk
+//! should have. There are two boot records if their directory has changed since the previous start.
 
 use std::path::{Path, PathBuf};
 
@@ -30,6 +31,8 @@ pub(super) struct MemberEvidence {
 impl MemberEvidence {
     /// Reads the evidence. Fails if this process could not invalidate the boot record of the
     /// previous start, because that record could later prove a rolled-back disk (I8).
+    ///
+    /// `name` is the member's original certificate, which identifies its boot records.
     pub(super) fn read(
         home: &Home,
         places: &BootRecordPlaces,
@@ -40,11 +43,14 @@ impl MemberEvidence {
             return Err(RollbackError::StartedByAnotherUser(dir.to_owned()));
         }
 
-        let open_in = |dir: &Option<PathBuf>| dir.as_ref().map_or(Ok(None), |dir| open(dir, name));
+        let open_in = |dir: &Option<PathBuf>| {
+            dir.as_ref().map_or(Ok(None), |dir| open_boot_record(dir, name))
+        };
         Ok(Self { files, current: open_in(&places.current)?, previous: open_in(&places.previous)? })
     }
 
-    /// Converts the evidence for the core, without applying the operator's settings.
+    /// Combines both sides into the input of the core's verdict. The fields that depend on the
+    /// operator's settings keep their defaults.
     pub(super) fn disk(&self, incarnations: &StoredIncarnations) -> DiskAtStart<'_> {
         DiskAtStart {
             boot: BootId::present().ok(),
@@ -69,7 +75,10 @@ impl MemberEvidence {
 
 /// Opens the boot record, or returns `None` if none can be kept. Fails if another process holds it:
 /// this home is then a copy, and must not supersede the running process (I8).
-pub(super) fn open(dir: &Path, name: CertificatePin) -> Result<Option<BootRecord>, RollbackError> {
+pub(super) fn open_boot_record(
+    dir: &Path,
+    name: CertificatePin,
+) -> Result<Option<BootRecord>, RollbackError> {
     match BootRecord::open(dir, &name.0) {
         Ok(boot_record) => Ok(Some(boot_record)),
         Err(error @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(error)),

@@ -23,7 +23,7 @@ use super::OpenDisk;
 use super::boot_record_writer::BootRecordWriter;
 use super::error::RollbackError;
 use super::inventory::keys_of;
-use super::member::{MemberEvidence, open};
+use super::member::{MemberEvidence, open_boot_record};
 use super::places::BootRecordPlaces;
 use super::watermarks::Watermarks;
 use crate::config::NodeSettings;
@@ -225,7 +225,7 @@ fn disown_forgotten_boot_records(
     let name = membership.name();
     for dir in places.all_for_current_user() {
         if BootRecord::is_in(&dir, &name.0) && !places.contains(&dir) {
-            disown(open(&dir, name)?.as_ref())?;
+            disown(open_boot_record(&dir, name)?.as_ref())?;
         }
     }
     Ok(())

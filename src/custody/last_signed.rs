@@ -7,6 +7,8 @@ use crate::privval::{parse_sign_bytes, sign_bytes};
 use crate::types::{ChainId, Hrs};
 use crate::watermark::Mark;
 
+/// The old signer's state: the last message that it signed, or a floor that the operator has
+/// given instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastSigned {

@@ -248,7 +248,7 @@ pub(in crate::cli) fn warn_of_unresponsive(unresponsive: &[MemberId]) {
 
 /// Returns a line that says whether the old signer of a chain may be started again.
 pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> String {
-    let AbortCheck { begun, approving, unresponsive, signed } = check;
+    let AbortCheck { active, approving, unresponsive, signed } = check;
     if check.is_safe() {
         return format!(
             "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
@@ -257,10 +257,10 @@ pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> Str
     }
 
     let mut reasons = Vec::new();
-    if !begun.is_empty() {
+    if !active.is_empty() {
         reasons.push(format!(
             "It is too late to abort: {} already activated the key.",
-            members_and_verb(begun, "has", "have")
+            members_and_verb(active, "has", "have")
         ));
     } else if let Some(signed) = signed {
         let height = signed.height;
@@ -270,7 +270,7 @@ pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> Str
         ));
     }
 
-    if begun.is_empty() && !approving.is_empty() {
+    if active.is_empty() && !approving.is_empty() {
         let subject = members_and_verb(approving, "has", "have");
         reasons.push(format!(
             "The key can still be activated, because {subject} a pending approval. Run `cosigner \
@@ -278,7 +278,7 @@ pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> Str
         ));
     }
 
-    if begun.is_empty() && !unresponsive.is_empty() {
+    if active.is_empty() && !unresponsive.is_empty() {
         let subject = members_and_verb(unresponsive, "is", "are");
         reasons.push(format!(
             "The key may already be active, because {subject} not responding for this chain. Run this \

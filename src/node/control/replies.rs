@@ -58,7 +58,8 @@ pub struct ActivationProgress {
     /// The threshold.
     pub needed: u16,
     /// Whether a threshold of peers are already signing.
-    pub has_begun: bool,
+    #[serde(rename = "has_begun")]
+    pub is_threshold_signing: bool,
     /// The holders that have not answered. They may know of a later state.
     #[serde(rename = "unheard")]
     pub unresponsive: Vec<MemberId>,

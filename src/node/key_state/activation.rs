@@ -57,6 +57,7 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Asks a peer how far it has come with activating a chain's key.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct HasBegun(ChainId);
 peer_call!(HasBegun: "has_begun" => BeginReply, PEER_TIMEOUT);
@@ -235,7 +236,7 @@ impl BeginKeeper {
         let Some(watch) = watch else { return true };
 
         // Once a threshold of peers are signing, later votes are theirs.
-        if replies.has_begun(needed) {
+        if replies.is_threshold_signing(needed) {
             return true;
         }
 
@@ -361,10 +362,12 @@ impl BeginKeeper {
             return Err(CallError::Rejected(format!("{given} is not approved: {reason}")));
         }
 
-        let has_begun = replies.has_begun(required_approvals(&own));
+        let is_threshold_signing = replies.is_threshold_signing(required_approvals(&own));
         // Check the blocks seen earlier, because the node that served them may have been the old
         // signer, and may have stopped.
-        if let Some(height) = self.checker.vote_after(&chain, given).filter(|_| !has_begun) {
+        if let Some(height) =
+            self.checker.vote_after(&chain, given).filter(|_| !is_threshold_signing)
+        {
             return Err(CallError::Rejected(format!(
                 "{given} is not approved: the cosigners have seen a vote from this validator in \
                  block {height}. Stop the old signer permanently, then copy its state again"
@@ -480,14 +483,14 @@ impl BeginKeeper {
         let needed = required_approvals(own);
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
         let unresponsive = others.filter(|member| !replies.0.contains_key(member)).collect();
-        let has_begun = replies.has_begun(needed);
+        let is_threshold_signing = replies.is_threshold_signing(needed);
         let below = replies.active_below(&last.mark(&chain));
         ActivationProgress {
             chain,
             last,
             by,
             needed,
-            has_begun,
+            is_threshold_signing,
             unresponsive,
             below,
             is_raised: false,

@@ -108,11 +108,11 @@ fn withdraw(home: &Home) -> Result<Outcome, Failure> {
         ask(home, &Withdraw)?;
 
     // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
-    // ignore the chains whose key is already active on some cosigner (`begun`).
+    // ignore the chains whose key is already active on some cosigner.
     let is_activation = |action: &Action| matches!(action, Action::Activate(..));
     if !withdrawn.is_empty() && !withdrawn.iter().any(is_activation) {
         cutover_chains
-            .retain(|chain| abort_checks.get(chain).is_none_or(|check| check.begun.is_empty()));
+            .retain(|chain| abort_checks.get(chain).is_none_or(|check| check.active.is_empty()));
     }
 
     let mut text: String =

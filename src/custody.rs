@@ -1,13 +1,13 @@
 //! Creates key shares on running cosigners: for a new key (DKG), for an imported key, or in a
 //! reshare while the key keeps signing.
 //!
-//! The cosigner on which the command runs leads a *run*, and calls all cosigners step by step:
-//! [`Member::new_key`], [`Member::adopt`], [`Member::reshare`]. Each cosigner responds in
-//! [`Member::answer`]. It never relies on what the leader says about its peers, and asks them
-//! itself.
+//! Each of these is one *run*. The cosigner on which the command runs leads it, and calls all
+//! cosigners step by step: [`Member::new_key`], [`Member::adopt`], [`Member::reshare`]. Each
+//! cosigner responds in [`Member::answer`]. It never relies on what the leader says about its
+//! peers, and asks them itself.
 //!
-//! During a run, the cosigners hold several *generations* of shares. Three rules ensure that they
-//! always have one generation in common, wherever the run stops:
+//! During a run, the cosigners hold several [generations](Generation) of shares. Three rules ensure
+//! that they always have one generation in common, wherever the run stops:
 //!
 //! - A cosigner activates a generation only when all cosigners hold it.
 //! - It wipes earlier generations only when all cosigners have activated the new one.
@@ -16,7 +16,7 @@
 //! A run cannot cause a double sign, because any two signing sets of these generations overlap, and
 //! a cosigner has one watermark for all generations of a key. The sets always overlap if the share
 //! holders stay the same. Otherwise, one cosigner joins or leaves at a time (see `holders`). The
-//! next step starts only when the change is *settled*, which means that all holders know what was
+//! next step starts only when the change is settled, which means that all holders know what was
 //! signed with the retired shares.
 
 mod adopt;

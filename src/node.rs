@@ -1,9 +1,9 @@
 //! The composition root: the only module that joins sockets, files, clocks and threads.
 //!
-//! A cosigner has two runtimes. The *signing* runtime has its own thread. It runs the node
-//! connections, the links to peers and the [`crate::signing::Engine`]. The *background* runtime
-//! runs Raft, the health endpoints, the gRPC service and the signal handlers. A signature never
-//! waits for it.
+//! A cosigner has two runtimes. The signing runtime has its own thread. It runs the node
+//! connections, the links to peers and the [`crate::signing::Engine`]. The background runtime runs
+//! Raft, the health endpoints, the gRPC service and the signal handlers. A signature never waits
+//! for it.
 //!
 //! Blocking work has threads of its own: one for the state that detects a rolled-back disk, one for
 //! each watermark file, one for each whole (unsplit) key (of a chain or of the gRPC service) and

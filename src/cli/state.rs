@@ -6,9 +6,8 @@
 //! rollback before the write can hide one. These commands contact neither peers nor other signers,
 //! so they rely on the operator to stop every other signer of the key.
 //!
-//! A key signs only while it is active. Otherwise it is *staged* (waiting for the old signer's
-//! state), *handed over* to another signer, *left out* of `cosigner.toml`, or *suspended* after a
-//! vote that the cosigners have no record of. To *take back* a chain is to activate its key again.
+//! Some commands take a chain back: they activate a key that is
+//! [inactive](crate::watermark::KeyState).
 
 mod ceiling;
 mod export;

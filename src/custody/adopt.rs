@@ -1,11 +1,10 @@
 //! The data and checks for importing a key into running cosigners. Each operator imports their own
 //! cosigner's shard, and the last import completes the key.
 //!
-//! A *shard* is a share that an external dealer (`split-key` or Horcrux) created for one cosigner.
-//! Copies may remain in backups, and another program could sign with them, so a shard is never
-//! stored. Once all cosigners have their shards, they deal them as in a reshare, and the resulting
-//! shares cannot be combined with the shards. A whole key is not dealt: all cosigners only have to
-//! name the same key.
+//! Copies of a [`Shard`] may remain in backups, and another program could sign with them, so a
+//! shard is never stored. Once all cosigners have their shards, they deal them as in a reshare, and
+//! the resulting shares cannot be combined with the shards. A whole key is not dealt: all cosigners
+//! only have to name the same key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,7 +20,8 @@ use crate::types::{
 };
 use crate::watermark::{Epoch, Mark, Record};
 
-/// A shard as the operator imports it.
+/// A share that an external dealer (`split-key` or Horcrux) created for one cosigner, as the
+/// operator imports it.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {

@@ -1,8 +1,8 @@
-//! The JSON messages that cosigners exchange while they create shares.
+//! The JSON messages that cosigners exchange in a [run](crate::custody), which creates a new
+//! [`Generation`] of shares.
 //!
-//! One such exchange is a *run*, and creates a new *generation* of shares. Each *dealer* publishes
-//! a *dealing* (its commitments) and gives each holder a secret *part*. A holder's share is the sum
-//! of its parts. A *shard* is an imported share that was dealt outside the cluster.
+//! Each dealer publishes a dealing with its commitments, and gives each holder a secret part. A
+//! holder's share is the sum of its parts.
 //!
 //! Invariant I8 is defined in `docs/internals/design.md`.
 

@@ -1,9 +1,8 @@
-//! One cosigner's cryptographic state during a run: its own dealing, and those of its peers.
+//! One cosigner's cryptographic state during a [run](crate::custody): its own dealing, and those of
+//! its peers.
 //!
-//! A *dealing* is a dealer's public contribution. A *part* is the secret value that the dealer
-//! sends to one holder. A dealer releases a part only to a holder that has seen the same dealings.
-//!
-//! A *run* is one DKG, reshare or import. Its *transcript* is the set of all dealings.
+//! A [dealing](DealingIn) is public. A dealer releases a secret [part](SharePartIn) only to a
+//! holder that has seen the same [transcript](TranscriptIn) of all dealings.
 
 use std::collections::{BTreeMap, BTreeSet};
 

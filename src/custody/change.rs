@@ -27,8 +27,8 @@ pub struct Roster {
     pub members: BTreeMap<MemberId, CertificatePin>,
 }
 
-/// A proposed membership change. It needs no ID, because two identical proposals are the same
-/// change.
+/// A proposal to add, replace or remove members, or to rotate a certificate. It needs no ID,
+/// because two identical proposals are the same change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Change {
@@ -42,6 +42,7 @@ pub struct Change {
     pub thresholds: BTreeMap<ChainId, u16>,
 }
 
+/// A new certificate with an address. Its [`Role`] says how it enters the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Machine {

@@ -1,8 +1,5 @@
 //! The errors of key creation, import and resharing.
 //!
-//! A *run* is one attempt at any of these, led by the cosigner on which the command runs. It
-//! creates a new *generation* of shares. A *shard* is an imported share.
-//!
 //! Invariant I6 is defined in `docs/internals/design.md`.
 
 use crate::call::CallError;

@@ -1,13 +1,12 @@
-//! One cosigner's side of a run: it answers calls, and checks every step itself.
+//! One cosigner's side of a [run](crate::custody): it answers calls, and checks every step itself.
 //!
 //! The leader of a run is not trusted. Before a cosigner stores, activates or wipes shares, it
 //! checks its own operator's approval or asks the other holders directly, as the step requires. The
 //! rules are described in the parent module, and `lead` contains the leader's side.
 //!
-//! A *run* is one DKG, reshare or import, and creates a new *generation* of shares. A cosigner
-//! first *holds* (stores) a generation, then *activates* it, and then wipes the earlier ones. After
-//! a change of holders, it is *settled* once its watermark covers everything that the retired
-//! shares signed. It is *proven* if its disk is known not to be rolled back.
+//! A cosigner first stores the new generation of shares, then activates it, and then wipes the
+//! earlier ones. After a change of holders, it also settles: it raises its watermark to cover
+//! everything that the retired shares signed.
 //!
 //! Invariants I1 and I8 are defined in `docs/internals/design.md`.
 

@@ -1,9 +1,9 @@
 //! A single-threaded simulation of cosigners whose processes, disks and network can fail at any
 //! step.
 //!
-//! Each DKG or reshare creates a *generation* of shares. Nothing is signed here: a simulated
-//! watermark is the set of generations that could no longer sign when it was read. A cosigner is
-//! *settled* once it has merged its peers' watermarks after a change of holders.
+//! Nothing is signed here: a simulated watermark is the set of generations that could no longer
+//! sign when it was read. After a change of holders, a cosigner settles by merging its peers'
+//! watermarks.
 
 mod adopt;
 

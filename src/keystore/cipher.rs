@@ -1,7 +1,7 @@
 //! The encryption of the records in `keys/`.
 //!
-//! One record, the *head*, is plaintext. It says how the key is derived from the secret, and allows
-//! a secret to be verified:
+//! One record, the head, is plaintext. It says how the key is derived from the secret, and allows a
+//! secret to be verified:
 //!
 //! | what | bytes |
 //! |---|---|

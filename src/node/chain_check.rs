@@ -1,18 +1,15 @@
 //! The chain check: suspends a key if the chain shows that another signer is using it, or that the
-//! cosigners' state is stale.
+//! cosigners' state is stale. The key then signs nothing until `cosigner resume`.
 //!
 //! Each cosigner runs an initial check before its first signature (`initial_check`), and one
-//! cosigner at a time follows the new blocks (`follow`, `evidence`). When they find a vote from this
-//! validator, they ask all holders about it (`inquiry`), and [`cosigner_core::provenance`] decides
-//! who signed it. A vote that is not known to be theirs is stored and shared (`seen`). All of this
-//! runs on the background runtime. A request only reads the `gate`, and the engine's [`Hold`].
+//! cosigner at a time follows the new blocks (`follow`, `evidence`). When they find a vote from
+//! this validator, they ask all cosigners that hold the key about it (`inquiry`), and
+//! [`cosigner_core::provenance`] decides who signed it. A vote that is not known to be theirs is
+//! stored and shared (`seen`). All of this runs on the background runtime. A request only reads the
+//! `gate`, and the engine's [`Hold`].
 //!
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
 //! before its vote is found. Where the check knows that it is blind, its `observations` say so.
-//!
-//! A key's *holders* are the cosigners that sign with it. A *foreign* vote has a valid signature
-//! from the key, but the holders did not sign it. A *suspended* key signs nothing until `cosigner
-//! resume`.
 
 pub(super) mod calls;
 mod evidence;

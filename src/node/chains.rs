@@ -1,7 +1,4 @@
 //! Prepares the loaded chains for signing: starts the threads of their keys and watermarks.
-//!
-//! A key is either split into threshold shares, or *whole*: kept in one piece in a file, a token or
-//! a KMS.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

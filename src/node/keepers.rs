@@ -1,6 +1,5 @@
-//! The set of components that change a running cosigner.
-//!
-//! Each *keeper* owns one kind of change, and handles the operator's commands for it.
+//! The keepers: the components that change a running cosigner. Each owns one kind of change, and
+//! handles the operator's commands for it.
 
 mod proposals;
 

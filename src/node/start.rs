@@ -6,10 +6,6 @@
 //!
 //! The signing engine has its own thread and runtime. Raft, the gRPC service and the operator's
 //! endpoints run on the background runtime.
-//!
-//! The *boot record* is a file in memory that lets the next start detect a rollback. *Incarnations*
-//! are the numbered identities by which peers refuse older copies of a cosigner. *Keepers* handle
-//! the operator's changes at runtime.
 
 mod state;
 

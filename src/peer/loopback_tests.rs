@@ -1,7 +1,6 @@
 //! Tests of the peer transport on real loopback sockets, and their shared helpers.
 //!
-//! A *link* is the message stream between two cosigners. Each side starts it with a *hello*, which
-//! names its protocol version and member list.
+//! Each side starts a link with a hello, which names its protocol version and member list.
 
 mod black_hole;
 mod faults;

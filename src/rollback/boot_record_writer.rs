@@ -1,15 +1,14 @@
-//! Writes the boot record of a process whose disk is known to be current. The boot record is a file
-//! in memory. The next start compares it with the disk, because a rolled-back disk must not sign
-//! (invariant I8).
+//! Writes the [`BootRecord`] of a process whose disk is known to be current. The next start
+//! compares it with the disk, because a rolled-back disk must not sign (invariant I8).
 //!
 //! The record has one slot for each watermark file, which holds the number of writes to that file.
 //! Each watermark's writer thread gets its slot, and counts every write there. If the record cannot
 //! be written, the process continues without one, but only if the old record can no longer make a
 //! stale disk look current.
 //!
-//! A cluster member's record also has a *tag*: a random ID of this start, which must match the one
-//! on the disk. A standalone signer uses a fixed tag. One more slot counts the writes to the stored
-//! *incarnations*, by which cosigners tell a member's current process from older copies of it.
+//! A cluster member's record also has the [tag](crate::watermark::Tag) of this start, which must
+//! match the one on the disk. A standalone signer uses a fixed tag. One more slot counts the writes
+//! to the stored [incarnations](crate::types::Incarnation).
 
 use std::collections::BTreeMap;
 use std::io;

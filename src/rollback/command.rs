@@ -1,13 +1,14 @@
 //! Gives commands access to the disk of a stopped cosigner, without letting a rolled-back disk
 //! appear current (I8).
 //!
-//! The *verdict* says whether the disk is current. It rests on the *boot record*, a file in memory
-//! that keeps the write count of each watermark file. In a cluster, the record *proves* the disk to
-//! be current only if both also hold the same random *tag*. *Disowning* a record clears its tag.
+//! The [verdict](crate::rollback::Verdict) on the disk rests on the
+//! [boot record](crate::watermark::BootRecord), which keeps the write count of each watermark file.
+//! In a cluster, the record proves the disk to be current only if both also hold the same
+//! [tag](crate::watermark::Tag). Disowning a record clears its tag.
 //!
 //! A command's write hides whether the disk was current. In a cluster, the write therefore makes
-//! the next start run *state recovery*, in which it asks its peers what it has signed. A standalone
-//! signer has no peers to ask, so its boot record counts the write, just as it counts a signature.
+//! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
+//! counts the write, just as it counts a signature.
 
 use cosigner_core::state_current::Verdict;
 

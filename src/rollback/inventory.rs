@@ -1,7 +1,7 @@
 //! Reads all watermark files of a home, including those of chains that it does not sign for.
 //!
-//! Every write to a file raises its *write count* (its sequence number). A rollback is detected by
-//! comparing these counts with those in the boot record, which is in memory.
+//! A rollback is detected by comparing the files' write counts (their sequence numbers) with those
+//! in the [boot record](crate::watermark::BootRecord).
 
 use std::collections::BTreeMap;
 use std::path::Path;

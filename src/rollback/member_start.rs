@@ -1,12 +1,11 @@
-//! Reaches the *verdict* on whether the disk of a starting cosigner in a cluster is current. A
+//! Reaches the [`Verdict`] on whether the disk of a starting cosigner in a cluster is current. A
 //! cosigner whose disk may be stale must release nothing until state recovery ends (I8).
 //!
-//! The cosigner may sign at once only if a boot record (a file in memory) from this boot proves
-//! that its disk is current: both hold the same *tag*, a random ID of the previous start, and their
-//! write counts match. Otherwise it runs state recovery: it asks its peers what it has signed. It
-//! also begins a new *incarnation* (a numbered identity of its process), so that the peers refuse
-//! older copies of it. [`MemberStart::judge`] reads the evidence, and [`MemberStart::open`] records
-//! the verdict before it writes any watermark.
+//! The cosigner may sign at once only if a [`BootRecord`] from this boot proves that its disk is
+//! current: both hold the [tag](crate::watermark::Tag) of the previous start, and their write
+//! counts match. Otherwise it runs state recovery under a new [`Incarnation`], so that the peers
+//! refuse older copies of it. [`MemberStart::judge`] reads the evidence, and [`MemberStart::open`]
+//! records the verdict before it writes any watermark.
 //!
 //! The operator can waive the peers' answers with `state trust-disk` or `disk_is_never_restored`.
 //! Safety then rests on the operator's claim that the disk is current.
@@ -244,8 +243,8 @@ fn warn_if_setting_is_ignored(start: Start, current: Option<&BootRecord>) {
     }
 }
 
-/// The cosigners that may have signed, according to this disk. After a membership change, a key is
-/// *unsettled* until this cosigner knows everything that its previous holders signed.
+/// The cosigners that may have signed, according to this disk. They include the previous holders
+/// of the [unsettled](crate::home::StoredShares::unsettled) keys.
 fn holders(membership: &Membership) -> Holders {
     let Membership { cluster, shares, me, .. } = membership;
     let held = shares.generations.values().flatten().map(|held| &held.key);

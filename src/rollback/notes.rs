@@ -1,8 +1,9 @@
 //! Notes a standalone signer's stale watermarks on its disk. A rolled-back disk must not sign (I8),
-//! but the evidence is in boot records, which are in memory and do not survive a reboot.
+//! but the evidence is in [boot records](crate::watermark::BootRecord), which do not survive a
+//! reboot.
 //!
-//! Every write to a watermark file raises its *write count*. A file has *lost writes* if its count
-//! is below one that it is known to have reached.
+//! A watermark file has lost writes if its write count is below one that it is known to have
+//! reached.
 
 use std::collections::BTreeMap;
 use std::fs::metadata;

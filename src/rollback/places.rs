@@ -1,12 +1,12 @@
-//! Locates the boot record of a home: the file in memory that shows whether the disk was rolled
-//! back. A rolled-back disk must not sign (I8).
+//! Locates the [boot record](crate::watermark::BootRecord) of a home, which shows whether the disk
+//! was rolled back. A rolled-back disk must not sign (I8).
 //!
 //! Each start must find the boot record of the previous start, even if one runs as a service and
 //! the other from a shell. The directory is therefore saved in `state/`. A restored disk may name
 //! the wrong directory, so this user's default directories, and links from them, are also searched.
 //!
-//! A boot record *proves* (accepts as current) the disk that it last saw. A record that a later
-//! start overlooks would therefore accept a stale copy.
+//! A boot record accepts as current the disk that it last saw. A record that a later start
+//! overlooks would therefore accept a stale copy.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -1,8 +1,8 @@
-//! Reads the evidence about the disk of a standalone signer, and records the *verdict*: which
-//! watermarks are stale. A rolled-back disk must not sign (I8).
+//! Reads the evidence about the disk of a standalone signer, and records which watermarks are
+//! stale. A rolled-back disk must not sign (I8).
 //!
-//! Every write to a watermark file raises its *write count*. A *boot record* is a file in memory
-//! that keeps these counts, so a lower count on the disk shows a rollback.
+//! A [`BootRecord`] keeps the write count of each watermark file, so a lower count on the disk
+//! shows a rollback.
 //!
 //! A standalone signer has no peers to ask. The evidence is therefore local: the boot records of
 //! this boot, the start count, the notes of earlier verdicts and the stored history. Stale

@@ -1,15 +1,16 @@
 //! Opens watermark files for writing. `clippy.toml` forbids this everywhere else.
 //!
-//! Every write raises a file's *write count*, and so could hide a rollback. Write access is
-//! therefore given only after the *verdict* (the result of the rollback check) has been recorded.
+//! Every write raises a file's write count, and so could hide a rollback. Write access is therefore
+//! given only after the [verdict](crate::rollback::Verdict) of the rollback check has been
+//! recorded.
 //!
 //! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
-//! then has a lower count, however often it was written. The boot record, which keeps the counts in
-//! memory, thus never accepts such a copy as current. The exception is a file that is *known* to be
-//! stale: it keeps its low count, so that it is still refused.
+//! then has a lower count, however often it was written. The
+//! [boot record](crate::watermark::BootRecord) thus never accepts such a copy as current. The
+//! exception is a file that is known to be stale: it keeps its low count, so that it is still
+//! refused.
 //!
-//! A *receipt* ([`Watermarked`]) shows that a record is on disk, and signing requires one. *State
-//! recovery* rebuilds a watermark from what the peers know.
+//! Signing requires a [`Watermarked`] receipt, which shows that a record is on disk.
 
 #![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
 

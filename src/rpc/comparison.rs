@@ -1,7 +1,7 @@
 //! Follows the blocks of a chain, and reports how the validator voted in each commit.
 //!
 //! Only a final commit shows that a vote is absent. A height whose commit cannot be read is
-//! *unknown*. It never blocks later heights, and is requested again while it is recent.
+//! reported as unknown. It never blocks later heights, and is requested again while it is recent.
 
 use std::pin::pin;
 use std::time::{Duration, Instant, SystemTime};

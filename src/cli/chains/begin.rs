@@ -2,16 +2,12 @@
 //! and `approve --withdraw`.
 //!
 //! The validator can double-sign if a key is activated from an outdated state. So the old signer's
-//! state is checked against the chain, confirmed by the operator, and only then sent to the running
-//! cosigner as an approval. The running cosigner activates the key once the approvals reach the
-//! threshold.
+//! [state](crate::custody::LastSigned) is checked against the chain, confirmed by the operator, and
+//! only then sent to the running cosigner as an approval. The running cosigner activates the key
+//! once the approvals reach the threshold.
 //!
 //! The chain check needs an RPC, and cannot prove that the old signer has stopped. That remains the
 //! operator's responsibility.
-//!
-//! A *staged* key was set up without a sign state, and a *handed-over* key was released to another
-//! signer. Neither signs. A *mark* is a height, round and step, with the signed content if known. A
-//! *floor* is a mark that covers a whole height, as `--state-height` creates.
 
 mod cutover;
 mod search;

@@ -2,11 +2,11 @@
 //!
 //! Each operator submits a [`Shard`]: either this member's piece of a key that was split elsewhere,
 //! or only the public key if the key stays whole. After the last submission, the members reshare
-//! the pieces into fresh *shares*, and store only those (see [`crate::custody`]). They then restart
+//! the pieces into fresh shares, and store only those (see [`crate::custody`]). They then restart
 //! with the key, one at a time.
 //!
-//! A key that is imported with `--state-later` is *staged*: it signs nothing until `cosigner begin`
-//! supplies the old signer's final state.
+//! A key that is imported with `--state-later` is staged until `cosigner begin` supplies the old
+//! signer's final state.
 
 use std::time::Duration;
 

@@ -1,14 +1,14 @@
 //! `state export`: writes the watermark as a CometBFT state file, and hands the chain over.
 //!
 //! The next signer starts from the exported state, so an export that is too low can cause a double
-//! sign. The command therefore requires a disk that is proven to be current, or that the operator
-//! vouches for (I8). It marks the chain as handed over before it releases the file.
+//! sign. The command therefore requires a disk that the [boot record](crate::watermark::BootRecord)
+//! proves to be current, or that the operator vouches for (I8). It marks the chain as handed over
+//! before it releases the file.
 //!
 //! A single cosigner may have missed signatures while it was offline. The operator must export from
 //! the other cosigners too, and use the highest state.
 //!
-//! A disk is *proven* current by the boot record, a file in memory that holds each watermark's
-//! write count. A [`SettledSignature`] is one that Raft has replicated to this disk.
+//! A [`SettledSignature`] is one that Raft has replicated to this disk.
 //!
 //! Invariants I2 and I8 are defined in `docs/internals/design.md`.
 

@@ -1,11 +1,9 @@
-//! Checks a state that the operator provides against the cosigner's history, and against the votes
-//! of other signers that the chain check has stored.
+//! Checks a state that the operator provides against the cosigner's history (`state/history-*`,
+//! with what it has signed and which blocks it has seen), and against the votes of other signers
+//! that the chain check has stored.
 //!
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
-//!
-//! The *history* is the log in `state/history-*` of what this cosigner has signed and which blocks
-//! it has seen.
 
 use super::export::last_replicated;
 use crate::cli::Failure;

@@ -3,9 +3,6 @@
 //! An import never lowers the watermark (I2), but it can activate a key that was staged or handed
 //! over. The files cannot show that their signer has stopped, so the operator must ensure that.
 //!
-//! A *staged* key is waiting for its first state, and a *handed-over* key was released to another
-//! signer. A [`Mark`] is a height, round and step, with the signed content if known.
-//!
 //! Invariant I2 is defined in `docs/internals/design.md`.
 
 use std::fmt::Write as _;

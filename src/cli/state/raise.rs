@@ -4,7 +4,7 @@
 //! so the operator must choose one that the chain has not reached.
 //!
 //! A raise can also activate an inactive key, such as one that was handed over to another signer. A
-//! watermark file has two copies (*slots*), so a damaged file may still have a readable record.
+//! watermark file has two slots, so a damaged file may still have a readable record.
 
 use super::history_check::{check_not_below_history, check_votes_seen};
 use super::{

@@ -1,8 +1,9 @@
 //! Imports a key on running cosigners, from one shard per cosigner or as a whole key.
 //!
-//! A *shard* is a share that was dealt outside the cluster. It is kept only in memory, until a
-//! *run* reshares all shards into the first *generation* of stored shares. `past` is what the key
-//! signed before the import. A *staged* key gets that state later, and signs nothing until then.
+//! A [shard](crate::custody::Shard) is kept only in memory, until a [run](crate::custody) reshares
+//! all shards into the first generation of stored shares. The import also records
+//! [what the key signed before](crate::custody::SigningHistory), unless the key is staged and gets
+//! that state later.
 //!
 //! Invariant I2 is defined in `docs/internals/design.md`.
 

@@ -1,10 +1,9 @@
-//! The leader's side of a run. The leader is the cosigner on which the command runs, not
-//! necessarily the Raft leader.
+//! The leader's side of a [run](crate::custody). The leader is the cosigner on which the command
+//! runs, not necessarily the Raft leader.
 //!
-//! A *run* is one DKG, reshare or import. The holders store a new *generation* of shares, activate
-//! it, and wipe the earlier ones. If the holders have changed, they then *settle*: they merge their
-//! watermarks to cover what the retired shares signed. A [`Holding`] is one cosigner's report of
-//! how far it has come.
+//! The holders store a new generation of shares, activate it, and wipe the earlier ones. If the
+//! holders have changed, they then settle: they merge their watermarks to cover what the retired
+//! shares signed. A [`Holding`] is one cosigner's report of how far it has come.
 
 use std::collections::{BTreeMap, BTreeSet};
 

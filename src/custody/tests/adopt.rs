@@ -1,7 +1,7 @@
 //! Tests of importing shards that another program has dealt.
 //!
-//! A *shard* is one cosigner's piece of that key. After the last import, the cosigners reshare the
-//! shards into fresh shares. A *staged* import leaves the sign state for later.
+//! Each cosigner imports its own shard. After the last import, the cosigners reshare the shards
+//! into fresh shares. A staged import leaves the sign state for later.
 
 use super::*;
 use crate::custody::{Adoption, Shard};

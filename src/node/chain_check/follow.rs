@@ -1,7 +1,7 @@
 //! Follows the blocks of a chain while it is this cosigner's turn.
 //!
-//! Following has two jobs: *counting* the blocks that contain or lack the validator's vote, and
-//! *checking* that the cosigners signed each such vote. The cosigners take turns to spare the RPC.
+//! Following has two jobs: counting the blocks that contain or lack the validator's vote, and
+//! checking that the cosigners signed each such vote. The cosigners take turns to spare the RPC.
 //! The lowest turn number goes first.
 
 use std::collections::BTreeMap;

@@ -1,10 +1,10 @@
 //! The initial chain check, which precedes the first signature of a process or of a newly activated
 //! key.
 //!
-//! It searches recent blocks, the blocks just above the watermark, and the *open height*, at which
-//! consensus is in progress. A *foreign* vote (one with this key that the cosigners did not sign)
-//! in a block suspends the key. A vote at the open height cannot be verified, so an unexplained one
-//! only holds back that height. A peer that has already checked the chain can vouch for it instead.
+//! It searches recent blocks, the blocks just above the watermark, and the open height, at which
+//! consensus is in progress. If a block has a vote with this key that the cosigners did not sign,
+//! the key is suspended. A vote at the open height cannot be verified, so an unexplained one only
+//! holds back that height. A peer that has already checked the chain can vouch for it instead.
 //!
 //! Unless the mode is `required`, signing starts without the check if the RPC fails or is slow. With
 //! `required`, the cosigner also refuses its peers' requests until then.

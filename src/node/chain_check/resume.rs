@@ -1,10 +1,8 @@
-//! `cosigner resume` in the running process: resumes a suspended key on all its holders (the
-//! cosigners that sign with it). The chain check suspends a key when a block has a vote from it
-//! that the cosigners did not sign.
+//! `cosigner resume` in the running process: resumes a suspended key on all cosigners that hold it.
+//! The chain check suspends a key when a block has a vote from it that the cosigners did not sign.
 //!
 //! One operator's request is enough, because it lifts only a suspension by the chain check. It
-//! activates no key that is staged (waiting for `cosigner begin`) or handed over to another signer,
-//! and the check continues above the new watermark.
+//! activates no key that is staged or handed over, and the check continues above the new watermark.
 
 use std::collections::BTreeMap;
 

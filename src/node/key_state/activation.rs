@@ -1,12 +1,10 @@
 //! `cosigner begin` in the running process: activates a staged key once its old signer has stopped.
-//! A *staged* key is imported, but does not sign yet. Its *holders* are the cosigners that sign
-//! with it, and the old signer's *state* is the last message that it signed.
 //!
-//! While a key is inactive, the [`BeginKeeper`] polls the other holders. If the local operator has
-//! approved the old signer's last state, [`ApprovedStates`] decides whether enough holders agree,
-//! and the keeper then asks the engine to activate the key above that state (I2). Otherwise the
-//! keeper passes on the watermarks of the peers that are signing, so that the engine can *follow*
-//! them: activate the key without a local approval.
+//! While a key is inactive, the [`BeginKeeper`] polls the other cosigners that hold it. If the
+//! local operator has approved the old signer's [last state](LastSigned), [`ApprovedStates`]
+//! decides whether enough holders agree, and the keeper then asks the engine to activate the key
+//! above that state (I2). Otherwise the keeper passes on the watermarks of the peers that are
+//! signing, so that the engine can follow them and activate the key without a local approval.
 //!
 //! The keeper cannot prove that the old signer has stopped. It relies on the operators' approvals,
 //! and on a search of the chain for later votes if the command supplied an RPC. Approvals are kept

@@ -1,7 +1,6 @@
 //! `cosigner chain pause`, `resume`, `export` and `remove` in the running process. Each is a
-//! *proposal*, which needs approvals from the operators of the key's *holders* (the cosigners that
-//! sign with it). A pause sets a *ceiling*, the highest height that may be signed. An export *hands
-//! over* the key: it stays inactive here, so that another signer can use it.
+//! proposal, which needs approvals from the operators of the cosigners that hold the key. A pause
+//! sets a ceiling, and an export hands the key over.
 //!
 //! The cosigner that receives the last approval asks all holders to apply the proposal. They do not
 //! trust that call: each holder collects the approvals itself, and [`ChainApprovals`] decides. A

@@ -1,9 +1,8 @@
 //! Keeps searching the chain for a later vote of the old signer, from the operator's approval of
 //! `cosigner begin` until the key is activated.
 //!
-//! A *cutover* moves a validator from its old signer to this one. The operator approves the last
-//! height, round and step that the old signer signed. A later vote shows that this state is out of
-//! date, so activating the key could cause a double sign.
+//! The operator approves the last height, round and step that the old signer signed. A later vote
+//! shows that this state is out of date, so activating the key could cause a double sign.
 
 use std::time::{Duration, Instant};
 

@@ -1,8 +1,8 @@
 //! Checks whether the peers can sign without this cosigner, and transfers leadership before it
 //! stops.
 //!
-//! A peer is *able* to sign if its disk is known to be current ("proven") and it reports no problem
-//! with the chain. *Findings* are the problems that `cosigner status` lists.
+//! A peer counts as able to sign if its disk is known to be current and it reports no problem with
+//! the chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

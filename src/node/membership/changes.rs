@@ -1,5 +1,5 @@
-//! Tracks a membership or certificate change from the local operator's approval until it is
-//! complete.
+//! Tracks a membership or certificate [change](crate::custody::Change) from the local operator's
+//! approval until it is complete.
 //!
 //! A cosigner stores only its own operator's approval, and changes nothing until all current
 //! members whose approval is required have given it. It then performs the steps of `member add`,
@@ -10,9 +10,6 @@
 //! - `mistakes`: valid changes that the operator cannot have meant.
 //! - `steps`: the loop that advances an approved change.
 //! - `welcome`: the data that a new machine receives.
-//!
-//! A *machine* in a change is a new certificate with an address. It joins as a new member, replaces
-//! a member, or rotates (`Renews`) a member's certificate. A *pin* is a certificate's fingerprint.
 
 mod calls;
 mod mistakes;

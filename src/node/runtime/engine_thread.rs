@@ -1,10 +1,8 @@
 //! The signing engine's thread: receives events, lets the engine decide, and carries out its
 //! effects.
 //!
-//! The engine does no I/O: it takes *inputs* and returns *effects*. A *ticket* identifies a node's
-//! request, and a *link* is a connection to a peer. A *raw* request signs bytes that are not a vote
-//! or a proposal. A process is *superseded* when another copy of this cosigner has announced a
-//! later *incarnation* (a numbered process identity).
+//! The engine does no I/O: it takes inputs and returns effects. This thread connects it to the
+//! nodes, the peers and the other threads.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Instant;

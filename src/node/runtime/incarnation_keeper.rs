@@ -1,5 +1,6 @@
-//! Makes the state behind rollback protection durable (I8): the incarnation records in `state/db`,
-//! the watermarks of unconfigured chains, and the boot record.
+//! Makes the state behind rollback protection durable (I8): the
+//! [incarnation](crate::types::Incarnation) records in `state/db`, the watermarks of unconfigured
+//! chains, and the [boot record](crate::watermark::BootRecord).
 //!
 //! One thread carries out the signing engine's tasks in order, and reports a result only after the
 //! write has finished. A peer's state recovery is therefore never answered before its new
@@ -7,11 +8,6 @@
 //!
 //! This module decides nothing. The engine runs state recovery, and `rollback` judges the disk at
 //! startup. A standalone signer does not have this thread.
-//!
-//! A cosigner whose disk may be stale runs *state recovery*: it asks its peers what it has signed.
-//! It does so under a new *incarnation*, a numbered identity that supersedes its older processes.
-//! The *boot record* is a file in memory with the write counts of the disk and a random *tag* of
-//! this start. If both match at the next start, the disk is *proven* to be current.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};

@@ -1,9 +1,8 @@
 //! Calls to peers over Raft's connections, for creating shares and for other cluster operations.
 //!
-//! Each call names the incarnations of the caller and the receiver. An *incarnation* is a numbered
-//! identity that a cosigner renews whenever its disk may be stale. A higher one *supersedes* all
-//! lower ones. The receiver refuses the call if either knows that the other has been superseded
-//! (I8). This cannot detect a newer process that neither of them has heard of.
+//! Each call names the [incarnations](crate::types::Incarnation) of the caller and the receiver.
+//! The receiver refuses the call if either knows that the other has been superseded (I8). This
+//! cannot detect a newer process that neither of them has heard of.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The Raft tasks, which run in the background: voter membership, leader changes and the
 //! replication of signatures.
 //!
-//! A member's *Raft generation* rises when `cosigner state rejoin` replaces its state. It is part
-//! of the Raft ID, so a member that has lost its log returns as a new voter.
+//! A member's Raft generation rises when `cosigner state rejoin` replaces its state. It is part of
+//! the Raft ID, so a member that has lost its log returns as a new voter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

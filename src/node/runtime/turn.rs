@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::peer_calls::{PeerCall, PeerCaller};
 use crate::types::MemberId;
 
+/// This cosigner's claim to go next.
 #[derive(Default)]
 pub(in crate::node) struct Turn {
     is_wanted: AtomicBool,

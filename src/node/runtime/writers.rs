@@ -5,8 +5,9 @@
 //! one (I3). A queued write cannot be cancelled, whatever happens to its request. But a later
 //! record may replace it.
 //!
-//! The *boot record* is a file in memory that detects a rolled-back disk at the next start. Each
-//! writer counts its writes in its own *slot* of that record.
+//! Each writer also counts its writes in its own slot of the
+//! [boot record](crate::watermark::BootRecord), so that the next start can detect a rolled-back
+//! disk.
 
 use std::io;
 use std::sync::mpsc;

@@ -1,14 +1,12 @@
 //! Connects `custody`, which creates shares together with the peers, to this cosigner's home
 //! directory and signing engine.
 //!
-//! A change of shares is first counted in the boot record (a file in memory that detects a
-//! rolled-back disk), then written to disk, and then passed to the engine. `custody` decides when
-//! each step may run.
+//! A change of shares is first counted in the [boot record](crate::watermark::BootRecord), then
+//! written to disk, and then passed to the engine. `custody` decides when each step may run.
 //!
-//! Each reshare creates a *generation* of shares, which is first *held* (stored) and later
-//! activated. After its holders change, a key is *settled* once this cosigner knows everything that
-//! the previous holders signed. A key is *listed* if it is in `cluster.toml`, and its chain is
-//! *served* if this process loaded it at startup. A *whole* key is not split.
+//! A new [generation](crate::custody::Generation) of shares is first stored, and later activated.
+//! The engine knows only the chains that this process loaded at startup, so a key can be in
+//! `cluster.toml` without being served.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

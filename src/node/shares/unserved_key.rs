@@ -1,8 +1,8 @@
 //! What this cosigner reports to its peers about the key of a chain that it does not serve.
 //!
 //! Such a key is in `cluster.toml`, but this process has not loaded its chain. A cosigner that
-//! recovers its state must still know who may have signed with it. That includes the *unsettled*
-//! holders: those from before a membership change, whose signatures are not all known here yet.
+//! recovers its state must still know who may have signed with it. That includes the holders from
+//! before a membership change, whose signatures are not all known here yet.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,5 @@
 //! What a process starts with once `rollback` has judged its disk: the engine's options, the
-//! connections to the other cosigners, and the keepers.
-//!
-//! The *keepers* handle the operator's changes at runtime. An *incarnation* is the numbered
-//! identity by which peers tell this process from older copies. An *unserved* key is in the member
-//! list, but its chain is not configured here.
+//! connections to the other cosigners, and the keepers, which handle the operator's changes.
 
 use crate::config::NodeSettings;
 use crate::frost::HedgeSecret;

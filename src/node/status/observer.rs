@@ -1,7 +1,7 @@
 //! Polls the peers for their status once a second.
 //!
-//! Everything that shows findings (the problems that `cosigner status` lists) reads these cached
-//! results. It therefore uses the same data, and never waits for a peer.
+//! Everything that shows findings reads these cached results. It therefore uses the same data, and
+//! never waits for a peer.
 
 use std::collections::BTreeMap;
 use std::future::pending;

@@ -1,8 +1,7 @@
 //! Assembles `/status` and `/metrics` from the engine, Raft and the connections to the nodes.
 //!
-//! A *view* combines the statuses of all cosigners, and *findings* are the problems derived from
-//! it. A block is *compared* once it has been searched for the validator's vote. In a status,
-//! `proven` means that a disk is known to be current.
+//! The statuses of all cosigners are combined in a [view](crate::ops::View), from which the
+//! findings are derived.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

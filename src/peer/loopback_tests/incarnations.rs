@@ -1,8 +1,7 @@
 //! Tests that send valid and forged incarnations between cosigners.
 //!
-//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
-//! its older processes. It is signed with the key of the cosigner's certificate, because a forged
-//! one could stop that cosigner.
+//! An incarnation is signed with the key of its cosigner's certificate, because a forged one could
+//! stop that cosigner.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! Tests of a link's lifecycle: coming up, going down and reconnecting.
 //!
-//! A *link* is the message stream between two cosigners, and starts with a *hello* from each side.
-//! Each received message holds a *permit*. A link is not read while 256 of its permits are held.
+//! Each side starts a link with a hello. Each received message holds a permit. A link is not read
+//! while 256 of its permits are held.
 
 use tonic::Code;
 

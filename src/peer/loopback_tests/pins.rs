@@ -1,6 +1,6 @@
 //! Tests of which certificates are accepted.
 //!
-//! The member list *pins* each cosigner's TLS certificate by its fingerprint.
+//! The member list pins each cosigner's TLS certificate by its fingerprint.
 
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, ClientConfig};

@@ -1,9 +1,10 @@
 //! Limits the memory that a message needs, before it is decoded. A list entry can take two bytes on
 //! the wire but up to two hundred in memory, so 4 MiB of empty signers would become 140 MiB.
 //!
-//! [`Codec`] therefore walks the encoded fields first, without allocating, and limits the bytes that
-//! can hold lists. Vote extensions and raw bytes are exempt, because they are long but do not grow
-//! when they are decoded. The answer to a state recovery has long lists, and limits of its own.
+//! [`Codec`] therefore walks the encoded fields first, without allocating, and limits the bytes
+//! that can hold lists. Vote extensions and raw bytes are exempt, because they are long but do not
+//! grow when they are decoded. The answer to a state recovery has long lists, and limits of its
+//! own.
 
 use std::marker::PhantomData;
 

@@ -1,11 +1,9 @@
 //! Checks the old signer's state against the chain before the state is approved.
 //!
-//! A later vote from the validator shows that the state is outdated or that the old signer is still
-//! running. The check is skipped with a message if there is no RPC, or if the configured RPC is
-//! unreachable. An RPC that was passed with `--rpc` must answer.
-//!
-//! The *open height* is the one that is still being decided. A *floor* is a state that covers a
-//! whole height instead of one signed step.
+//! A later vote from the validator, in a block or at the height that is still being decided, shows
+//! that the state is outdated or that the old signer is still running. The check is skipped with a
+//! message if there is no RPC, or if the configured RPC is unreachable. An RPC that was passed with
+//! `--rpc` must answer.
 
 use crate::cli::common::rpc::{ChainRpc, check_near, check_unreached, run_requests, warn_if_stuck};
 use crate::cli::{Failure, note};

@@ -3,8 +3,6 @@
 //! The state file is written only when every share holder reports the handover, and it covers the
 //! highest of their watermarks. If the chain was already paused or handed over, another signer may
 //! have signed since. Only the chain can reveal that, so the command also prints a warning.
-//!
-//! To *hand over* a key is to record durably that this cosigner no longer signs with it.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

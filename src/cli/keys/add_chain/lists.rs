@@ -1,7 +1,5 @@
-//! Adds a key to a member list, and checks that home directories and member lists belong together.
-//!
-//! The *member list* is `cluster.toml`, and its *serial* is its version number. A cosigner *serves*
-//! the chains in its `cosigner.toml`.
+//! Adds a key to a member list (`cluster.toml`), and checks that home directories and member lists
+//! belong together.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -2,7 +2,7 @@
 //!
 //! A backup has no signing state, and none is ever assumed (I2). A member of a cluster gets an
 //! empty state, which it recovers from its peers. For a standalone signer, the operator must give a
-//! height for each chain, or *stage* its key, which then signs nothing until `cosigner begin`.
+//! height for each chain, or stage its key for `cosigner begin`.
 //!
 //! The command cannot verify that the previous machine is permanently stopped, so the operator must
 //! confirm that.

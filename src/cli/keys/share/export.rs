@@ -1,6 +1,6 @@
 //! `share export`: writes this cosigner's share to an encrypted file, or as a Horcrux shard.
 //!
-//! An export to Horcrux also *hands over* the chain: this cosigner durably stops signing for it.
+//! An export to Horcrux also hands over the chain: this cosigner durably stops signing for it.
 
 use std::path::{Path, PathBuf};
 

@@ -4,8 +4,8 @@
 //! displays. This protects against an altered join request or invitation, provided that the
 //! operator reads the code from that machine's own screen.
 //!
-//! A *cutover* is the switch from an old signer to these cosigners. It ends when `cosigner begin`
-//! *activates* the key, after which the old signer must not start again.
+//! Approving the activation of a key completes a cutover, after which the old signer must not start
+//! again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,11 +1,9 @@
 //! `join`: sets up a new machine's home directory once the members have approved it.
 //!
-//! The machine polls the members in its invitation. It accepts a member list only if more than half
-//! of them report the same one, so a single malicious member cannot substitute its own. The
-//! invitation itself is protected only by the verification code that the operators enter.
-//!
-//! A *welcome* is a member's reply to an approved machine. It contains the change, the new member
-//! list, the certificates and the settings to copy.
+//! The machine polls the members in its invitation for a [welcome](crate::node::Welcome). It
+//! accepts a member list only if more than half of them report the same one, so a single malicious
+//! member cannot substitute its own. The invitation itself is protected only by the verification
+//! code that the operators enter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

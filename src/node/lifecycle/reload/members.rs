@@ -1,6 +1,5 @@
-//! Coordinates reloads, so that the cosigners of a cluster restart one at a time. The *turn* is the
-//! right to restart next. A cosigner *serves* a chain only if it loaded the chain at startup, so a
-//! share for a new chain needs a restart.
+//! Coordinates reloads, so that the cosigners of a cluster restart one at a time. A cosigner signs
+//! for a chain only if it loaded the chain at startup, so a share for a new chain needs a restart.
 //!
 //! This affects only liveness. A malicious peer can delay a cosigner's reload, or make it start
 //! using a share that it already holds.

@@ -24,6 +24,8 @@ pub(in crate::node) const WELCOME: &[u8] = b"\"welcome\"";
 /// How long a member may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A member's reply to an approved machine: everything that the machine needs for its home
+/// directory.
 #[derive(Serialize, Deserialize)]
 pub struct Welcome {
     pub change: Change,

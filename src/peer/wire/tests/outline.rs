@@ -1,7 +1,7 @@
 //! Tests of the limits on the memory that decoding a message needs.
 //!
 //! An empty list entry takes two bytes on the wire, such as `[0x12, 0]`, but far more once decoded.
-//! The size of the *outline*, the message without extensions and raw bytes, is therefore checked
+//! The size of the message without its extensions and raw bytes (its outline) is therefore checked
 //! first. Lists of numbers such as `[2, 6]` are paths of protobuf field numbers.
 
 use super::super::codec::{MAX_OUTLINE_BYTES, MAX_RECOVERY_ANSWER_BYTES, Outlined};

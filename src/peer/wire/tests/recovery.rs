@@ -1,8 +1,7 @@
 //! Tests of the encoding of incarnations and state recovery messages.
 //!
-//! An *incarnation* is a number that a cosigner raises in each state recovery, which *supersedes*
-//! its older processes. A peer answers a recovery request with its watermarks (`Given`), or with a
-//! conflicting incarnation (`Refused`).
+//! A peer answers a recovery request with its watermarks (`Given`), or with a conflicting
+//! incarnation (`Refused`).
 
 use std::sync::LazyLock;
 

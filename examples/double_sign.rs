@@ -25,7 +25,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     for block in [1, 1, 2] {
         match decide(&record, &chain, &vote(block)?, now, JumpLimit::default()) {
-            // A real signer must write this record to disk before it signs.
+            // A real signer first writes this record to disk, as `durable_watermark.rs` does.
             Ok(Decision::Advance(next)) => {
                 println!("block {block}: may be signed");
                 record = *next;

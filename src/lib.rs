@@ -6,8 +6,12 @@
 //! - [`frost`]: RFC 9591 for Ed25519, without I/O.
 //! - [`watermark`]: the double-sign rule, and the file that records what was signed.
 //!
-//! Each has a program in `examples/`. These four modules are stable within a minor version. The
-//! other modules are internal, and may change at any time.
+//! Each has a program in `examples/`. These four modules are stable within a minor version, except
+//! for items that this documentation hides. The other modules are internal, and may change at any
+//! time.
+//!
+//! The smaller crate `cosigner-core` has the same four modules without tokio, openraft, sled and
+//! AWS. It lacks only the node transports, and the import and export of other signers' state files.
 //!
 //! A signature travels through the modules in this order: `validator` receives the request,
 //! `privval` parses it into validated fields, `signing` coordinates it, `watermark` applies the

@@ -1,5 +1,5 @@
-//! Checks that the public API of version 0.1.0 still exists. The test is that these imports
-//! compile.
+//! Checks the library that other projects use: the released API still exists, and the examples work.
+//! For the imports below, the test is that they compile.
 
 #![allow(unused_imports, deprecated)]
 
@@ -71,4 +71,52 @@ fn renamed_items_keep_their_released_names() {
     assert_eq!((Tag::NOBODYS, Tag::ALONE), (Tag::NONE, Tag::STANDALONE));
     assert_eq!(Threshold::ALONE, Threshold::STANDALONE);
     assert_eq!(CheckNumber::of(&[1; 32]).unwrap(), CheckNumber::from_hash(&[1; 32]).unwrap());
+}
+
+/// The examples of the last release, unchanged, because users have copied them.
+#[allow(dead_code, reason = "they only have to compile")]
+#[path = "../fixtures/released/examples"]
+mod released_examples {
+    mod address;
+    mod devnet_validator;
+    mod double_sign;
+    mod frost;
+    mod sign_bytes;
+}
+
+#[allow(dead_code, reason = "the test calls `run` instead of `main`")]
+#[path = "../../examples/durable_watermark.rs"]
+mod durable_watermark;
+
+/// Each call opens the file again, as a restarted signer would.
+#[test]
+fn durable_watermark_example_signs_one_block_per_height() {
+    let directory = tempfile::tempdir().unwrap();
+    let run = |command: &[&str]| {
+        durable_watermark::run(&[&[directory.path().to_str().unwrap()], command].concat())
+    };
+    assert!(run(&["sign", "5", "a"]).unwrap_err().is::<FileError>());
+
+    run(&["init"]).unwrap();
+    let signature = run(&["sign", "5", "a"]).unwrap();
+
+    assert_eq!(run(&["sign", "5", "a"]).unwrap(), signature);
+    assert!(run(&["sign", "5", "b"]).unwrap_err().is::<Denial>());
+    assert!(run(&["sign", "4", "a"]).unwrap_err().is::<Denial>());
+    assert!(run(&["init"]).unwrap_err().is::<FileError>());
+    assert_ne!(run(&["sign", "6", "b"]).unwrap(), signature);
+}
+
+/// Whatever an example uses must keep working, because users copy it.
+#[test]
+fn examples_use_only_stable_modules() {
+    const STABLE: [&str; 4] = ["types::", "privval::", "frost::", "watermark::"];
+
+    for (path, code) in crate::code::rust_code(&["examples"]) {
+        assert!(!code.contains("cosigner_core"), "{path} must use the crate `cosigner`");
+        for used in code.split("cosigner::").skip(1) {
+            let line = used.lines().next().unwrap();
+            assert!(STABLE.iter().any(|module| used.starts_with(module)), "{path} uses {line}");
+        }
+    }
 }

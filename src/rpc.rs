@@ -6,6 +6,7 @@
 mod answers;
 mod client;
 mod comparison;
+mod error;
 mod http;
 #[cfg(test)]
 mod mock;
@@ -16,8 +17,9 @@ mod standing;
 mod url;
 
 pub use answers::{Commit, NodeStatus, UnverifiedVote};
-pub use client::{RpcClient, RpcError};
+pub use client::RpcClient;
 pub use comparison::{Comparison, ComparisonStep};
+pub use error::RpcError;
 pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, LaterVote, Node, Search, most_current};
 pub use standing::StandingReader;

@@ -34,6 +34,7 @@ mod key_state;
 mod merge;
 mod observed_height;
 mod pair;
+mod peer_report;
 #[cfg(test)]
 mod repair_tests;
 mod rule;
@@ -57,8 +58,9 @@ pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use inspect::{list, peek};
 pub use key_state::{KeyState, KeyUse};
-pub use merge::{PeerReport, has_unconfirmed_limit, highest, merge, merge_records};
+pub use merge::{has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
+pub use peer_report::PeerReport;
 pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};
 pub use transition::{Event, FileCondition, Refusal, Reports, Transition, transition};

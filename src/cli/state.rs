@@ -15,6 +15,7 @@ mod history_check;
 mod import;
 mod raise;
 mod rejoin;
+mod replicated;
 mod reset;
 mod trust_disk;
 

@@ -3,9 +3,22 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::status::{ChainRow, ChainStatus, Code, Finding, Level};
+use super::status::{ChainRow, ChainStatus, Code, Finding, Level, Status};
 use super::view::View;
 use crate::code::in_words;
+
+impl View {
+    /// Returns this cosigner's status, with the findings, the overview and the cluster's standings
+    /// filled in.
+    pub fn into_status(mut self) -> Option<Status> {
+        let overview = overview(&self);
+        let mut own = self.members.remove(&self.me)?.ok()?;
+        for chain in &mut own.chains {
+            chain.standing = overview.iter().find(|row| row.chain_id == chain.id)?.standing;
+        }
+        Some(Status { findings: self.findings, overview, ..own })
+    }
+}
 
 /// The chains with the worst findings come first.
 pub(super) fn overview(view: &View) -> Vec<ChainRow> {

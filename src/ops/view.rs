@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::overview::overview;
 use super::status::{ChainStatus, Finding, Status};
 use crate::history::Vote;
 use crate::standing::Standing;
@@ -30,17 +29,6 @@ impl View {
     /// This cosigner's status, or `None` if its signing engine is not responding.
     pub fn own(&self) -> Option<&Status> {
         self.members.get(&self.me)?.as_ref().ok()
-    }
-
-    /// Returns this cosigner's status, with the findings, the overview and the cluster's standings
-    /// filled in.
-    pub fn into_status(mut self) -> Option<Status> {
-        let overview = overview(&self);
-        let mut own = self.members.remove(&self.me)?.ok()?;
-        for chain in &mut own.chains {
-            chain.standing = overview.iter().find(|row| row.chain_id == chain.id)?.standing;
-        }
-        Some(Status { findings: self.findings, overview, ..own })
     }
 
     /// The statuses of all cosigners that responded, including the local one.

@@ -7,10 +7,17 @@ use base64::engine::general_purpose::STANDARD;
 use chrono::DateTime;
 use serde_json::Value;
 
-use super::client::{Answer, RpcError};
+use super::error::RpcError;
 use crate::history::InBlock;
 use crate::privval::{BlockId, Fields, Hash, Vote, VoteKind};
 use crate::types::{Height, Hrs, Round, Step, Timestamp, printable};
+
+/// The result of a call.
+pub(super) struct Answer {
+    pub(super) result: Value,
+    /// The server's clock, from the HTTP `Date` header.
+    pub(super) date: Option<SystemTime>,
+}
 
 /// The values of `block_id_flag` for a nil precommit. Berachain's aggregated commits use 6 and 7
 /// for nil, and 4 and 5 for the block.

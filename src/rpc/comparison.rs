@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures_util::StreamExt as _;
 
 use super::answers::{Commit, NodeStatus};
-use super::client::RpcError;
+use super::error::RpcError;
 use super::reader::ChainReader;
 use crate::history::{Blocks, HeightRange, InBlock};
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _, stream};
 
-use super::answers::{self, Commit, NodeStatus, UnverifiedVote, has_address, list, number};
-use super::client::{Answer, RpcClient, RpcError};
+use super::answers::{self, Answer, Commit, NodeStatus, UnverifiedVote, has_address, list, number};
+use super::client::RpcClient;
+use super::error::RpcError;
 use super::route::{self, Call, Route, VALIDATORS_PER_PAGE};
 use super::url::RpcUrls;
 use crate::types::{ChainId, PublicKey};

@@ -15,8 +15,9 @@ use bech32::{Bech32, Hrp};
 use prost::Message as _;
 use serde_json::Value;
 
-use super::answers::{self, number};
-use super::client::{Answer, RpcClient, RpcError};
+use super::answers::{self, Answer, number};
+use super::client::RpcClient;
+use super::error::RpcError;
 use super::route::{self, Call};
 use super::url::RpcUrls;
 use crate::standing::{Allowance, SigningRecord, StakingRecord, Standing};

@@ -8,8 +8,10 @@
 
 mod backlog;
 mod costs;
-mod handover;
+pub(crate) mod handover;
+mod hysteresis;
 mod leadership;
+pub(crate) mod route;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -17,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use crate::backoff::BackoffPolicy;
 use crate::protocol::{ChainReport, Message, NodeId, PlacementReport};
-use crate::signing::engine::{Context, Effect};
+use crate::signing::engine::context::Context;
+use crate::signing::engine::io::Effect;
 use crate::types::{ChainId, Height, MemberId};
 use costs::{Layout, Move};
 use handover::{Node, Situation};
@@ -30,41 +32,9 @@ pub use backlog::Obstacle;
 pub(crate) use costs::is_clear_gain;
 pub use handover::{Misplacement, NodeEvent};
 
-/// Spaces out repeated moves, in case the measurements contradict each other.
-const MOVE_BACKOFF: BackoffPolicy = BackoffPolicy {
-    initial_delay: Duration::from_secs(5),
-    max_delay: Duration::from_secs(600),
-    reset_after: Duration::from_secs(600),
-};
-
 /// How long a cosigner is not chosen after it gave up leadership because of its disk. It cannot
 /// measure that disk while it does not coordinate.
 const SLOW_DISK_PERIOD: Duration = Duration::from_secs(600);
-
-/// Counts the consecutive plans that wanted a move.
-#[derive(Default)]
-struct Streak(u8);
-
-impl Streak {
-    const NEEDED: u8 = 3;
-
-    /// Returns whether the move has been wanted for long enough.
-    const fn update(&mut self, wants_move: bool) -> bool {
-        self.0 = if wants_move { self.0.saturating_add(1) } else { 0 };
-        self.0 >= Self::NEEDED
-    }
-}
-
-/// Which cosigner should coordinate a chain's requests, and what each would cost.
-#[derive(Debug, Default)]
-pub(crate) struct ChainRoute {
-    /// The cosigner that coordinates in place of the leader, by the leader's choice.
-    pub(crate) assigned: Option<MemberId>,
-    /// How long a request from here spends on the network with each coordinator.
-    pub(crate) costs: BTreeMap<MemberId, Duration>,
-    /// Whether a relay has connected for the chain.
-    pub(crate) is_relayed: bool,
-}
 
 #[derive(Default)]
 pub(crate) struct Placement {

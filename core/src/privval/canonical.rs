@@ -53,7 +53,24 @@ pub fn sign_bytes(chain: &ChainId, fields: &Fields) -> Vec<u8> {
     encode(chain, fields, VoteEncoding::Standard)
 }
 
-pub(super) fn encode(chain: &ChainId, fields: &Fields, encoding: VoteEncoding) -> Vec<u8> {
+impl VoteEncoding {
+    /// The bytes that a signature over `fields` covers, length prefix included.
+    #[must_use]
+    pub fn sign_bytes(self, chain: &ChainId, fields: &Fields) -> Vec<u8> {
+        encode(chain, fields, self)
+    }
+
+    /// Parses sign bytes in any encoding. Accepts only what [`Self::sign_bytes`] would write.
+    ///
+    /// # Errors
+    /// [`CanonicalError`] says what is wrong with the bytes.
+    pub fn parse_any(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalError> {
+        let (chain, fields, _) = decode(bytes)?;
+        Ok((chain, fields))
+    }
+}
+
+fn encode(chain: &ChainId, fields: &Fields, encoding: VoteEncoding) -> Vec<u8> {
     let mut body = Vec::with_capacity(192);
     match fields {
         Fields::Vote(vote) => {
@@ -151,7 +168,7 @@ pub fn parse_sign_bytes(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalErro
 }
 
 /// Reads sign bytes in any encoding, and returns the encoding with them.
-pub(super) fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), CanonicalError> {
+fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), CanonicalError> {
     let mut body = bytes;
     let length = decode_varint(&mut body).map_err(|_| CanonicalError::Malformed)?;
     if length != body.len() as u64 {

@@ -8,10 +8,9 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::canonical::{self, CanonicalError};
 use super::dialect::UnknownValue;
 use super::fields::Fields;
-use crate::types::{ChainId, Timestamp};
+use crate::types::Timestamp;
 
 /// The layout of a vote's sign bytes. Proposals and vote extensions are the same in all of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,12 +36,6 @@ impl VoteEncoding {
         }
     }
 
-    /// The bytes that a signature over `fields` covers, length prefix included.
-    #[must_use]
-    pub fn sign_bytes(self, chain: &ChainId, fields: &Fields) -> Vec<u8> {
-        canonical::encode(chain, fields, self)
-    }
-
     /// The fields as a signature covers them. A vote whose timestamp is not signed gets Go's zero
     /// time: that is what the node sends, and it halts if a reply carries any other time.
     #[must_use]
@@ -61,15 +54,6 @@ impl VoteEncoding {
             Fields::Vote(_) => Some(Self::Standard),
             Fields::Proposal(_) => None,
         }
-    }
-
-    /// Parses sign bytes in any encoding. Accepts only what [`Self::sign_bytes`] would write.
-    ///
-    /// # Errors
-    /// [`CanonicalError`] says what is wrong with the bytes.
-    pub fn parse_any(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalError> {
-        let (chain, fields, _) = canonical::decode(bytes)?;
-        Ok((chain, fields))
     }
 }
 
@@ -98,10 +82,10 @@ mod tests {
     use super::*;
     use crate::privval::fixtures::{any_fields, chain, precommit, proposal};
     use crate::privval::{
-        Dialect, RawAllowed, RawBytes, RawMessage, RawRefused, Vote, VoteKind, parse_sign_bytes,
-        sign_bytes,
+        CanonicalError, Dialect, RawAllowed, RawBytes, RawMessage, RawRefused, Vote, VoteKind,
+        parse_sign_bytes, sign_bytes,
     };
-    use crate::types::{Height, Round};
+    use crate::types::{ChainId, Height, Round};
 
     fn nil_prevote(height: i64) -> Fields {
         Fields::Vote(Vote {

@@ -16,7 +16,7 @@
 //!
 //! [limit]: crate::watermark::Record#limits
 
-use super::merge::PeerReport;
+use super::peer_report::PeerReport;
 use super::rule::{InactiveReason, Record};
 use crate::types::UnixMillis;
 

@@ -20,7 +20,7 @@ mod suspension;
 #[cfg(test)]
 mod tests;
 
-use super::merge::PeerReport;
+use super::peer_report::PeerReport;
 use super::rule::{Mark, Record};
 use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};

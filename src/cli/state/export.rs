@@ -17,10 +17,8 @@ use std::path::PathBuf;
 
 use super::history_check::check_export;
 use super::import::MAX_STATE_FILE_BYTES;
-use super::{
-    check_unambiguous_chain, describe_hrs, is_valid_signature, now, open_disk, select_key,
-    watermark_failure,
-};
+use super::replicated::{replicated_signatures, valid_signatures};
+use super::{check_unambiguous_chain, describe_hrs, now, open_disk, select_key, watermark_failure};
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
@@ -28,7 +26,7 @@ use crate::cli::common::files::Output;
 use crate::home::{Home, LoadError, LockedState, lock_state};
 use crate::keystore::StoredKeys;
 use crate::privval::VoteEncoding;
-use crate::raft::{SettledSignature, read_settled_signatures};
+use crate::raft::SettledSignature;
 use crate::rollback::{StoppedDisk, Verdict};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::KeyState;
@@ -258,42 +256,6 @@ fn unverified_standalone_failure(chain: &ChainId) -> Failure {
          (--state-height). Only if this disk was never restored, copied or rolled back, add \
          --disk-is-never-restored"
     ))
-}
-
-/// Reads the signatures that Raft has replicated to this disk. A read error is only reported,
-/// because the export can fall back on the watermark.
-fn replicated_signatures(
-    locked: &LockedState,
-    chain: &ChainId,
-    key: &PublicKey,
-) -> Vec<SettledSignature> {
-    let Some(state) = &locked.state else { return Vec::new() };
-    read_settled_signatures(state, chain, &key.id()).unwrap_or_else(|error| {
-        crate::cli::note(format_args!(
-            "cosigner: cannot read the replicated signatures, continuing without them: {error}"
-        ));
-        Vec::new()
-    })
-}
-
-/// The height, round and step of the highest valid signature that Raft has replicated to this disk.
-pub(super) fn last_replicated(
-    locked: &LockedState,
-    chain: &ChainId,
-    key: &PublicKey,
-) -> Option<Hrs> {
-    valid_signatures(key, &replicated_signatures(locked, chain, key)).map(|(hrs, _)| hrs).max()
-}
-
-/// Keeps the signatures that are valid for `key`, each with its height, round and step.
-fn valid_signatures<'s>(
-    key: &PublicKey,
-    replicated: &'s [SettledSignature],
-) -> impl Iterator<Item = (Hrs, &'s SettledSignature)> + Clone {
-    let valid = replicated.iter().filter(|settled| {
-        is_valid_signature(key, &settled.sign_bytes, settled.signature.as_bytes())
-    });
-    valid.filter_map(|settled| Some((settled.hrs().ok()?, settled)))
 }
 
 /// Chooses the height, round and step to export, with the matching signature if it is known.

@@ -5,7 +5,7 @@
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
 
-use super::export::last_replicated;
+use super::replicated::last_replicated;
 use crate::cli::Failure;
 use crate::history::Event;
 use crate::home::{Home, LockedState, SeenVotesFile};

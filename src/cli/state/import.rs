@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::export::last_replicated;
 use super::history_check::{check_not_below_history, check_votes_seen};
+use super::replicated::last_replicated;
 use super::{
     HANDED_OVER_HINT, STATE_RECOVERY_NOTE, check_chain, check_unambiguous_chain, describe_hrs,
     describe_mark, if_in_cluster, is_valid_signature, now, open_disk, select_key,

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::ChainReader;
-use crate::rpc::client::Answer;
+use crate::rpc::answers::Answer;
 use crate::rpc::{NodeStatus, RpcError, answers, route};
 use crate::types::Hrs;
 

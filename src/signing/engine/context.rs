@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
+use super::io::{Cause, Effect, PeerSnapshot, Replica};
 use super::quorum_shortfall::QuorumShortfall;
 use super::reports::SettingsMismatches;
-use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
 use crate::signing::distance::RoundTrips;
-use crate::signing::placement::ChainRoute;
+use crate::signing::placement::route::ChainRoute;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::KeyState;

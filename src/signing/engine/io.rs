@@ -16,7 +16,7 @@ use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
 use crate::raft::SettledSignature;
 use crate::signing::coordinator::raw_session::RawReply;
-use crate::signing::placement::{Misplacement, NodeEvent};
+use crate::signing::placement::handover::{Misplacement, NodeEvent};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{

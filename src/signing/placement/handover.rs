@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use super::backlog::{Backlog, Obstacle, standbys_ahead, waiting_since};
 use super::costs::{Move, is_clear_gain};
+use super::hysteresis::{MOVE_BACKOFF, Streak};
 use super::survey::{LocalNode, MAX_REPORT_AGE, PeerReport};
-use super::{MOVE_BACKOFF, Streak};
 use crate::backoff::Backoff;
 use crate::protocol::{ConnectionReport, NodeReport};
 use crate::types::MemberId;

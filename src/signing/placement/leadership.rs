@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::{MOVE_BACKOFF, Streak};
+use super::hysteresis::{MOVE_BACKOFF, Streak};
 use crate::backoff::Backoff;
 use crate::types::{ChainId, MemberId};
 

@@ -11,7 +11,8 @@ use crate::backoff::{Backoff, BackoffPolicy};
 use crate::privval::Fields;
 use crate::protocol::RequestId;
 use crate::signing::latency_estimator::LatencyEstimator;
-use crate::signing::placement::{ChainRoute, is_clear_gain};
+use crate::signing::placement::is_clear_gain;
+use crate::signing::placement::route::ChainRoute;
 use crate::types::{ChainId, Hrs, MemberId, Step};
 
 /// The number of consecutive failures after which a peer is avoided.

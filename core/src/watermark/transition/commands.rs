@@ -8,7 +8,8 @@
 use super::{FileCondition, Refusal};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::key_state::KeyState;
-use crate::watermark::merge::{PeerReport, highest};
+use crate::watermark::merge::highest;
+use crate::watermark::peer_report::PeerReport;
 use crate::watermark::rule::{InactiveReason, Mark, Record};
 
 pub(super) fn set_ceiling(own: &Record, ceiling: Option<Height>) -> Result<Record, Refusal> {

@@ -9,7 +9,8 @@ use super::Reports;
 use super::peers::merged;
 use crate::types::{Threshold, UnixMillis};
 use crate::watermark::key_state::KeyState;
-use crate::watermark::merge::{PeerReport, merge};
+use crate::watermark::merge::merge;
+use crate::watermark::peer_report::PeerReport;
 use crate::watermark::rule::{InactiveReason, Record};
 
 /// An initial state above the watermark activates the key, as an import does, unless that state is

@@ -14,7 +14,8 @@ use super::{Event, Refusal, Reports};
 use crate::privval::Fields;
 use crate::types::{Height, UnixMillis};
 use crate::watermark::epoch::without_lifted_suspensions;
-use crate::watermark::merge::{PeerReport, highest};
+use crate::watermark::merge::highest;
+use crate::watermark::peer_report::PeerReport;
 use crate::watermark::rule::{InactiveReason, Mark, Record};
 
 /// Suspends an active key. The watermark rises to the vote, so that no command can activate the key

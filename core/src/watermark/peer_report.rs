@@ -1,0 +1,43 @@
+//! What a peer reports about one of its keys, in state recovery or during a reshare.
+
+use super::rule::Record;
+
+/// A peer's report about one chain and key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerReport {
+    /// The peer's record.
+    pub record: Record,
+    /// Whether the peer signs for the chain. A newly joined member may know the watermark but have
+    /// no share yet.
+    pub is_served: bool,
+}
+
+impl PeerReport {
+    /// A share holder's report during a reshare. It does not say whether the holder signs for the
+    /// chain. It therefore does not count as serving if `own` is inactive, so that a chain that was
+    /// left out stays inactive.
+    #[must_use]
+    pub fn by_holder(record: Record, own: Option<&Record>) -> Self {
+        Self { record, is_served: own.is_none_or(|own| own.inactive_reason().is_none()) }
+    }
+
+    /// Whether adopting this report could stop or limit a key that is active in `own`.
+    pub(crate) fn restricts(&self, own: &Record) -> bool {
+        let is_lower = |ceiling| own.ceiling().is_none_or(|own| ceiling < own);
+        own.inactive_reason().is_none()
+            && (self.record.inactive_reason().is_some()
+                || self.record.ceiling().is_some_and(is_lower))
+    }
+
+    /// Keeps the peer's watermark, but not its ceiling or the reason why it is inactive.
+    pub(crate) fn drop_limits(&mut self) {
+        self.record = self.record.clone().with_ceiling(None).with_inactive_reason(None);
+        self.is_served = false;
+    }
+}
+
+impl From<Record> for PeerReport {
+    fn from(record: Record) -> Self {
+        Self { record, is_served: true }
+    }
+}

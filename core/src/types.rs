@@ -29,6 +29,7 @@ pub use check_number::VerificationCode;
 pub use cluster::{CertificatePin, Cluster, ClusterError, ClusterKey, Member, SetupHash};
 pub use edition::{Edition, Outdated};
 pub use host_port::HostPort;
+#[doc(hidden)]
 pub use host_port::{bind_address, without_leading_zeros};
 pub use hrs::{Height, Hrs, HrsError, Round, Step};
 pub use key::{Algorithm, KeyId, PublicKey, PublicKeyError, Signature, UnknownAlgorithm};
@@ -36,10 +37,12 @@ pub use line_limit::{Line, LineLimit};
 pub use member::{
     Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, quorums_intersect,
 };
+#[doc(hidden)]
 pub use member::{members_and_verb, name_members};
 #[doc(hidden)]
 pub use reader::Reader;
 pub use refusal::Refusal;
+#[doc(hidden)]
 pub use text::{
     TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, strip_bom, text_of,
     without_space,

@@ -1,4 +1,4 @@
-//! Measures the *floor*: the least time that any vote can take on this machine.
+//! Measures the latency floor: the least time that any vote can take on this machine.
 //!
 //! The floor is one small round trip to another process, like the node's request, followed by one
 //! round trip to each other signer. During the latter, every signer writes 4 KiB synchronously to

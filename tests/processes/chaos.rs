@@ -4,10 +4,6 @@
 //!
 //! The oracle checks three sources: the signatures that the nodes received, the shares and
 //! approvals that each cosigner logged, and the watermark files.
-//!
-//! A cosigner *releases* its part of a signature when it sends it: a signature share or, with a
-//! whole (unsplit) key, an approval. *Figures* are the statistics of a run, and *eras* are the
-//! periods between the rollbacks of one disk.
 
 pub mod bad_disk;
 pub mod beside;

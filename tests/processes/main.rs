@@ -1,6 +1,8 @@
 //! Tests that run real processes. They share one binary, because linking takes longer than
 //! compiling.
 //!
+//! Commands exit with code 2 for a usage error, and with 3 for a refusal.
+//!
 //! `cargo test --test processes -- cli::state::` runs one file. See `tests/README.md`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]

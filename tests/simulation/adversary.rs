@@ -2,9 +2,8 @@
 //! are randomly corrupted or dropped.
 //!
 //! If 2t > n + 1, any two signing sets share at least two members, so one of them is honest. Such a
-//! cluster must also withstand a member that *equivocates*: it ignores its watermark, requests
-//! conflicting blocks and injects messages. An *incarnation*, which it also forges, is the ID that
-//! a cosigner raises for each state recovery.
+//! cluster must also withstand a member that equivocates: it ignores its watermark, requests
+//! conflicting blocks and injects messages. It also forges incarnations.
 
 use std::collections::{BTreeMap, BTreeSet};
 

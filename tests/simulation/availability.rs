@@ -1,7 +1,7 @@
 //! Runs the node phase, and checks that the node gets its votes while faults persist.
 //!
-//! The node *has a quorum* if t cosigners that can sign reach each other in both directions, and
-//! one of them reaches the node. It must then get a vote signed within [`World::vote_bound`].
+//! The node must get a vote signed within [`World::vote_bound`] if t cosigners that can sign reach
+//! each other in both directions, and one of them reaches the node.
 
 use super::keys::chain;
 use super::node::{HANDSHAKE_ROUND_TRIPS, MAX_TRIES, READ_TIMEOUT, RETRY_DELAY, Tries};

@@ -2,9 +2,9 @@
 //!
 //! This runs the real `custody::ApprovedStates` inside a model of `node::key_state::activation`.
 //!
-//! A *staged* key is installed but signs nothing. Each operator approves the old signer's last
-//! height (`cosigner begin`), and a cosigner activates the key once a threshold agrees. Without
-//! that agreement it may *follow*: activate the key because enough peers are already signing.
+//! Each operator approves the old signer's last height (`cosigner begin`), and a cosigner activates
+//! the key once a threshold agrees. Without that agreement, it may still follow its peers if enough
+//! of them are already signing.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,8 +2,7 @@
 //! signatures.
 //!
 //! I1 to I8 are the invariants in docs/internals/design.md. A violation is reported as the property
-//! that should have held. The *oracle* remembers everything released so far, a *content* is a vote
-//! without its timestamp, and the *boot record* holds each file's write count in tmpfs.
+//! that should have held. Checks that need the history of a schedule are in [`super::oracle`].
 
 use cosigner::backend::Approved;
 use cosigner::privval::{Fields, parse_sign_bytes};

@@ -1,8 +1,8 @@
 //! Operator commands on a stopped cosigner: `cosigner state …` and `cosigner member replace`.
 //!
-//! A *seat* pairs a home directory with a machine. A start skips state recovery only if the
-//! machine's boot record (write counts in tmpfs) has the same random *tag* as the disk. Commands
-//! therefore clear the tag to force a state recovery, and `state trust-disk` writes a matching one.
+//! A start skips state recovery only if the machine's boot record has the same tag as the disk.
+//! Commands therefore clear the tag to force a state recovery, and `state trust-disk` writes a
+//! matching one.
 
 use cosigner::types::{Height, MemberId};
 use cosigner::watermark::{

@@ -1,7 +1,5 @@
-//! A real two-slot watermark file on a disk with injectable write failures.
-//!
-//! Writes alternate between two copies of the record, the *slots*. The *boot record* is a tmpfs
-//! file with the latest sequence number, so a disk that is behind it looks rolled back.
+//! A real watermark file on a disk with injectable write failures. Writes alternate between the
+//! file's two slots.
 
 use std::cell::Cell;
 use std::io;

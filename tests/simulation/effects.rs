@@ -1,8 +1,7 @@
 //! Feeds inputs to an engine and executes its effects. The process may die between any two effects.
 //!
-//! Each process has two simulated storage threads. The *writer* stores watermarks. The *keeper*
-//! stores incarnations (IDs that rise with each state recovery), and *proves* the disk: it starts
-//! the tmpfs boot record that lets a restart skip state recovery. Rates are in thousandths.
+//! Watermark writes go to the [`Writer`](super::writer::Writer), and the results of state recovery
+//! to the [`Keeper`](super::keeper::Keeper).
 
 use cosigner::backend::{KeyFault, Signatures};
 use cosigner::privval::parse_sign_bytes;

@@ -1,8 +1,5 @@
 //! Injects random faults, but never more at once than the design tolerates: only one member at a
 //! time has a faulty disk.
-//!
-//! A *seat* pairs a home directory with a machine; each member has one, and each clone another. A
-//! *holder* is a member with a key share.
 
 use cosigner::types::MemberId;
 

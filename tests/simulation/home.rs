@@ -1,8 +1,4 @@
 //! A cosigner's home directory, its backups, and the location of its boot record.
-//!
-//! The *boot record* holds each file's write count in tmpfs, so that a start can detect a rollback.
-//! An *incarnation* is the ID that a cosigner raises for each state recovery. A chain is *served*
-//! if it is in the settings that the process started with.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,8 +1,5 @@
 //! A model of the thread that stores incarnations (`node::runtime::incarnation_keeper` and
 //! `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
-//!
-//! An *incarnation* is the ID that a cosigner raises for each state recovery. The *boot record* is
-//! a tmpfs file with one write count (a *slot*) per state file, tied to the disk by a random *tag*.
 
 use std::collections::VecDeque;
 
@@ -32,6 +29,8 @@ pub enum PersistRequest {
     Prove,
 }
 
+/// The simulated thread that stores incarnations, and starts the boot record once the disk is known
+/// to be current.
 pub struct Keeper {
     pub member: MemberId,
     pub queue: VecDeque<PersistRequest>,

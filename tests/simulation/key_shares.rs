@@ -1,7 +1,5 @@
 //! A model of `keys/` and the member list, as `node::shares::storage` changes them. The member list
 //! determines which shares are active, and is written last.
-//!
-//! Each reshare creates a new *generation* of shares, and a *holder* is a member with a share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

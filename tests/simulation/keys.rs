@@ -1,6 +1,4 @@
 //! Keys, shares and identities, which are generated once and shared by all schedules.
-//!
-//! A *schedule* is one seeded run. A *whole key* is not split; a majority approves each use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};

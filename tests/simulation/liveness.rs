@@ -1,7 +1,5 @@
-//! The liveness check: after all faults are repaired, every member must sign a fresh vote in time.
-//!
-//! A *fresh* vote is one above every watermark. A *seat* pairs a home directory with a machine;
-//! each member has one, and each clone of its disk another.
+//! The liveness check: after all faults are repaired, every member must sign a fresh vote, one
+//! above every watermark, in time.
 
 use cosigner::privval::Fields;
 use cosigner::types::Height;

@@ -2,8 +2,8 @@
 //! the disks and the machines.
 //!
 //! The engines, participants, coordinators, watermark files, boot records and FROST are the real
-//! product code. One seeded run is called a *schedule*. To replay a schedule with its full trace,
-//! run `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
+//! product code. One seeded run is called a schedule. To replay a schedule with its full trace, run
+//! `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice)]

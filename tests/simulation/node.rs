@@ -2,8 +2,8 @@
 //! `retry_signer_client.go`). `node_link` is the cosigners' side.
 //!
 //! The node uses one connection at a time. Other cosigners wait in the kernel's backlog, first in,
-//! first out. An entry is *dead* if its machine is unreachable, which the node learns only from a
-//! timeout. The node sends no pings, so it notices a lost connection at its next request.
+//! first out. If an entry's machine is unreachable, the node learns only from a timeout that the
+//! entry is dead. The node sends no pings, so it notices a lost connection at its next request.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,5 +1,5 @@
-//! The parameters of a schedule's *node phase*, in which one realistic CometBFT node needs votes
-//! from distant cosigners while faults persist. It follows the check of `liveness`.
+//! The parameters of a schedule's node phase, in which one realistic CometBFT node needs votes from
+//! distant cosigners while faults persist. It follows the check of `liveness`.
 
 use std::time::Duration;
 

@@ -1,8 +1,5 @@
 //! The simulated operator, who follows the manual and the commands' output. The operator runs one
 //! command at a time, on any member.
-//!
-//! A *holder* is a member with a key share. A *seat* pairs a home directory with a machine and the
-//! process that runs there.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -4,8 +4,6 @@
 //! shares exist for two contents at one height, round and step, even if no cosigner combines them.
 //! A member in `Equivocating` mode counts as having released every share. The oracle sees only the
 //! events that `checks` and `effects` pass to it.
-//!
-//! A *schedule* is one seeded run, and a *content* is a vote or proposal without its timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +28,8 @@ pub struct RequestedSet {
     pub fields: Option<Fields>,
 }
 
-/// The content hashes seen at each `height/round/step`.
+/// The content hashes seen at each `height/round/step`. The content of a vote or proposal is its
+/// signed fields without the timestamp.
 type Contents = BTreeMap<String, BTreeSet<String>>;
 
 pub struct Oracle {

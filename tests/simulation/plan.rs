@@ -1,7 +1,7 @@
 //! The parameters of one schedule, drawn from its seed: cluster size, faults and fault rates.
 //!
-//! A *schedule* is one simulation run, and a *holder* is a member with a key share. Probabilities
-//! are in thousandths. `rate(p, max)` enables a fault with probability `p`, at a rate up to `max`.
+//! Probabilities are in thousandths. `rate(p, max)` enables a fault with probability `p`, at a rate
+//! up to `max`.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! The life cycle of processes: starts, kills, power cuts, and exits after being superseded.
 //!
-//! A *seat* pairs a home directory with a machine. The machine's *boot record* holds write counts
-//! in tmpfs. After a plain restart it must show that the disk is current; after a rollback it must
-//! not, so that the cosigner recovers its state from its peers.
+//! After a plain restart, the boot record must show that the disk is current. After a rollback it
+//! must not, so that the cosigner recovers its state from its peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Replays the cluster's own votes, as an RPC would. No chain check may judge one of them foreign.
 //!
-//! A vote is *foreign* if it has our key but another signer made it. The chain check concludes that
-//! when enough cosigners deny having taken part. An equivocating member denies every vote.
+//! The chain check concludes that another signer made a vote when enough cosigners deny having
+//! taken part. An equivocating member denies every vote.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Runs one schedule (a seeded simulation of a cluster), or many on all cores.
+//! Runs one schedule, or many on all cores.
 
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};

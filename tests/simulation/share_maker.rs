@@ -1,9 +1,5 @@
 //! Resharing while the cluster is signing. This runs the real `custody` code, with calls over the
-//! simulated links and a vault that follows the steps of `node::shares::maker`.
-//!
-//! The *vault* is a cosigner's storage for shares. Each reshare creates a new *generation* of them,
-//! and a change of holders is *settled* once their watermarks are merged. A process is *superseded*
-//! if its member has since started a higher incarnation (the ID raised by each state recovery).
+//! simulated links and a [`HomeVault`] that follows the steps of `node::shares::maker`.
 
 use std::sync::Arc;
 

@@ -1,10 +1,8 @@
 //! Process startup, with the real boot record and watermark files. It follows the steps of
 //! `node::start`, `rollback::member_start` and `rollback::watermarks` in order.
 //!
-//! The *boot record* holds write counts in tmpfs, and is tied to the disk by a random *tag*. If it
-//! shows that the disk is current, the start writes a new tag. Otherwise the start clears the tag,
-//! raises the cosigner's *incarnation* (an ID that supersedes its earlier processes), and begins a
-//! state recovery. A *receipt* is the evidence that a watermark is on disk.
+//! If the boot record shows that the disk is current, the start writes a new tag to both. Otherwise
+//! the start clears the disk's tag, raises the cosigner's incarnation, and begins a state recovery.
 
 use std::cell::Cell;
 use std::path::Path;

@@ -1,8 +1,5 @@
 //! Simulated CometBFT nodes (`Validator` here). They send requests in order, and in every faulty
 //! order that one node, or several with the same key, can produce.
-//!
-//! A node connects to a *seat*, which pairs a home directory with a machine. A *fresh vote* is the
-//! request above every watermark with which the liveness check tests a seat after the faults.
 
 use std::collections::BTreeMap;
 

@@ -2,8 +2,6 @@
 //!
 //! Everything that happens is an event in one queue. Events run in order of time, and the seed
 //! breaks ties.
-//!
-//! A *schedule* is one seeded run of the simulation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;

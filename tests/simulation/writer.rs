@@ -1,8 +1,5 @@
 //! A model of the watermark writer thread (`node::runtime::writers`). Writes run in order, one at a
 //! time, and cannot be cancelled.
-//!
-//! The *boot record* holds the file's write count in tmpfs, so that a restart can detect a
-//! rollback.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -36,6 +33,7 @@ pub enum WriterCommand {
     AttachBootRecord(BootRecordSlot),
 }
 
+/// The simulated thread that stores watermarks, and counts each write in the boot record.
 pub struct Writer {
     state: FileState,
     pub queue: VecDeque<WriterCommand>,

@@ -1,9 +1,6 @@
-//! Builds a standalone signer's approval the way the product does, with a watermark on disk.
+//! Builds a standalone signer's `Approved` the way the product does, with a watermark on disk.
 //!
 //! The library's unit tests include this file too.
-//!
-//! An *approval* (`Approved`) is the proof, which a backend needs before it signs with an unsplit
-//! key, that a vote has passed the double-sign rule and is recorded in the watermark.
 
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each user takes another part")]
 #![allow(clippy::unwrap_used)]

@@ -1,8 +1,8 @@
-//! A fixture for the key ceremony: a fixed key, the homes made from it, and commands run as an
-//! operator runs them.
+//! A fixture for the key ceremony, in which `split-key` or `init` turns a key into home
+//! directories. It has a fixed key and the homes made from it, and runs commands as an operator
+//! does.
 //!
-//! The *ceremony* is the setup step in which `split-key` or `init` turns a key into home
-//! directories. Watermarks are written as height/round/step.
+//! Watermarks are written as height/round/step.
 
 // Each test binary uses only part of this module.
 #![allow(dead_code)]

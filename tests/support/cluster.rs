@@ -1,9 +1,7 @@
 //! A cluster of real `cosigner` processes on loopback, set up with `split-key` or `init`.
 //!
-//! Each cosigner has its own tmpfs directory for its *boot record*, the file that shows its disk to
-//! be current until a reboot. Without one, a cluster member normally starts in *state recovery*
-//! (`fenced`), and signs nothing until enough peers have reported their watermarks. As in the
-//! settings, `validator` means a CometBFT node.
+//! Each cosigner has its own tmpfs directory for its boot record. As in the settings, `validator`
+//! means a CometBFT node.
 
 use std::env;
 use std::fs::{self, DirBuilder};

@@ -1,7 +1,6 @@
 //! The specification of a test cluster, and the creation of its homes.
 //!
-//! A key is either *split* into shares, or *whole*, in which case every cosigner can reach all of
-//! it. As in the settings, `validator` means a CometBFT node.
+//! As in the settings, `validator` means a CometBFT node.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -4,9 +4,8 @@
 //! process. So anything that these lines do not show was not released. The cosigners must run with
 //! [`LOG_LEVEL`], or the oracle sees nothing.
 //!
-//! An *approval* takes the place of a signature share when the key is not split. Invariant I1
-//! (docs/internals/design.md) allows one *content*, the signed fields without the timestamp, at
-//! each height, round and step.
+//! Invariant I1 (docs/internals/design.md) allows one content at each height, round and step.
+//! Contents are compared by their signed fields, without the timestamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 

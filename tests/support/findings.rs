@@ -1,7 +1,7 @@
-//! Waits for a finding on every status output.
+//! Waits for a finding on every status output: `/`, `/status`, `/readyz`, `/metrics` and
+//! `cosigner status`.
 //!
-//! A *finding* is a problem that a cosigner reports, with a code (`word` in JSON) and a remedy. The
-//! *surfaces* are `/`, `/status`, `/readyz`, `/metrics` and `cosigner status`.
+//! In JSON, a finding's code is the field `word`.
 
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ pub fn get(cluster: &Cluster, id: usize, path: &str) -> String {
     cluster.get(id, path).map(|answer| answer.body).unwrap_or_default()
 }
 
-/// Waits until a cosigner shows the finding with this code on all surfaces, and checks that
+/// Waits until a cosigner shows the finding with this code on every output, and checks that
 /// `doctor` reports a problem too. Returns the finding's text and remedy.
 pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
     let poll = || {
@@ -27,8 +27,8 @@ pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
         let is_cause = finding["caused_by"].is_null();
         let expected = if is_cause { remedy } else { text };
         let readyz = (is_cause && status["ready"] == true).then(|| get(cluster, id, "/readyz"));
-        let surfaces = [get(cluster, id, "/"), output_of(cluster, id, &["status"])];
-        let is_shown = surfaces.iter().chain(&readyz).all(|body| body.contains(expected))
+        let outputs = [get(cluster, id, "/"), output_of(cluster, id, &["status"])];
+        let is_shown = outputs.iter().chain(&readyz).all(|body| body.contains(expected))
             && get(cluster, id, "/metrics").contains(&format!("{{finding=\"{code}\""));
         is_shown.then(|| format!("{text}: {remedy}"))
     };

@@ -1,7 +1,6 @@
 //! Adds and removes members while a cluster is signing, following the steps of docs/membership.md.
 //!
-//! A *holder* is a member that has a key share. `admit` only adds a member, and `join` also makes
-//! it a holder.
+//! [`admit`] only adds a member, and [`join`] also gives it a key share.
 
 use std::fs;
 

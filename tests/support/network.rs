@@ -1,6 +1,6 @@
 //! A wide-area network for a test cluster, with delay, jitter, loss and cuts on each link.
 //!
-//! Each cosigner has its own *site*, which is numbered like its member ID. A node is at the site of
+//! Each cosigner has its own site, which is numbered like its member ID. A node is at the site of
 //! one cosigner. There are two transports:
 //!
 //! - [`Network::proxied`] needs no privileges or tools. TCP proxies carry the links between the

@@ -1,5 +1,5 @@
-//! Reads and forces a cluster's *placement*: which cosigner leads, which coordinates a chain's
-//! votes, and which is the *holder* of a node's connection.
+//! Reads and forces a cluster's placement: which cosigner leads, which coordinates a chain's votes,
+//! and which holds a node's connection.
 
 use serde_json::Value;
 

@@ -1,8 +1,4 @@
-//! A fixture for the chain check: cosigners with a mock RPC, and a foreign signer with their key.
-//!
-//! The *chain check* reads blocks by RPC to find *foreign* votes: votes with the validator's key
-//! that the cosigners have no record of signing. In the mock chain's `letters`, each `a` is a block
-//! from which the validator's vote is absent.
+//! A fixture for the chain check: cosigners with a mock RPC, and another signer with their key.
 
 use std::fs;
 use std::sync::{Arc, Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! Observes a staged key: one that is installed, but signs nothing until `cosigner begin`.
+//! Observes a staged key.
 
 use std::path::Path;
 

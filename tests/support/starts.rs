@@ -2,10 +2,6 @@
 //! could read at startup.
 //!
 //! The library's unit tests and the fuzzers include this file too.
-//!
-//! The *boot record* is a file in memory that a reboot erases. It *proves* that a disk is current
-//! if it matches the disk's write counts and its *tag*, the ID of the last start. After an unproven
-//! start, a cosigner needs its peers' watermarks before it signs.
 
 #![allow(dead_code, unreachable_pub, missing_docs, reason = "each user takes another part")]
 

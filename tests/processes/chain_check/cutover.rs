@@ -1,9 +1,4 @@
 //! `begin` and `approve` compare the old signer's state with the chain until the key is active.
-//!
-//! Until then the key is *staged*: installed, but not signing. The *open height* is the height that
-//! is still being decided. `rig.foreign(height, block)` is a vote of the old signer. The mock
-//! chain's `letters` give the validator's vote in each block from height 1: `c` commit, `n` nil,
-//! `a` absent.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,10 +1,8 @@
 //! The chain check that a starting cosigner runs before its first signature.
 //!
 //! The check asks a node's RPC for votes with the validator's key that the cosigners have no record
-//! of, because another signer made them (`rig.foreign`) or a rollback *lost* them. Such a vote in a
-//! block *suspends* the key. At the *open height*, which is still being decided, it blocks only
-//! that height. The mock chain's `letters` give the validator's vote in each block from height 1:
-//! `c` commit, `n` nil, `a` absent.
+//! of, because another signer made them or a rollback lost them. Such a vote in a block suspends
+//! the key. At the height that is still being decided, it blocks only that height.
 
 use std::path::PathBuf;
 

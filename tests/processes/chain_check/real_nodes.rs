@@ -1,7 +1,5 @@
-//! The chain check with real CometBFT nodes.
-//!
-//! The check reads blocks by RPC, and *suspends* the key (stops signing) if it finds a *foreign
-//! vote*: one with the validator's key that the cluster has no record of signing.
+//! The chain check with real CometBFT nodes. It must suspend a key that another signer uses, and no
+//! other key.
 
 use std::path::PathBuf;
 use std::{env, fs};

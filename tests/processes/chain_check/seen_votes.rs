@@ -1,5 +1,5 @@
 //! A vote that is not known to be the cosigners' own is stored, shared and consulted, even if too
-//! few cosigners can judge it when it is seen. `rig.foreign` makes another signer's vote.
+//! few cosigners can judge it when it is seen.
 
 use std::fs;
 use std::thread;

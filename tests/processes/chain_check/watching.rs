@@ -1,9 +1,6 @@
 //! Running cosigners follow the chain, and suspend a key that another signer uses.
 //!
-//! A *foreign vote* is a vote with the validator's key that the cluster has no record of signing.
-//! `rig.foreign(height, block)` makes one, and the cluster itself always votes for block 1. A
-//! *suspended* key signs nothing until `cosigner resume`. A *finding* is a problem that a cosigner
-//! reports in its status.
+//! The cluster itself always votes for block 1.
 
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{ClusterSpec, edit};

@@ -1,9 +1,6 @@
 //! Faults outside the signing path: log readers that hang or exit, signals, a full log disk, full
 //! memory for the boot record, and network paths that drop large packets. None of them may cost a
 //! vote that two healthy cosigners can sign.
-//!
-//! The *boot record* is a file on a tmpfs that a cosigner updates with each write of a watermark,
-//! to detect disk rollbacks.
 
 use std::fs::{self, OpenOptions};
 use std::io::Read as _;

@@ -1,7 +1,4 @@
 //! Tests the power-cut model of a disk with short sequences of system calls.
-//!
-//! `Cut` says how much unsynced data survives: nothing, all, or a random part (`Torn`). A *durable*
-//! write needs no separate sync.
 
 use std::collections::BTreeSet;
 use std::fs;

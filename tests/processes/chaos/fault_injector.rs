@@ -1,9 +1,8 @@
 //! Injects faults into a cluster under load: kills, pauses, reboots, disk rollbacks and wrong
 //! clocks. All choices come from one seed. The injector never does what the runbook forbids.
 //!
-//! A simulated reboot erases the *boot record*, the file in memory that shows a disk to be current.
-//! After a reboot or rollback, a cosigner is in *state recovery* (`fenced`): it signs nothing until
-//! enough peers have reported their watermarks.
+//! A simulated reboot erases the boot record, so that a state recovery follows, as it does after a
+//! rollback.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -2,12 +2,11 @@
 //!
 //! At the end of a run, it compares the shares and approvals in the cosigners' logs with the
 //! signatures that the nodes received and with the watermark files. A disk rollback erases a
-//! cosigner's record, so each log is split into *eras* at the rollbacks. The oracle sees only what
+//! cosigner's record, so each log is split into eras at the rollbacks. The oracle sees only what
 //! was logged, so it also checks that the logs account for every signature.
 //!
-//! A cosigner *releases* its part of a signature when it sends it: a signature share or, with a
-//! whole (unsplit) key, an approval. The *content* is what is signed, ignoring the timestamp. It is
-//! *completed* once a quorum has released for it in one signing session. I1 to I3 are invariants in
+//! A content is what is signed, ignoring the timestamp. It is completed once a quorum has released
+//! shares or approvals for it in one signing session. I1 to I3 are invariants in
 //! docs/internals/design.md.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,4 @@
-//! Checks that the oracle detects the violations that it exists to find.
-//!
-//! The oracle reads the signature shares that cosigners have logged. A *content* is what a share
-//! signs, and is *completed* by a quorum of shares from one session. An *era* is the period between
-//! two rollbacks of a cosigner's disk.
+//! Checks that [`super::oracle`] detects the violations that it exists to find.
 
 use crate::chaos::oracle::{ReleaseInEra, assert_one_complete_content, assert_one_content_per_era};
 use crate::support::double_sign_oracle::ReleasedShare;

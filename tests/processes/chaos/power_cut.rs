@@ -1,11 +1,7 @@
 //! Simulates power cuts. The test traces the file operations of a cosigner under load, builds the
 //! disk images that a cut at any instant may leave, and starts the real binary on each image.
 //!
-//! A *moment* is an index into the trace's events, and a *position* is a height, round and step. A
-//! cosigner *releases* its part of a signature when it sends it: a signature share or, with a whole
-//! (unsplit) key, an approval. The *boot record* is a file in memory that holds the disk's write
-//! counts, so it reveals a rollback until a reboot erases it. Without it, a start needs *state
-//! recovery* from the peers.
+//! A `moment` is an index into the trace's events.
 
 use std::collections::BTreeMap;
 use std::fs;

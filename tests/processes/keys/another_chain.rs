@@ -1,10 +1,5 @@
 //! Adding a chain to an existing cluster: `split-key --join` and `--members`, `share import` and
 //! `export`, and `init --join`. Also `share combine`, which rebuilds the unsplit key.
-//!
-//! `split()` creates the temporary homes of a 2-of-3 cluster, always from the same key. A home's
-//! *settings* are its `cosigner.toml`, and its *member list* is `cluster.toml`. The helpers `and`,
-//! `with` and `without` append arguments, change a flag's value and remove a flag. Exit code 2 is a
-//! usage error, and 3 a refusal.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,7 @@
 //! A key stays staged while the old signer runs. It is activated when enough operators have
 //! approved the old signer's last state.
 //!
-//! A *staged* key is installed, but signs nothing until `cosigner begin` activates it. A
-//! *handed-over* key was exported to another signer, and is reactivated in the same way. A
-//! *ceiling* is the highest height that a key may sign.
-//!
-//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key; n = 1 is a standalone signer.
-//! The mock chain's `letters` give the validator's vote in each block from height 1: `c` commit,
-//! `n` nil, `a` absent. Exit code 2 is a usage error, and 3 a refusal.
+//! A key that was handed over to another signer is reactivated in the same way.
 
 use std::fs;
 use std::os::unix::net::UnixListener;

@@ -1,9 +1,7 @@
 //! `cosigner chain pause`, `resume`, `export` and `remove` on running cosigners.
 //!
-//! `pause` sets a *ceiling*, the highest height that may be signed. `export` marks the chain as
-//! *handed over* to another signer, which stops signing. Both need the approval of a threshold of
-//! operators. A key is *suspended* when an unknown signer's vote appears on the chain, and *staged*
-//! until `cosigner begin` first activates it. Exit code 2 is a usage error, and 3 a refusal.
+//! `pause` sets a ceiling, and `export` marks the key as handed over. Both need the approval of a
+//! threshold of operators.
 
 use std::fs;
 use std::thread;

@@ -1,6 +1,6 @@
 //! Importing Horcrux shards into running cosigners, and exporting shares as Horcrux shards.
 //!
-//! Horcrux is another threshold signer, and *shard* is its term for a key share.
+//! Horcrux is another threshold signer, which calls its key shares "shards".
 
 use std::collections::BTreeMap;
 use std::fs;

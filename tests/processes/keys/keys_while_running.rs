@@ -1,8 +1,4 @@
 //! Adding a key to running cosigners, while they sign every vote of their first chain.
-//!
-//! A *split* key is held as shares, and its *generation* rises with each reshare. A *whole* key is
-//! not split. A *staged* key is installed, but signs nothing until `cosigner begin` activates it.
-//! Exit code 2 is a usage error, and 3 a refusal.
 
 use std::fs;
 use std::path::Path;

@@ -1,10 +1,8 @@
 //! Membership changes with `propose` and `approve`. Members join, leave and are replaced while
 //! every vote is signed, and no process is restarted by hand.
 //!
-//! A new machine runs `cosigner join`, which prints a *join request* (its address and certificate
-//! fingerprint, labelled `line`) and a *verification code* (labelled `number`) that each approving
-//! operator types. An *incarnation* is a number by which peers tell a member's later processes from
-//! its earlier ones.
+//! A new machine runs `cosigner join`. It prints a join request, labelled `line`, and a
+//! verification code, labelled `number`, that each approving operator types.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

@@ -1,9 +1,8 @@
 //! The key of a chain that has ended does not block membership changes, and is not reactivated by
 //! members that join.
 //!
-//! A chain that is *removed* from the settings is marked as *handed over*: another signer may have
-//! its key, so it is not signed. Its key stays in the member list (`cluster.toml`) until it is
-//! *dropped*. A key is either *split* into shares or *whole*.
+//! A chain that is removed from the settings is marked as handed over. Its key stays in the member
+//! list (`cluster.toml`) until it is dropped.
 
 use std::fs;
 

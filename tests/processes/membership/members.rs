@@ -1,8 +1,8 @@
 //! Clusters whose members are set up before there is a key, either by one command or separately by
 //! each owner.
 //!
-//! A *join request* is one line with a machine's address and certificate fingerprint. The
-//! *verification code*, printed as `number`, lets owners confirm that their member lists match.
+//! Owners exchange join requests. They confirm that their member lists match by comparing the
+//! verification code, which is printed as `number`.
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;

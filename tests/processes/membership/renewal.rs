@@ -1,7 +1,7 @@
 //! Certificate rotation while the cluster is signing.
 //!
-//! A cosigner creates its next certificate (the helper `next` returns its fingerprint), its peers
-//! `accept` it, and it switches with `certificate use` and a restart.
+//! A cosigner creates its next certificate, its peers accept it, and it switches with
+//! `certificate use` and a restart.
 
 use std::fs;
 use std::sync::atomic::AtomicBool;

@@ -1,8 +1,4 @@
 //! Resharing, DKG and manual membership changes while the cluster is signing.
-//!
-//! A *reshare* replaces the shares of a key with those of the next *generation*, and may change
-//! their holders or threshold. A `fenced` cosigner is in state recovery: it signs nothing until
-//! enough peers have reported their watermarks.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

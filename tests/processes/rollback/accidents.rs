@@ -5,8 +5,7 @@
 //! These tests cover what `tests/simulation` does not run: the commands, and the startup of a
 //! standalone signer. `scripts/simulate --accidents N` runs more schedules.
 //!
-//! An *image* is a copy of a home directory. A simulated reboot erases the *boot record*, the file
-//! in memory by which a cosigner detects that an image was restored.
+//! A disk image is a copy of a home directory, and a simulated reboot erases the boot record.
 
 mod alone;
 mod cluster;

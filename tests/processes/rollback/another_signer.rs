@@ -3,19 +3,10 @@
 //! of `cosigner`.
 //!
 //! One rollback is undetectable: a standalone signer's disk that is restored across a reboot. The
-//! signer has no peers to ask, and the reboot erases its boot record, the file in memory that would
-//! reveal the rollback. It then signs from the restored watermark, as one test here shows.
+//! signer has no peers to ask, and the reboot erases the boot record that would reveal the
+//! rollback. It then signs from the restored watermark, as one test here shows.
 //!
-//! An *image* is a snapshot of a home directory. A boot record *proves* a disk if it shows that
-//! the disk is current. It is kept in the runtime directory, or in `witness_dir` if that is set.
-//!
-//! In *state recovery* (`fenced` in the helpers), a cosigner signs nothing until enough peers have
-//! reported their watermarks. Its *incarnation* is a number by which peers tell its later processes
-//! from earlier ones. A *handed-over* chain is marked as another signer's, and a *ceiling* is the
-//! highest height that may be signed.
-//!
-//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n
-//! is 1. Exit code 2 is a usage error, and 3 a refusal.
+//! The boot record is kept in the runtime directory, or in `witness_dir` if that is set.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};

@@ -1,8 +1,8 @@
 //! `cosigner backup` and `cosigner restore`.
 //!
 //! A backup holds keys and settings, but no watermarks. A restored cosigner gets them from its
-//! peers, and is `fenced` (signs nothing) until then. A standalone signer needs a height from the
-//! operator. A backup is *obsolete* after a change such as a reshare or a new chain.
+//! peers, and signs nothing until then. A standalone signer needs a height from the operator. A
+//! backup becomes obsolete after a change such as a reshare or a new chain.
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,9 +1,5 @@
 //! Disks that are rolled back to before a change of share holders, without a reboot. The boot
 //! record must not make them count as current.
-//!
-//! The *boot record* is a file in memory that holds the disk's write counts, so it reveals a
-//! rollback until a reboot erases it. A disk that it does not verify needs state recovery: the
-//! cosigner signs nothing until enough peers have reported their watermarks.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};

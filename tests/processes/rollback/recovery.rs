@@ -1,11 +1,8 @@
 //! State recovery with real processes: restarts, reboots, power cuts, rolled-back disks, and
 //! running copies of a home directory.
 //!
-//! The *boot record* is a file in memory that holds the disk's write counts, so it reveals a
-//! rollback until a reboot erases it. It *proves* a disk that matches it, and the setting
-//! `witness_dir` names its directory. An unproven disk needs *state recovery* (`fenced` in the
-//! helpers): the cosigner signs nothing until enough peers have reported their watermarks. This is
-//! invariant I8 in docs/internals/design.md.
+//! The tests cover invariant I8 in docs/internals/design.md: a disk that its boot record does not
+//! prove to be current needs state recovery before it signs.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

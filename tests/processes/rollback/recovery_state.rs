@@ -1,10 +1,7 @@
 //! State recovery with real processes: state that is lost, damaged or raised, and a standalone
 //! signer, which has no peers to ask.
 //!
-//! In *state recovery* (`fenced` in the helpers), a cosigner signs nothing until enough peers have
-//! reported their watermarks. It is needed when the *boot record*, a file in memory that holds the
-//! disk's write counts, does not prove that the disk is current. This is invariant I8 in
-//! docs/internals/design.md.
+//! The tests cover invariant I8 in docs/internals/design.md.
 
 use std::fs;
 use std::process::Stdio;

@@ -1,5 +1,4 @@
 //! The files that commands read and write: `--out`, passphrases, and root on the service's home.
-//! Exit code 2 is a usage error, and 3 a refusal.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -1,4 +1,4 @@
-//! Adding many chains with as many commands as one. Exit code 2 is a usage error, and 3 a refusal.
+//! Adding many chains with as many commands as one.
 
 use std::fs;
 

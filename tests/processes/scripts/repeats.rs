@@ -1,5 +1,5 @@
-//! A repeated `begin` or `resume` never lifts a later pause, suspension or handover, although it runs
-//! on all cosigners. Exit code 2 is a usage error, and 3 a refusal.
+//! A repeated `begin` or `resume` never lifts a later pause, suspension or handover, although it
+//! runs on all cosigners.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;

@@ -1,8 +1,6 @@
 //! Three nodes with one key ask three cosigners for conflicting blocks at the same instant, while
 //! cosigners are killed or paused. The oracle checks the shares and approvals in all cosigners'
 //! logs.
-//!
-//! An *approval* takes the place of a signature share when the key is whole (not split).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Barrier, Mutex};

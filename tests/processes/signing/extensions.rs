@@ -2,8 +2,7 @@
 //! memory.
 //!
 //! `non_rp` is CometBFT v2's extension without replay protection, whose bytes are signed as they
-//! are. `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if
-//! n is 1.
+//! are.
 
 use std::path::Path;
 

@@ -2,8 +2,7 @@
 //! happens on one chain must not affect the others. Meanwhile a background chain signs
 //! continuously, and must lose no vote.
 //!
-//! A *ceiling* is the highest height that a chain may sign. A *handed-over* chain is marked as
-//! another signer's, and reports `ceiling_reached` too.
+//! A handed-over chain reports `ceiling_reached`, just as a chain at its ceiling does.
 
 #![allow(
     clippy::unwrap_used,

@@ -2,9 +2,7 @@
 //! set-up commands treat them.
 //!
 //! Berachain signs votes without a timestamp (`vote_encoding`), and Celestia also asks for
-//! signatures of arbitrary payloads (`raw_bytes`). A *finding* is a problem that a cosigner reports
-//! in its status. `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone
-//! signer if n is 1.
+//! signatures of arbitrary payloads (`raw_bytes`).
 
 use std::fs;
 use std::path::Path;

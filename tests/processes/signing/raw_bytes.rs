@@ -1,10 +1,9 @@
 //! Signing raw bytes with real processes: in both request forms, with shares and with a whole key,
 //! and concurrently with votes.
 //!
-//! *Raw bytes* are arbitrary payloads that a node asks to have signed with the consensus key.
-//! CometBFT v1's form (`sign_bytes`) is signed as it is, so anything that could be a vote must be
-//! refused. Celestia's form gets a prefix first. `ClusterSpec::file(n)` is n cosigners with a whole
-//! (unsplit) key, or a standalone signer if n is 1.
+//! A node may ask to have an arbitrary payload signed with the consensus key. CometBFT v1's form
+//! (`sign_bytes`) is signed as it is, so anything that could be a vote must be refused. Celestia's
+//! form gets a prefix first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,5 @@
 //! Runs `cosigner conformance` against real processes. Every kind of key and cluster must sign,
 //! repeat and refuse the same requests as CometBFT's own FilePV.
-//!
-//! `ClusterSpec::file(n)` is n cosigners with a whole (unsplit) key, or a standalone signer if n is
-//! 1.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

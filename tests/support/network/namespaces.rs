@@ -1,7 +1,7 @@
 //! Network namespaces for the cosigners, joined by `router.py`.
 //!
 //! A process with several threads cannot enter a user namespace, so a test first runs itself again
-//! in a new user and network namespace, the *hub*. That needs no root, and keeps every change away
+//! in a new user and network namespace, the hub. That needs no root, and keeps every change away
 //! from the host's network. The mock nodes listen in the hub, on one address for each site.
 
 use std::env;

@@ -1,7 +1,7 @@
 //! Accident schedules for a standalone signer with two chains. The signer is stopped between steps.
 //!
-//! A schedule is a random sequence of runs, disk snapshots (*images*), restores, reboots and
-//! handovers of a chain to another signer. It fails if a height can be signed twice.
+//! A schedule is a random sequence of runs, disk images, restores, reboots and handovers of a chain
+//! to another signer. It fails if a height can be signed twice.
 
 use std::fs;
 

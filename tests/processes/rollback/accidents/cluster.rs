@@ -1,10 +1,9 @@
 //! Accident schedules for a 2-of-3 cluster. The cosigners are stopped between steps. At the end,
 //! the state is exported for another signer.
 //!
-//! A schedule is a random sequence of runs, disk snapshots (*images*), restores and reboots. It
-//! fails if a height can be signed twice. In *state recovery* (`fenced` in the helpers), a cosigner
-//! signs nothing until enough peers have reported their watermarks. `state trust-disk` lets the
-//! operator vouch for the disk instead.
+//! A schedule is a random sequence of runs, disk images, restores and reboots. It fails if a height
+//! can be signed twice. The operator may vouch for a disk with `state trust-disk` instead of
+//! waiting for state recovery.
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};

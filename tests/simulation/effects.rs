@@ -14,7 +14,7 @@ use super::keeper::PersistRequest;
 use super::keys::{chain, sign_approved, sign_whole};
 use super::log_capture;
 use super::plan::{FaultKind, MS, Micros};
-use super::world::{Event, KeyUse, Pid, World};
+use super::world::{KeyUse, Pid, QueuedEvent, World};
 use super::writer::WriterCommand;
 
 impl World {
@@ -119,7 +119,7 @@ impl World {
             Effect::Compute(task) => {
                 process.tasks.push_back(*task);
                 let delay = self.rng.below(5 * MS);
-                self.after(delay, Event::Compute { pid });
+                self.after(delay, QueuedEvent::Compute { pid });
             }
             Effect::Reply(reply) => self.handle_reply(pid, &reply),
             Effect::RawReply(reply) => self.handle_raw_reply(&reply),
@@ -153,7 +153,7 @@ impl World {
             draw if draw < self.plan.rates.slow_write => self.rng.between(5, 400) * MS,
             _ => self.rng.between(50, 3000),
         };
-        self.after(latency, Event::Write { pid });
+        self.after(latency, QueuedEvent::Write { pid });
     }
 
     pub fn finish_write(&mut self, pid: Pid) {
@@ -215,7 +215,7 @@ impl World {
         if !process.keeper.busy {
             process.keeper.busy = true;
             let latency = self.persist_latency();
-            self.after(latency, Event::Persist { pid });
+            self.after(latency, QueuedEvent::Persist { pid });
         }
     }
 
@@ -257,7 +257,7 @@ impl World {
         process.keeper.busy = !process.keeper.queue.is_empty();
         if process.keeper.busy {
             let latency = self.persist_latency();
-            self.after(latency, Event::Persist { pid });
+            self.after(latency, QueuedEvent::Persist { pid });
         }
 
         let failed = matches!(input, Input::AdoptionFailed);
@@ -281,7 +281,7 @@ impl World {
         } else {
             self.rng.between(20, 20_000)
         };
-        self.after(latency, Event::Key { pid });
+        self.after(latency, QueuedEvent::Key { pid });
     }
 
     pub fn use_key(&mut self, pid: Pid) {
@@ -335,7 +335,7 @@ impl World {
             self.set_timer(pid);
             if again {
                 let wait = self.rng.between(1, 100) * MS;
-                self.after(wait, Event::Idle { pid });
+                self.after(wait, QueuedEvent::Idle { pid });
             }
         }
     }
@@ -354,7 +354,7 @@ impl World {
                 let delay =
                     self.rng.below(if self.rng.clone().per_mille(200) { 800 } else { 30 } * MS);
                 let settled = Box::new(settled.clone());
-                self.after(delay, Event::Replicated { pid: other, settled });
+                self.after(delay, QueuedEvent::Replicated { pid: other, settled });
             }
         }
     }

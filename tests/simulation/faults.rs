@@ -5,7 +5,7 @@ use cosigner::types::MemberId;
 
 use super::key_shares::KeyShares;
 use super::plan::{FaultKind, MS};
-use super::world::{Event, Machine, Pid, Seat, World};
+use super::world::{Machine, Pid, QueuedEvent, Seat, World};
 
 /// The limit on backups taken at random times.
 const MAX_BACKUPS: usize = 16;
@@ -71,7 +71,7 @@ impl World {
         }
 
         let next = self.rng.below(2 * self.plan.fault_interval);
-        self.after(next, Event::InjectFault);
+        self.after(next, QueuedEvent::InjectFault);
     }
 
     /// Leaves a bare quorum connected, and then stops one of its processes gracefully.
@@ -183,7 +183,7 @@ impl World {
             // Some processes learn of the new leader late, and some never do.
             if self.faults_ended || self.rng.per_mille(800) {
                 let delay = self.rng.below(200 * MS);
-                self.after(delay, Event::Leader { pid, leader });
+                self.after(delay, QueuedEvent::Leader { pid, leader });
             }
         }
     }
@@ -193,7 +193,7 @@ impl World {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             let leader = Some(self.rng.pick(&both));
             let delay = self.rng.below(50 * MS);
-            self.after(delay, Event::Leader { pid, leader });
+            self.after(delay, QueuedEvent::Leader { pid, leader });
         }
     }
 

@@ -6,7 +6,7 @@ use cosigner::types::Height;
 
 use super::plan::{FaultKind, MS, Micros, SECOND};
 use super::validators::{Purpose, prevote};
-use super::world::{Event, Pid, World};
+use super::world::{Pid, QueuedEvent, World};
 
 /// The time within which each member must sign a fresh vote.
 const LIVENESS_TIMEOUT: Micros = 2 * SECOND;
@@ -68,7 +68,7 @@ impl World {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             let delay = self.rng.below(300 * MS);
             let leader = self.validators.leader;
-            self.after(delay, Event::Leader { pid, leader });
+            self.after(delay, QueuedEvent::Leader { pid, leader });
         }
 
         let mut order = members;
@@ -88,7 +88,7 @@ impl World {
             for side in 0..2 {
                 if self.conns[conn].is_closed && self.conns[conn].ends[side].is_up {
                     let delay = self.rng.below(SECOND);
-                    self.after(delay, Event::Down { conn, side });
+                    self.after(delay, QueuedEvent::Down { conn, side });
                 }
             }
         }
@@ -97,10 +97,10 @@ impl World {
     /// Completes all slow writes and key operations.
     fn finish_slow_operations(&mut self) {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
-            self.after(MS, Event::Write { pid });
-            self.after(MS, Event::Persist { pid });
+            self.after(MS, QueuedEvent::Write { pid });
+            self.after(MS, QueuedEvent::Persist { pid });
             for _ in 0..self.processes[&pid].key_uses.len() {
-                self.after(MS, Event::Key { pid });
+                self.after(MS, QueuedEvent::Key { pid });
             }
         }
     }
@@ -111,7 +111,7 @@ impl World {
             Some(seat) => {
                 let since = self.now;
                 let first_asked_at = self.now;
-                self.after(1, Event::FreshVote { seat, since, first_asked_at });
+                self.after(1, QueuedEvent::FreshVote { seat, since, first_asked_at });
             }
         }
     }
@@ -129,7 +129,7 @@ impl World {
         }
 
         let Some(pid) = self.serving(seat) else {
-            return self.after(50 * MS, Event::FreshVote { seat, since, first_asked_at });
+            return self.after(50 * MS, QueuedEvent::FreshVote { seat, since, first_asked_at });
         };
         let fields = self.fresh_fields();
         self.ask(pid, fields, None, Purpose::FreshVote { seat, since, first_asked_at });

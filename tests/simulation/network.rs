@@ -8,7 +8,7 @@ use cosigner::types::{Incarnation, MemberId};
 
 use super::node_plan::one_way;
 use super::plan::{MS, Micros};
-use super::world::{Event, Pid, World};
+use super::world::{Pid, QueuedEvent, World};
 
 /// The limit on messages that are kept for replay.
 const MAX_ARCHIVED_MESSAGES: usize = 200;
@@ -74,7 +74,7 @@ impl World {
             .map(|process| process.pid);
         for other in others.collect::<Vec<_>>() {
             let delay = self.rng.below(if self.faults_ended { 100 } else { 300 } * MS);
-            self.after(delay, Event::Redial { one: pid, other });
+            self.after(delay, QueuedEvent::Redial { one: pid, other });
         }
     }
 
@@ -93,7 +93,7 @@ impl World {
 
         if self.is_blocked(one, other) || self.is_blocked(other, one) {
             let delay = self.rng.between(100, 500) * MS;
-            return self.after(delay, Event::Redial { one, other });
+            return self.after(delay, QueuedEvent::Redial { one, other });
         }
 
         self.connect(one, other);
@@ -123,7 +123,7 @@ impl World {
             end.link = link;
             end.last_arrival = self.now + delay;
             self.by_link.insert(link, (conn, side));
-            self.after(delay, Event::Up { conn, side });
+            self.after(delay, QueuedEvent::Up { conn, side });
         }
     }
 
@@ -148,7 +148,7 @@ impl World {
         }
 
         let wait = self.rng.between(1, 100) * MS;
-        self.after(wait, Event::Idle { pid });
+        self.after(wait, QueuedEvent::Idle { pid });
     }
 
     /// Closes a link and notifies both ends. If `silently`, as after a power cut, they notice late.
@@ -161,7 +161,7 @@ impl World {
             let max_delay_ms = if silently { 2500 } else { 30 };
             let delay = self.rng.below(max_delay_ms * MS);
             self.conns[conn].ends[side].is_cut = self.rng.per_mille(500);
-            self.after(delay, Event::Down { conn, side });
+            self.after(delay, QueuedEvent::Down { conn, side });
         }
     }
 
@@ -189,7 +189,7 @@ impl World {
     fn dial_again(&mut self, conn: usize) {
         let [one, other] = [0, 1].map(|side| self.conns[conn].ends[side].pid);
         let delay = self.rng.between(50, 400) * MS;
-        self.after(delay, Event::Redial { one, other });
+        self.after(delay, QueuedEvent::Redial { one, other });
     }
 
     /// Closes a link that is still partitioned when its timeout expires.
@@ -246,7 +246,7 @@ impl World {
         }
 
         let message = Box::new(message);
-        self.after(delay, Event::Deliver { conn, side, message });
+        self.after(delay, QueuedEvent::Deliver { conn, side, message });
     }
 
     /// Makes a call to one side of a link outside the ordered stream, as Raft's calls do.
@@ -285,7 +285,7 @@ impl World {
             self.stats.doubled += 1;
             let delay = self.network_latency(conn) * self.rng.between(1, 20);
             let message = Box::new(message.clone());
-            self.after(delay, Event::Deliver { conn, side, message });
+            self.after(delay, QueuedEvent::Deliver { conn, side, message });
         }
 
         if self.archive.len() < MAX_ARCHIVED_MESSAGES {
@@ -297,7 +297,7 @@ impl World {
             let (from, to, message) = self.rng.pick(&self.archive);
             let message = Box::new(message);
             let delay = self.rng.below(300 * MS);
-            self.after(delay, Event::Replay { from, to, message });
+            self.after(delay, QueuedEvent::Replay { from, to, message });
         }
     }
 
@@ -320,7 +320,7 @@ impl World {
     /// Blocks traffic from the first machine of each pair to the second, for `duration`.
     pub fn block(&mut self, pairs: Vec<(usize, usize)>, duration: Micros) {
         self.cut(&pairs);
-        self.after(duration, Event::Heal { blocked: pairs });
+        self.after(duration, QueuedEvent::Heal { blocked: pairs });
     }
 
     /// Like [`Self::block`], until [`Self::heal`].
@@ -334,7 +334,7 @@ impl World {
             let cut = self.is_blocked(one, other) || self.is_blocked(other, one);
             if cut && !self.conns[conn].is_closed {
                 let timeout = self.rng.between(500, 3000) * MS;
-                self.after(timeout, Event::LinkTimeout { conn });
+                self.after(timeout, QueuedEvent::LinkTimeout { conn });
             }
         }
     }

@@ -9,7 +9,7 @@ use cosigner::types::{ClusterKey, MemberId};
 
 use super::keys::chain;
 use super::plan::{FaultKind, MS, Micros};
-use super::world::{Event, Pid, World};
+use super::world::{Pid, QueuedEvent, World};
 
 /// Marks a trace line that belongs to no process.
 const NO_PROCESS: Pid = 0;
@@ -41,7 +41,7 @@ impl World {
         }
 
         let delay = self.rng.between(5, 100) * MS;
-        self.after(delay, Event::Operate);
+        self.after(delay, QueuedEvent::Operate);
     }
 
     /// Restarts members that have received a share (see docs/membership.md), not always at once.

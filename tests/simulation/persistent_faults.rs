@@ -7,7 +7,7 @@ use cosigner::watermark;
 use super::home::Home;
 use super::node_link::KEEPALIVE_TIMEOUT;
 use super::plan::{MS, Micros, SECOND};
-use super::world::{Event, World};
+use super::world::{QueuedEvent, World};
 
 /// The time in which a cosigner learns that a peer's placement report has changed, or is missing.
 const REPORT_DELAY: Micros = 3 * SECOND;
@@ -116,7 +116,7 @@ impl World {
         // Queue the start first, or `kill` would queue an immediate one.
         self.seats[seat].starting = true;
         let downtime = self.rng.between(100 * MS, 2 * SECOND);
-        self.after(downtime, Event::Start { seat });
+        self.after(downtime, QueuedEvent::Start { seat });
         self.kill(pid, is_power_cut);
     }
 }

@@ -14,7 +14,7 @@ use super::home::erase_boot_records;
 use super::plan::MS;
 use super::share_maker::share_maker;
 use super::start::{StartError, StartedProcess, Startup};
-use super::world::{Event, Pid, Process, World};
+use super::world::{Pid, Process, QueuedEvent, World};
 
 /// This many unrecorded writes, plus the write at startup, exceed what a boot record tolerates.
 const MANY_UNSEEN_WRITES: u64 = 8;
@@ -156,7 +156,7 @@ impl World {
 
         let leader = self.validators.leader;
         let delay = self.rng.below(300 * MS);
-        self.after(delay, Event::Leader { pid, leader });
+        self.after(delay, QueuedEvent::Leader { pid, leader });
     }
 
     /// Queues a start after a random delay, unless one is already queued.
@@ -164,7 +164,7 @@ impl World {
         if !std::mem::replace(&mut self.seats[seat].starting, true) {
             let max_delay_ms = if self.faults_ended { 100 } else { 700 };
             let delay = self.rng.between(20, max_delay_ms) * MS;
-            self.after(delay, Event::Start { seat });
+            self.after(delay, QueuedEvent::Start { seat });
         }
     }
 
@@ -233,7 +233,7 @@ impl World {
             self.validators.requeue_fresh_votes(pid);
             let again = std::mem::take(&mut self.validators.unanswered);
             for (seat, since, first_asked_at) in again {
-                self.after(50 * MS, Event::FreshVote { seat, since, first_asked_at });
+                self.after(50 * MS, QueuedEvent::FreshVote { seat, since, first_asked_at });
             }
         }
 

@@ -11,7 +11,7 @@ use super::keys::chain;
 use super::node::SocketId;
 use super::plan::{FaultKind, MS, Micros, Plan};
 use super::random::Rng;
-use super::world::{Event, Pid, Process, World};
+use super::world::{Pid, Process, QueuedEvent, World};
 
 /// How long a node waits for a response before it sends its next request.
 const RESPONSE_TIMEOUT: Micros = 1300 * MS;
@@ -168,7 +168,7 @@ impl World {
         if self.rng.per_mille(100) {
             self.validators.all[validator].seat = self.random_seat();
         }
-        self.after(RESPONSE_TIMEOUT, Event::ValidatorTurn { validator, turn });
+        self.after(RESPONSE_TIMEOUT, QueuedEvent::ValidatorTurn { validator, turn });
 
         if self.rng.per_mille(50) {
             // Send the request to all cosigners at once.
@@ -184,7 +184,7 @@ impl World {
             Some(pid) => self.ask(pid, fields, extension, Purpose::Validator { validator, turn }),
             None => {
                 self.validators.all[validator].seat = self.random_seat();
-                self.after(50 * MS, Event::ValidatorTurn { validator, turn });
+                self.after(50 * MS, QueuedEvent::ValidatorTurn { validator, turn });
             }
         }
     }
@@ -332,7 +332,7 @@ impl World {
                 // A denial means that a request from before the end of the faults arrived first, so
                 // this vote was not fresh.
                 Verdict::Denied(_) | Verdict::NotNow(_) | Verdict::GivenUp(_) => {
-                    self.after(100 * MS, Event::FreshVote { seat, since, first_asked_at });
+                    self.after(100 * MS, QueuedEvent::FreshVote { seat, since, first_asked_at });
                 }
             },
         }
@@ -378,7 +378,7 @@ impl World {
             }
         }
 
-        self.after(wait, Event::ValidatorTurn { validator, turn });
+        self.after(wait, QueuedEvent::ValidatorTurn { validator, turn });
     }
 
     pub fn handle_raw_reply(&mut self, reply: &RawReply) {

@@ -49,7 +49,7 @@ pub struct Seat {
     pub home: usize,
     pub machine: usize,
     pub process: Option<Pid>,
-    /// Whether an `Event::Start` is queued.
+    /// Whether an `QueuedEvent::Start` is queued.
     pub starting: bool,
     /// Whether the last process here served the chain.
     pub has_chain_loaded: bool,
@@ -101,7 +101,7 @@ pub struct Process {
 }
 
 /// An entry of the event queue. `conn` indexes `World::conns`, and `side` is one of its two ends.
-pub enum Event {
+pub enum QueuedEvent {
     Up {
         conn: usize,
         side: usize,
@@ -196,7 +196,7 @@ pub struct World {
     pub now: Micros,
     base: Instant,
     /// Ordered by time, then by a random tie-breaker, then by insertion.
-    queue: BTreeMap<(Micros, u64, u64), Event>,
+    queue: BTreeMap<(Micros, u64, u64), QueuedEvent>,
     counter: u64,
     pub root: PathBuf,
     pub initial_key: InitialKey,
@@ -322,22 +322,22 @@ impl World {
         for seat in 0..self.seats.len() {
             self.seats[seat].starting = true;
             let at = self.rng.below(20_000);
-            self.after(at, Event::Start { seat });
+            self.after(at, QueuedEvent::Start { seat });
         }
 
         for validator in 0..self.plan.validators {
             let at = self.rng.below(2 * self.plan.pace);
-            self.after(at, Event::ValidatorTurn { validator, turn: 0 });
+            self.after(at, QueuedEvent::ValidatorTurn { validator, turn: 0 });
         }
 
         if !self.plan.faults.is_empty() {
             let at = self.rng.below(2 * self.plan.fault_interval);
-            self.after(at, Event::InjectFault);
+            self.after(at, QueuedEvent::InjectFault);
         }
 
         if self.has_fault(FaultKind::Reshare) || self.has_fault(FaultKind::HolderChanges) {
             let at = self.rng.between(300, 600) * MS;
-            self.after(at, Event::Operate);
+            self.after(at, QueuedEvent::Operate);
         }
 
         if self.has_fault(FaultKind::OldSigner) {
@@ -345,11 +345,11 @@ impl World {
         }
 
         let faults_end_at = self.plan.faults_end_at;
-        self.after(faults_end_at, Event::EndFaults);
+        self.after(faults_end_at, QueuedEvent::EndFaults);
     }
 
     /// Schedules an event after `delay`.
-    pub fn after(&mut self, delay: Micros, event: Event) {
+    pub fn after(&mut self, delay: Micros, event: QueuedEvent) {
         let tie_breaker = self.rng.next();
         self.counter += 1;
         self.queue.insert((self.now + delay, tie_breaker, self.counter), event);
@@ -357,7 +357,7 @@ impl World {
 
     /// Schedules an action after `delay`.
     pub fn run_after(&mut self, delay: Micros, action: impl FnOnce(&mut Self) + 'static) {
-        self.after(delay, Event::Do(Box::new(action)));
+        self.after(delay, QueuedEvent::Do(Box::new(action)));
     }
 
     /// Runs until the last check passes or a property is violated.
@@ -387,40 +387,40 @@ impl World {
         Err(Violation { property: "the schedule finishes in time".to_owned(), hrs: None })
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: QueuedEvent) {
         match event {
-            Event::Up { conn, side } => self.link_up(conn, side),
-            Event::Down { conn, side } => self.link_down(conn, side),
-            Event::Deliver { conn, side, message } => self.deliver(conn, side, *message),
-            Event::Replay { from, to, message } => self.deliver_replay(from, to, *message),
-            Event::Redial { one, other } => self.redial(one, other),
-            Event::LinkTimeout { conn } => self.time_out_link(conn),
-            Event::Timer { pid, at } => {
+            QueuedEvent::Up { conn, side } => self.link_up(conn, side),
+            QueuedEvent::Down { conn, side } => self.link_down(conn, side),
+            QueuedEvent::Deliver { conn, side, message } => self.deliver(conn, side, *message),
+            QueuedEvent::Replay { from, to, message } => self.deliver_replay(from, to, *message),
+            QueuedEvent::Redial { one, other } => self.redial(one, other),
+            QueuedEvent::LinkTimeout { conn } => self.time_out_link(conn),
+            QueuedEvent::Timer { pid, at } => {
                 if self.processes.get(&pid).is_some_and(|process| process.timer_at == at) {
                     self.input(pid, Input::Timer);
                 }
             }
-            Event::Write { pid } => self.finish_write(pid),
-            Event::Persist { pid } => self.finish_persist(pid),
-            Event::Key { pid } => self.use_key(pid),
-            Event::Compute { pid } => self.compute(pid),
-            Event::Idle { pid } => self.idle(pid),
-            Event::Start { seat } => self.start(seat),
-            Event::Leader { pid, leader } => {
+            QueuedEvent::Write { pid } => self.finish_write(pid),
+            QueuedEvent::Persist { pid } => self.finish_persist(pid),
+            QueuedEvent::Key { pid } => self.use_key(pid),
+            QueuedEvent::Compute { pid } => self.compute(pid),
+            QueuedEvent::Idle { pid } => self.idle(pid),
+            QueuedEvent::Start { seat } => self.start(seat),
+            QueuedEvent::Leader { pid, leader } => {
                 if self.processes.contains_key(&pid) {
                     let leader_text = leader.map(|id| id.to_string()).unwrap_or_default();
                     self.trace.log(self.now, pid, || format!("is told of leader {leader_text}"));
                     self.input(pid, Input::Leader(leader));
                 }
             }
-            Event::Replicated { pid, settled } => self.replicated(pid, *settled),
-            Event::ValidatorTurn { validator, turn } => self.take_turn(validator, turn),
-            Event::InjectFault => self.inject_fault(),
-            Event::Do(action) => action(self),
-            Event::Operate => self.operate(),
-            Event::Heal { blocked } => self.heal(&blocked),
-            Event::EndFaults => self.end_faults(),
-            Event::FreshVote { seat, since, first_asked_at } => {
+            QueuedEvent::Replicated { pid, settled } => self.replicated(pid, *settled),
+            QueuedEvent::ValidatorTurn { validator, turn } => self.take_turn(validator, turn),
+            QueuedEvent::InjectFault => self.inject_fault(),
+            QueuedEvent::Do(action) => action(self),
+            QueuedEvent::Operate => self.operate(),
+            QueuedEvent::Heal { blocked } => self.heal(&blocked),
+            QueuedEvent::EndFaults => self.end_faults(),
+            QueuedEvent::FreshVote { seat, since, first_asked_at } => {
                 self.request_fresh_vote(seat, since, first_asked_at)
             }
         }
@@ -462,6 +462,6 @@ impl World {
 
         let delay = at - self.now;
         self.processes.get_mut(&pid).unwrap().timer_at = at;
-        self.after(delay, Event::Timer { pid, at });
+        self.after(delay, QueuedEvent::Timer { pid, at });
     }
 }

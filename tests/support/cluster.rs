@@ -412,7 +412,7 @@ impl Cluster {
 
     /// Waits until a cosigner reports that its state recovery is waiting for exactly the `missing`
     /// peers.
-    pub fn wait_fenced_for(&self, id: usize, missing: &[usize]) {
+    pub fn wait_recovery_blocked_on(&self, id: usize, missing: &[usize]) {
         let names: Vec<String> = missing.iter().map(|id| format!("cosigner {id}")).collect();
         let suffix =
             format!("waiting for {}; start any cosigner that is offline", names.join(", "));

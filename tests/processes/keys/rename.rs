@@ -237,7 +237,7 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     copy(&image, cluster.home(2));
     cluster.reboot(2);
     cluster.start(2);
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
     let early = script(cluster.home(2), &rename(CHAIN, NEW));
     assert!(early.code == 1 && early.message.contains("state recovery"), "{early:?}");
     assert!(!settings(cluster.home(2)).contains(NEW));

@@ -824,7 +824,7 @@ fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
         if is_standalone {
             assert_eq!(cluster.wait_ended(1).code(), Some(3))
         } else {
-            cluster.wait_fenced_for(1, &[2, 3])
+            cluster.wait_recovery_blocked_on(1, &[2, 3])
         }
     }
 }
@@ -1101,7 +1101,7 @@ fn restoring_an_image_does_not_reinstate_trust_disk() {
     cluster.reboot(1);
     cluster.start(3);
     cluster.start(1);
-    cluster.wait_fenced_for(1, &[2]);
+    cluster.wait_recovery_blocked_on(1, &[2]);
 
     // Ask twice, because a trusted disk waits 5 s for its peers before it signs.
     assert_refuses(&cluster, &mut mock_node, 20, 2);
@@ -1222,7 +1222,7 @@ fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
         assert_eq!(code, Some(3), "{output}");
         assert!(output.contains("this disk was rolled back"), "{output}");
         cluster.start(1);
-        cluster.wait_fenced_for(1, &[3]);
+        cluster.wait_recovery_blocked_on(1, &[3]);
         cluster.terminate(1);
     }
 }
@@ -1247,8 +1247,8 @@ fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
 
     // The boot record shows the rollback at first, and the recorded verdict does after a reboot.
     for _ in 0..2 {
-        cluster.wait_fenced_for(1, &[3]);
-        cluster.wait_fenced_for(3, &[1]);
+        cluster.wait_recovery_blocked_on(1, &[3]);
+        cluster.wait_recovery_blocked_on(3, &[1]);
         assert_refuses(&cluster, &mut mock_node, 10, 2);
         cluster.terminate(1);
         cluster.reboot(1);
@@ -1282,7 +1282,7 @@ fn trust_disk_refuses_a_rollback_detected_by_a_peer_until_recovery_ends() {
     cluster.terminate(3);
     disk::copy(&image, cluster.home(1));
     cluster.start(1);
-    cluster.wait_fenced_for(1, &[3]);
+    cluster.wait_recovery_blocked_on(1, &[3]);
     reboot(&mut cluster);
     let (code, output) = trust(&cluster);
     assert!(code == Some(3) && output.contains("this disk was rolled back"), "{output}");
@@ -1321,7 +1321,7 @@ fn start_consumes_trust_disk_from_another_runtime_directory() {
     let mut by_hand = cluster.start_command(1, &home);
     by_hand.env("XDG_RUNTIME_DIR", &login);
     cluster.start_by(1, by_hand);
-    cluster.wait_fenced_for(1, &[3]);
+    cluster.wait_recovery_blocked_on(1, &[3]);
     assert_refuses(&cluster, &mut mock_node, 20, 2);
 }
 

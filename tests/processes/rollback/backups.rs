@@ -79,7 +79,7 @@ fn cosigner_is_backed_up_while_signing_and_recovers_after_a_restore() {
     // The restored cosigner signs nothing until both peers have reported their watermarks.
     cluster.terminate(3);
     cluster.start(2);
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
     cluster.start(3);
     cluster.wait_all_ready();
     assert_eq!(cluster.status(2)["chains"][0]["watermark"]["height"], height + 10);

@@ -80,7 +80,7 @@ fn image_from_a_planned_stop_does_not_resume_a_second_time() {
     disk::restore_state(&cluster, 2, &image);
     cluster.reboot(2);
     cluster.start(2);
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
     cluster.start(3);
     wait_recovered(&cluster, 2);
     assert_refused(&cluster, &mut node, &NodeRequest::new(Kind::Precommit, 2, [2; 32]));
@@ -94,7 +94,7 @@ fn image_from_before_a_planned_stop_does_not_continue_its_incarnation() {
 
     disk::restore_state(&cluster, 2, &image);
     cluster.start(2);
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn rebooted_cosigner_reports_that_its_confirmer_has_restarted() {
     cluster.kill(1);
 
     [1, 2].into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
     let is_logged = || cluster.log(2).contains("the planned stop was not confirmed");
     wait::until(TIMEOUT, || cluster.log(2), is_logged);
 }
@@ -161,7 +161,7 @@ fn reload_and_crash_leave_no_stop_record() {
     cluster.kill(2);
     cluster.reboot(2);
     cluster.start(2);
-    cluster.wait_fenced_for(2, &[3]);
+    cluster.wait_recovery_blocked_on(2, &[3]);
 }
 
 #[test]

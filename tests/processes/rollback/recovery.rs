@@ -153,7 +153,7 @@ fn blocked_in_recovery() -> Scenario {
     }
     scenario.cluster.reboot(1);
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
     scenario
 }
 
@@ -209,7 +209,7 @@ fn trust_disk_lets_a_rebooted_cosigner_sign_without_its_offline_peer() {
     scenario.cluster.kill(1);
     scenario.cluster.reboot(1);
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
 }
 
 /// Edits the state database of a stopped cosigner, to simulate what another boot would have
@@ -262,7 +262,7 @@ fn disk_is_never_restored_skips_state_recovery_after_a_reboot() {
     scenario.cluster.kill(1);
     disk::restore_state(&scenario.cluster, 1, &old);
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
     scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
 
@@ -290,7 +290,7 @@ fn watermark_from_state_init_needs_recovery_despite_disk_is_never_restored() {
     cosigner(&["state", "init", "--home", &home, "--never-signed"]).assert_success();
 
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
     assert!(scenario.cluster.log(1).contains("ignoring disk_is_never_restored"));
     scenario.assert_no_double_sign(&scenario.cluster.logs());
 }
@@ -317,7 +317,7 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
     change_state(&scenario, 1, |batch| put_proven_in(batch, PREVIOUS_BOOT));
 
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
     let log = scenario.cluster.log(1);
     assert!(log.contains("ignoring disk_is_never_restored"), "{log}");
     assert!(
@@ -335,7 +335,7 @@ fn state_recovery_needs_all_three_at_first_start_and_after_a_power_cut() {
             scenario.cluster.start(id);
         }
         for (id, other) in [(1, 2), (2, 1)] {
-            scenario.cluster.wait_fenced_for(id, &[3]);
+            scenario.cluster.wait_recovery_blocked_on(id, &[3]);
             let answered = scenario.cluster.status(id)["fence"]["answered"].clone();
             assert_eq!(answered, serde_json::json!([other]), "after {cut} power cuts");
         }
@@ -371,7 +371,7 @@ fn rebooted_cosigner_needs_three_peers_in_a_cluster_of_five() {
     }
     scenario.cluster.reboot(1);
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[4, 5]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[4, 5]);
     let line = scenario.cluster.recovery_status(1).unwrap();
     assert!(line.contains("2 of 3 responses"), "{line}");
 
@@ -655,7 +655,7 @@ fn trust_disk_expires_with_a_reboot() {
     change_state(&scenario, 1, |batch| put_trusted(batch, PREVIOUS_BOOT));
 
     scenario.cluster.start(1);
-    scenario.cluster.wait_fenced_for(1, &[3]);
+    scenario.cluster.wait_recovery_blocked_on(1, &[3]);
     assert!(scenario.cluster.log(1).contains("the machine has rebooted since it was run"));
 }
 

@@ -211,7 +211,7 @@ fn rejoined_cosigner_waits_for_its_offline_peer_and_then_recovers() {
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
     confirm_state_command(cluster.home(3), "rejoin", "rejoin");
     cluster.start(3);
-    cluster.wait_fenced_for(3, &[2]);
+    cluster.wait_recovery_blocked_on(3, &[2]);
 
     // Cosigner 2 is in state recovery too. It needs an answer from 3, which has no state yet.
     cluster.start(2);
@@ -298,7 +298,7 @@ fn start_after_state_raise_ceiling_or_import_runs_state_recovery() {
     for args in commands {
         run_state_ok(&cluster, 1, args);
         cluster.start(1);
-        cluster.wait_fenced_for(1, &[3]);
+        cluster.wait_recovery_blocked_on(1, &[3]);
         cluster.start(3);
         cluster.wait_all_ready();
         [1, 3].into_iter().for_each(|id| cluster.kill(id));

@@ -5,8 +5,9 @@
 //! Each height has one block, and a height that both sides sign counts as a double sign. State
 //! recovery is one step, because the main model has already checked it.
 //!
-//! A *ceiling* is the highest height that a cosigner may sign; it and the handed-over flag are the
-//! key's *limits*. A disk is *proven* once it is known not to be stale.
+//! The key's limits are its ceiling and its handed-over flag. A cosigner that joins or recovers
+//! learns them from the reports of its peers. This file has the cluster and those reports, and
+//! `steps` has the steps and the properties.
 
 mod cases;
 mod steps;
@@ -52,11 +53,12 @@ pub enum Condition {
 
 /// The members that hold shares, and their threshold.
 #[derive(Clone, Copy, Debug)]
-pub struct List {
+pub struct MemberList {
     pub members: &'static [Member],
     pub threshold: usize,
 }
 
+/// How the heights are divided between the cluster and the other signer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandoverMethod {
     /// All cosigners have a ceiling, and the other signer signs above it.
@@ -65,13 +67,14 @@ pub enum HandoverMethod {
     Exports,
 }
 
+/// A cluster that hands its key over, and the faults that may happen to it.
 #[derive(Clone, Copy, Debug)]
 pub struct AnotherSigner {
     pub method: HandoverMethod,
     /// The successive lists of share holders.
-    pub lists: &'static [List],
+    pub member_lists: &'static [MemberList],
     /// How many state recoveries may happen, one at a time.
-    pub recoveries: u8,
+    pub max_recoveries: u8,
     /// Whether a disk may lose state before such a recovery.
     pub may_lose_state: bool,
     /// The malicious cosigner, if there is one.
@@ -79,7 +82,7 @@ pub struct AnotherSigner {
     pub without: Option<Condition>,
 }
 
-impl List {
+impl MemberList {
     fn threshold(&self) -> Threshold {
         key::threshold(self.threshold, self.members.len())
     }
@@ -89,6 +92,7 @@ impl List {
         2 * self.threshold - self.members.len() - 1
     }
 
+    /// How many cosigners may be offline while the others still sign.
     const fn max_offline(&self) -> usize {
         self.members.len() - self.threshold
     }
@@ -99,10 +103,11 @@ impl AnotherSigner {
         self.without != Some(condition)
     }
 
-    /// The number of cosigners whose state must be exported.
-    fn required_exports(&self, list: List) -> usize {
-        let is_all = list.max_malicious() > 0 && self.enforces(Condition::AllExported);
-        if is_all { list.members.len() } else { list.max_offline() + 1 }
+    /// The number of cosigners whose state must be exported: all of them if the threshold tolerates
+    /// a malicious one, and otherwise enough that the rest cannot sign.
+    fn required_exports(&self, list: MemberList) -> usize {
+        let needs_all = list.max_malicious() > 0 && self.enforces(Condition::AllExported);
+        if needs_all { list.members.len() } else { list.max_offline() + 1 }
     }
 
     /// The sets of reports that these peers may send. A malicious peer claims either a handover or
@@ -115,20 +120,29 @@ impl AnotherSigner {
         }
 
         let forged_reports = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
-        forged_reports.map(|lie| honest.iter().copied().chain([lie]).collect()).to_vec()
+        forged_reports.map(|forged| honest.iter().copied().chain([forged]).collect()).to_vec()
     }
 
-    /// The reports as the product gets them. A condition is taken out by distorting them, so that
-    /// the product's function behaves as if it lacked that condition.
-    fn distorted(&self, keys: &[Key], list: List, keeps_limits: bool) -> Vec<Key> {
-        let highest = |is_active: bool| {
-            keys.iter().filter(|key| key.is_active() == is_active).map(|key| key.mark).max()
+    /// The peers' reports as the product's `transition` gets them. With all conditions in place,
+    /// they are unchanged.
+    ///
+    /// The model cannot remove a condition from the product's code. It distorts the reports
+    /// instead, so that the product behaves as if it lacked that condition. `keeps_limits` is false
+    /// if the caller's own condition has been removed.
+    fn reports_for_product(&self, keys: &[Key], list: MemberList, keeps_limits: bool) -> Vec<Key> {
+        let highest_watermark = |is_active: bool| {
+            keys.iter().filter(|key| key.is_active() == is_active).map(|key| key.watermark).max()
         };
 
         let drops_limits = match self.without {
-            Some(Condition::OneMoreThanLie) => return keys.repeat(list.max_malicious() + 1),
+            // Each report is repeated, so that a single peer is believed.
+            Some(Condition::OneMoreThanLie) => {
+                return keys.repeat(list.max_malicious() + 1);
+            }
+            // Limits are ignored unless the reports outnumber the tolerated malicious peers.
             Some(Condition::NoMoreThanStop) => keys.len() <= list.max_malicious(),
-            Some(Condition::MarkStays) => highest(true) > highest(false),
+            // A handover is ignored if an active peer has a higher watermark.
+            Some(Condition::MarkStays) => highest_watermark(true) > highest_watermark(false),
             _ => !keeps_limits,
         };
         keys.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()
@@ -136,8 +150,14 @@ impl AnotherSigner {
 
     /// The key after a state recovery in which the peers report `keys`. `own` is `None` if the
     /// local state is lost.
-    fn recovered(&self, own: Option<Key>, keys: &[Key], list: List, keeps_limits: bool) -> Key {
-        let keys = peer_reports_of(&self.distorted(keys, list, keeps_limits));
+    fn recovered(
+        &self,
+        own: Option<Key>,
+        keys: &[Key],
+        list: MemberList,
+        keeps_limits: bool,
+    ) -> Key {
+        let keys = peer_reports_of(&self.reports_for_product(keys, list, keeps_limits));
         apply(own, Event::Recover(reports(&keys, list.threshold()))).unwrap()
     }
 }

@@ -3,16 +3,16 @@
 //! time, repeatedly or late. Machines restart, reboot and are rolled back, and operators withdraw
 //! approvals.
 //!
-//! Dealing shares is one step for each cosigner, because `handover` checks the steps in between.
+//! Dealing shares is one step for each cosigner, because `reshare` checks the steps in between.
 //! This model only checks for which changes an honest cosigner deals.
 //!
-//! A restored disk is not *proven* (known to be current), so it must lose its approvals.
+//! A restored disk may be stale, so it must lose its approvals.
 
 use std::fmt;
 
 use stateright::{Model, Property};
 
-use crate::small::{Expected, FULL_PROTOCOL, Runner};
+use crate::runner::{Expected, FULL_PROTOCOL, Runner};
 
 /// The number of honest cosigners.
 const HONEST: usize = 3;
@@ -44,14 +44,14 @@ const CONDITIONS: [Condition; 5] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Change {
     /// The genuine new machine joins.
-    Grow,
+    AddMember,
     /// A different change, which operators may also want.
-    Shrink,
+    RemoveMember,
     /// The attacker's machine joins, at the address of the genuine one.
-    Intrude,
+    AddAttacker,
 }
 
-const CHANGES: [Change; 3] = [Change::Grow, Change::Shrink, Change::Intrude];
+const CHANGES: [Change; 3] = [Change::AddMember, Change::RemoveMember, Change::AddAttacker];
 
 /// For each change, whether it is approved.
 type ApprovedChanges = [bool; 3];
@@ -84,7 +84,7 @@ pub enum Step {
     Restore(usize),
     Deal(usize, Change),
     /// The members or keys change, through a completed change or through other commands.
-    OtherList,
+    ChangeMemberList,
 }
 
 #[derive(Clone, Copy)]
@@ -97,7 +97,7 @@ pub fn conditions() -> impl Iterator<Item = Condition> {
     CONDITIONS.into_iter()
 }
 
-const CASE: &str = "four members approve, one of them lies";
+const CASE: &str = "four members approve, one of them is malicious";
 
 /// Searches the case exhaustively.
 pub fn check(runner: &Runner) {
@@ -133,7 +133,8 @@ impl Model for Approval {
             let is_free = member.approvals == ApprovedChanges::default()
                 || !self.enforces(Condition::OnePlace);
             for change in CHANGES {
-                let has_code = change != Change::Intrude || !self.enforces(Condition::OwnNumber);
+                let has_code =
+                    change != Change::AddAttacker || !self.enforces(Condition::OwnNumber);
                 if is_free && has_code && !state.has_changed {
                     steps.push(Step::Approve(index, change));
                 }
@@ -146,7 +147,7 @@ impl Model for Approval {
             steps.extend([Step::Withdraw(index), Step::BackUp(index), Step::Restore(index)]);
         }
 
-        steps.push(Step::OtherList);
+        steps.push(Step::ChangeMemberList);
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
@@ -156,7 +157,8 @@ impl Model for Approval {
                 let member = &mut state.members[index];
                 member.approvals[change as usize] = true;
                 // The operator intends to approve the genuine machine.
-                member.wanted = Some(if change == Change::Intrude { Change::Grow } else { change });
+                member.wanted =
+                    Some(if change == Change::AddAttacker { Change::AddMember } else { change });
             }
             Step::Withdraw(index) => {
                 (state.members[index].wanted, state.members[index].approvals) = Default::default()
@@ -169,7 +171,7 @@ impl Model for Approval {
             Step::Deal(index, change) => {
                 state.has_dealt_unwanted |= state.members[index].wanted != Some(change);
             }
-            Step::OtherList => {
+            Step::ChangeMemberList => {
                 state.has_changed = true;
                 for member in &mut state.members {
                     member.wanted = None;
@@ -198,9 +200,9 @@ impl fmt::Display for Step {
             }
             Self::Withdraw(index) => write!(f, "the operator of member {index} withdraws"),
             Self::BackUp(index) => write!(f, "the disk of member {index} is copied"),
-            Self::Restore(index) => write!(f, "the copy of member {index} is put back"),
+            Self::Restore(index) => write!(f, "the copy of member {index} is restored"),
             Self::Deal(index, change) => write!(f, "member {index} deals for {change:?}"),
-            Self::OtherList => write!(f, "members or keys change"),
+            Self::ChangeMemberList => write!(f, "members or keys change"),
         }
     }
 }

@@ -9,8 +9,8 @@
 //! Each height has one block, and a height that both sides sign counts as a double sign. State
 //! recovery is one step, because the main model has already checked it.
 //!
-//! A *staged* key is installed but signs nothing; `cosigner begin` activates it. A cosigner without
-//! an approval may instead *follow*: it activates the key because enough peers are signing.
+//! A cosigner without an approval may instead follow its peers: it activates the key because enough
+//! of them are signing.
 
 mod cases;
 mod newcomer;
@@ -20,9 +20,9 @@ mod steps;
 use crate::key::Height;
 
 /// The watermark of a staged key, and the height of the old signer's first signature.
-const FIRST: Height = 1;
-/// The height that the old signer may still sign.
-const CONTESTED: Height = 2;
+const STAGED_HEIGHT: Height = 1;
+/// The height that the old signer may still sign, and that the cluster must then not sign.
+const CONTESTED_HEIGHT: Height = 2;
 
 /// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,20 +50,21 @@ pub enum Condition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// Its disk is rolled back to any earlier snapshot.
-    Older,
+    RolledBack,
     /// Its watermark is lost or unreadable, but its share is intact (`state rejoin`).
-    Lost,
+    StateLost,
     /// It is a new machine, and the threshold rises by one.
-    Joins,
+    MemberJoins,
     /// A new machine takes its place.
-    Replaced,
+    MemberReplaced,
     /// It dies permanently. A new machine starts without a state, runs state recovery, and later
     /// gets its share in a reshare. Operators approve and activate in between.
-    ReplacedInSteps,
+    MemberReplacedInSteps,
     /// A new machine joins in the same steps, and the threshold rises by one.
-    JoinsInSteps,
+    MemberJoinsInSteps,
 }
 
+/// A cluster with a staged key, and the faults that may happen to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Begin {
     pub threshold: usize,
@@ -71,9 +72,9 @@ pub struct Begin {
     /// One of the careless cosigners is malicious: it reports anything and releases any share.
     pub has_malicious: bool,
     /// The highest height that is approved or signed.
-    pub highest: Height,
+    pub max_height: Height,
     /// The total number of cosigner restarts allowed, in addition to the fault.
-    pub restarts: u8,
+    pub max_restarts: u8,
     pub fault: Option<Fault>,
     pub without: Option<Condition>,
 }

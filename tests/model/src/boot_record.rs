@@ -1,10 +1,8 @@
 //! The boot record, which proves to a starting process that its disk is current without asking any
 //! peer.
 //!
-//! The record lives in memory, so it survives a restart but not a reboot. It holds the write count
-//! (`_seq`) of each file and a *tag*, a random ID that is also on the disk. A disk is *proven* if
-//! the tags match and no count has gone down. A *slot* indexes a disk and its process. Each
-//! [`Mutation`] breaks one rule on purpose; `Witness` in their names means the boot record.
+//! The record holds the sequence number (`_seq`) of each file, and a random tag that is also on the
+//! disk. It proves the disk if the tags match and no sequence number has gone down.
 
 use crate::mutation::Mutation;
 use crate::protocol::Protocol;
@@ -19,7 +17,7 @@ impl Protocol {
         };
         let record = state.boot_records[self.machine(slot)];
         process.phase == RecoveryPhase::Proven
-            && process.lock
+            && process.has_lock
             && disk.tag.is_some()
             && record.map(|record| record.tag) == disk.tag
     }
@@ -28,7 +26,7 @@ impl Protocol {
     pub fn is_locked(&self, state: &State, slot: Slot) -> bool {
         let others = (0..=self.members).filter(|other| *other != slot);
         let on_machine = others.filter(|other| self.machine(*other) == self.machine(slot));
-        let holds_lock = |other: Slot| state.process(other).is_some_and(|process| process.lock);
+        let holds_lock = |other: Slot| state.process(other).is_some_and(|process| process.has_lock);
         !self.has_mutation(Mutation::NoLock) && on_machine.into_iter().any(holds_lock)
     }
 
@@ -45,13 +43,16 @@ impl Protocol {
         tag && match self.mutation {
             Some(Mutation::NoSequence) => true,
             Some(Mutation::OneSequence) => {
-                disk.mark_seq + disk.incarnations_seq >= record.mark_seq + record.incarnations_seq
+                disk.watermark_seq + disk.incarnations_seq
+                    >= record.watermark_seq + record.incarnations_seq
             }
             Some(Mutation::WitnessExact) => {
-                (disk.mark_seq, disk.incarnations_seq) == (record.mark_seq, record.incarnations_seq)
+                (disk.watermark_seq, disk.incarnations_seq)
+                    == (record.watermark_seq, record.incarnations_seq)
             }
             _ => {
-                disk.mark_seq >= record.mark_seq && disk.incarnations_seq >= record.incarnations_seq
+                disk.watermark_seq >= record.watermark_seq
+                    && disk.incarnations_seq >= record.incarnations_seq
             }
         }
     }
@@ -70,19 +71,21 @@ impl Protocol {
             disks.filter_map(|disk| disk.tag).chain(records.map(|record| record.tag)).collect();
         let fresh = (0..=u8::MAX).find(|tag| !known.contains(tag));
 
-        let place = &mut state.places[slot];
-        let (Some(disk), Some(process)) = (&mut place.disk, &place.process) else { return };
+        let slot_state = &mut state.slot_states[slot];
+        let (Some(disk), Some(process)) = (&mut slot_state.disk, &slot_state.process) else {
+            return;
+        };
         if renew || disk.tag.is_none() {
             disk.tag = fresh;
         }
         disk.incarnations_seq += 1;
 
         if let Some(tag) = disk.tag
-            && process.lock
+            && process.has_lock
         {
             state.boot_records[machine] = Some(BootRecord {
                 tag,
-                mark_seq: disk.mark_seq,
+                watermark_seq: disk.watermark_seq,
                 incarnations_seq: disk.incarnations_seq,
             });
         }
@@ -93,11 +96,12 @@ impl Protocol {
         if !self.holds_boot_record(state, slot) {
             return;
         }
-        let State { places, boot_records, .. } = state;
+        let State { slot_states, boot_records, .. } = state;
         if let (Some(disk), Some(record)) =
-            (&places[slot].disk, &mut boot_records[self.machine(slot)])
+            (&slot_states[slot].disk, &mut boot_records[self.machine(slot)])
         {
-            (record.mark_seq, record.incarnations_seq) = (disk.mark_seq, disk.incarnations_seq);
+            (record.watermark_seq, record.incarnations_seq) =
+                (disk.watermark_seq, disk.incarnations_seq);
         }
     }
 
@@ -106,42 +110,44 @@ impl Protocol {
     pub fn advance_write(&self, state: &mut State, slot: Slot, target: WriteTarget) {
         let has_record = self.holds_boot_record(state, slot);
         let machine = self.machine(slot);
-        let State { places, boot_records, .. } = state;
-        let place = &mut places[slot];
-        let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
+        let State { slot_states, boot_records, .. } = state;
+        let slot_state = &mut slot_states[slot];
+        let (Some(process), Some(disk)) = (&mut slot_state.process, &mut slot_state.disk) else {
+            return;
+        };
         let write = *target.progress(process);
 
         // The disk is normally written first.
         let on_disk = if self.has_mutation(Mutation::WitnessFirst) && has_record {
             write == Write::Halfway
         } else {
-            write == Write::Begun
+            write == Write::Started
         };
 
         let record = boot_records[machine].as_mut().filter(|_| has_record);
         match (target, on_disk) {
-            (WriteTarget::Mark, true) => {
-                disk.mark = process.mark;
-                disk.mark_seq += 1;
+            (WriteTarget::Watermark, true) => {
+                disk.watermark = process.watermark;
+                disk.watermark_seq += 1;
             }
             (WriteTarget::Incarnations, true) => {
                 disk.incarnations = process.incarnations;
                 disk.incarnations_seq += 1;
             }
-            (WriteTarget::Mark, false) => {
+            (WriteTarget::Watermark, false) => {
                 if let Some(record) = record {
-                    record.mark_seq = disk.mark_seq + u8::from(write == Write::Begun);
+                    record.watermark_seq = disk.watermark_seq + u8::from(write == Write::Started);
                 }
             }
             (WriteTarget::Incarnations, false) => {
                 if let Some(record) = record {
                     record.incarnations_seq =
-                        disk.incarnations_seq + u8::from(write == Write::Begun);
+                        disk.incarnations_seq + u8::from(write == Write::Started);
                 }
             }
         }
 
-        let halfway = has_record && write == Write::Begun;
+        let halfway = has_record && write == Write::Started;
         *target.progress(process) = if halfway { Write::Halfway } else { Write::Done };
     }
 }
@@ -149,14 +155,14 @@ impl Protocol {
 /// The file that a write changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum WriteTarget {
-    Mark,
+    Watermark,
     Incarnations,
 }
 
 impl WriteTarget {
     pub const fn progress(self, process: &mut Process) -> &mut Write {
         match self {
-            Self::Mark => &mut process.mark_write,
+            Self::Watermark => &mut process.watermark_write,
             Self::Incarnations => &mut process.incarnations_write,
         }
     }

@@ -6,14 +6,14 @@
 //! watermarks is judged foreign whenever the cluster could sign.
 //!
 //! The memory, the testimony and the verdict are the product's. Members change their shares in one
-//! step here; `handover` searches the steps in between.
+//! step here; `reshare` searches the steps in between.
 //!
-//! A vote is *foreign* if it has our key but this cluster did not sign it. A cosigner *denies* a
-//! vote if it is sure that it took no part, which needs a disk that is *proven* to be current.
+//! A cosigner denies a vote if it is sure that it took no part. Enough denials make the vote
+//! foreign: another signer made it with our key.
 
 mod steps;
 
-use crate::small::{self, Cases};
+use crate::runner::{self, Cases};
 
 /// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,9 @@ pub struct ChainCheck {
     without: Option<Condition>,
 }
 
-type Case = small::Case<ChainCheck>;
+type Case = runner::Case<ChainCheck>;
 
-const THREE: ChainCheck = ChainCheck {
+const TWO_OF_THREE: ChainCheck = ChainCheck {
     threshold: 2,
     members: 3,
     votes: 2,
@@ -62,12 +62,17 @@ const THREE: ChainCheck = ChainCheck {
     without: None,
 };
 
-const FAULTS: Case = case("2-of-3, restarts and restores", ChainCheck { faults: 2, ..THREE });
-const CHANGES: Case =
-    case("2-of-3, holders and thresholds change", ChainCheck { votes: 1, changes: 4, ..THREE });
-const RESET: Case = case("2-of-3, a reset", ChainCheck { resets: 1, faults: 1, ..THREE });
-const LIAR: Case =
-    case("3-of-4, one lies", ChainCheck { threshold: 3, members: 4, has_malicious: true, ..THREE });
+const FAULTS: Case =
+    case("2-of-3, restarts and restores", ChainCheck { faults: 2, ..TWO_OF_THREE });
+const CHANGES: Case = case(
+    "2-of-3, holders and thresholds change",
+    ChainCheck { votes: 1, changes: 4, ..TWO_OF_THREE },
+);
+const RESET: Case = case("2-of-3, a reset", ChainCheck { resets: 1, faults: 1, ..TWO_OF_THREE });
+const MALICIOUS: Case = case(
+    "3-of-4, one malicious",
+    ChainCheck { threshold: 3, members: 4, has_malicious: true, ..TWO_OF_THREE },
+);
 
 const fn case(name: &'static str, protocol: ChainCheck) -> Case {
     Case { name, protocol }
@@ -83,14 +88,17 @@ impl Cases for ChainCheck {
     type Condition = Condition;
 
     fn cases() -> Vec<Case> {
-        let five = Self { threshold: 3, members: 5, votes: 1, faults: 2, ..THREE };
+        let five = Self { threshold: 3, members: 5, votes: 1, faults: 2, ..TWO_OF_THREE };
         vec![
             FAULTS,
             CHANGES,
             RESET,
-            LIAR,
+            MALICIOUS,
             case("3-of-5, restarts and restores", five),
-            case("2-of-3, changes and a fault", Self { votes: 1, changes: 3, faults: 1, ..THREE }),
+            case(
+                "2-of-3, changes and a fault",
+                Self { votes: 1, changes: 3, faults: 1, ..TWO_OF_THREE },
+            ),
             case(
                 "standalone, restarts and a reset",
                 Self { threshold: 1, members: 1, faults: 2, ..RESET.protocol },
@@ -101,7 +109,7 @@ impl Cases for ChainCheck {
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::ThresholdDenies, CHANGES),
-            (Condition::ThresholdDenies, LIAR),
+            (Condition::ThresholdDenies, MALICIOUS),
             (Condition::AskedAfterwards, FAULTS),
             (Condition::EveryTimestamp, FAULTS),
             (Condition::ForgetsAtStart, FAULTS),

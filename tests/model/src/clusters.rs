@@ -1,8 +1,8 @@
 //! The cluster configurations that the main model searches.
 //!
 //! A killed process keeps its machine's boot record, which can show that the disk is current. After
-//! a reboot it needs a state recovery. Deaths are given as `(slot, times)`, where a *slot* is a
-//! member's index, or n for a clone. A `*` in a name marks a search reduced by `answers_once`.
+//! a reboot it needs a state recovery. Deaths are given as `(slot, times)`; see
+//! [`crate::state::Slot`]. A `*` in a name marks a search reduced by `answers_once`.
 
 use std::sync::Arc;
 
@@ -24,11 +24,12 @@ pub struct Cluster {
     pub protocol: Protocol,
 }
 
+/// A cluster in which nothing fails.
 fn cluster(members: usize, threshold: usize) -> Protocol {
     Protocol {
         members,
         threshold,
-        approvals: false,
+        uses_approvals: false,
         heights: 1,
         contents: 2,
         deaths: vec![0; members + 1],
@@ -36,7 +37,7 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
         kills: false,
         reboots: false,
         faults: Vec::new(),
-        in_any_order: false,
+        faults_may_overlap: false,
         same_machine: false,
         max_recovery_restarts: 2,
         answers_once: false,
@@ -44,9 +45,9 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
         liveness: Liveness::Signs,
         mutation: None,
         deadline: None,
-        searched: Arc::default(),
+        search_ended: Arc::default(),
         only_property: None,
-        found: Arc::default(),
+        violation_found: Arc::default(),
     }
 }
 
@@ -86,7 +87,7 @@ impl Protocol {
 pub fn clusters() -> Vec<Cluster> {
     let two_of_three = || cluster(3, 2);
     let three_of_four = || cluster(4, 3);
-    let whole_key = || Protocol { approvals: true, ..cluster(3, 2) };
+    let whole_key = || Protocol { uses_approvals: true, ..cluster(3, 2) };
     let check = |name, protocol| Cluster { name, suite: Suite::Check, gets_stuck: false, protocol };
     let gets_stuck =
         |name, protocol| Cluster { name, suite: Suite::Check, gets_stuck: true, protocol };
@@ -108,11 +109,11 @@ pub fn clusters() -> Vec<Cluster> {
         check("2-of-3, one rebooted", max_deaths(1, reboots(two_of_three()))),
         check("2-of-3, one rebooted twice", two_of_three().rebooted(&[(0, 2)])),
         check(
-            "2-of-3, one away, one killed, one block",
+            "2-of-3, one offline, one killed, one block",
             offline(one_block(two_of_three().killed(&[(0, 1)])), 2),
         ),
         gets_stuck(
-            "2-of-3, one away, one rebooted",
+            "2-of-3, one offline, one rebooted",
             offline(one_block(two_of_three().rebooted(&[(0, 1)])), 2),
         ),
         check("2-of-3, rolled back after a kill", two_of_three().killed(&[(0, 1)]).rolled_back(0)),
@@ -184,7 +185,7 @@ pub fn clusters() -> Vec<Cluster> {
         check("3-of-4, nothing fails", three_of_four()),
         check("3-of-4, each killed", kills(three_of_four())),
         check(
-            "3-of-4, one away, one rebooted, one block",
+            "3-of-4, one offline, one rebooted, one block",
             offline(one_block(three_of_four().rebooted(&[(0, 1)])), 3),
         ),
         check("3-of-4, rolled back after a kill", three_of_four().killed(&[(0, 1)]).rolled_back(0)),
@@ -257,12 +258,12 @@ pub fn clusters() -> Vec<Cluster> {
 /// recovery has finished.
 pub fn two_rolled_back() -> Cluster {
     let protocol = cluster(3, 2).killed(&[(0, 1), (1, 1)]).rolled_back(0).rolled_back(1);
-    let protocol = Protocol { in_any_order: true, ..protocol };
+    let protocol = Protocol { faults_may_overlap: true, ..protocol };
     Cluster { name: "2-of-3, two rolled back", suite: Suite::Check, gets_stuck: false, protocol }
 }
 
 /// A cluster with 2t = n, which the product refuses to create.
-pub fn half() -> Cluster {
+pub fn threshold_of_half() -> Cluster {
     Cluster {
         name: "2-of-4, nothing fails",
         suite: Suite::Check,

@@ -1,25 +1,22 @@
 //! Describes the steps of the main model in words, for traces.
-//!
-//! A *slot* indexes a disk and its process. An *incarnation* is the ID that a cosigner raises for
-//! each state recovery, and a cosigner is *proven* once its disk is known to be current.
 
 use std::fmt;
 
 use crate::boot_record::WriteTarget;
 use crate::protocol::Fault;
-use crate::state::{Answer, Incarnation, MAX_MEMBERS, Mark, Member, Names, Slot};
-use crate::steps::{Files, Step};
+use crate::state::{Answer, Incarnation, MAX_MEMBERS, Member, OriginalIds, Slot, Watermark};
+use crate::steps::{RolledBackFiles, Step};
 
 impl Step {
     /// Describes the step with the members' original IDs. `clone_slot` is the slot of the clone.
-    pub fn describe(&self, names: &Names, clone_slot: Slot) -> String {
+    pub fn describe(&self, original_ids: &OriginalIds, clone_slot: Slot) -> String {
         let name = |slot: Slot| {
-            if slot == clone_slot { "the clone".to_owned() } else { member(names, slot) }
+            if slot == clone_slot { "the clone".to_owned() } else { member(original_ids, slot) }
         };
 
         match self {
-            Self::Agree(slot, mark) => format!("{} agrees to {mark}", name(*slot)),
-            Self::Write(slot, WriteTarget::Mark) => {
+            Self::Agree(slot, watermark) => format!("{} agrees to {watermark}", name(*slot)),
+            Self::Write(slot, WriteTarget::Watermark) => {
                 format!("{}: a write of its watermark has returned", name(*slot))
             }
             Self::Write(slot, WriteTarget::Incarnations) => {
@@ -29,7 +26,7 @@ impl Step {
                 format!(
                     "{} hears that {} has begun incarnation {asked}, and answers",
                     name(*slot),
-                    member(names, *caller)
+                    member(original_ids, *caller)
                 )
             }
             Self::RestartRecovery(slot, above, id) => {
@@ -41,7 +38,7 @@ impl Step {
             }
             Self::AdoptAnswers(slot, answers) => {
                 let answers: Vec<String> =
-                    answers.iter().map(|answer| describe_answer(names, answer)).collect();
+                    answers.iter().map(|answer| describe_answer(original_ids, answer)).collect();
                 format!("{} has enough answers: {}", name(*slot), answers.join("; "))
             }
             Self::Prove(slot) => format!("{} is proven", name(*slot)),
@@ -54,36 +51,44 @@ impl Step {
             Self::Snapshot(_) => "a snapshot is taken for a later disk fault".to_owned(),
             Self::Fault(Fault::RollBack(target), files) => {
                 let what = match files {
-                    Files::All => "disk",
-                    Files::Mark => "watermark",
-                    Files::Incarnations => "incarnation file",
+                    RolledBackFiles::All => "disk",
+                    RolledBackFiles::Watermark => "watermark",
+                    RolledBackFiles::Incarnations => "incarnation file",
                 };
-                format!("the {what} of {} is rolled back to the snapshot", member(names, *target))
+                format!(
+                    "the {what} of {} is rolled back to the snapshot",
+                    member(original_ids, *target)
+                )
             }
             Self::Fault(Fault::Clone(target), _) => {
-                format!("the snapshot of {}'s disk becomes a clone", member(names, *target))
+                format!("the snapshot of {}'s disk becomes a clone", member(original_ids, *target))
             }
         }
     }
 }
 
-fn member(names: &Names, member: Member) -> String {
-    let name = names.0.get(member).filter(|_| member < MAX_MEMBERS).copied().unwrap_or(member);
+fn member(original_ids: &OriginalIds, member: Member) -> String {
+    let name =
+        original_ids.0.get(member).filter(|_| member < MAX_MEMBERS).copied().unwrap_or(member);
     format!("member {}", name + 1)
 }
 
-fn describe_answer(names: &Names, answer: &Answer) -> String {
-    let from = member(names, answer.from);
+fn describe_answer(original_ids: &OriginalIds, answer: &Answer) -> String {
+    let from = member(original_ids, answer.from);
     match answer.body {
-        Ok(report) => match report.mark {
-            Some(mark) => format!("{from} in incarnation {} says {mark}", report.own),
-            None => format!("{from} in incarnation {} reports no watermark", report.own),
+        Ok(report) => match report.watermark {
+            Some(watermark) => {
+                format!("{from} in incarnation {} says {watermark}", report.own_incarnation)
+            }
+            None => {
+                format!("{from} in incarnation {} reports no watermark", report.own_incarnation)
+            }
         },
         Err(known) => format!("{from} refuses, it knows {known}"),
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for Watermark {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let content = match self.content {
             None => "something unknown",

@@ -4,11 +4,9 @@
 //! Two properties must hold. While another signer relies on the limit, no threshold of cosigners
 //! would sign beyond it. And once a threshold has lifted the limit, reboots never bring it back.
 //!
-//! Only the order of epochs matters, so each step renumbers them. Watermarks are left to
-//! `another_signer`.
-//!
-//! An *epoch* is the clock-based version of a limit, by which state recovery tells whether setting
-//! or lifting it came last. A *handover* stops all signing, and a *ceiling* is a maximum height.
+//! An epoch is the clock-based version of a limit, by which state recovery tells whether setting or
+//! lifting it came last. Only the order of epochs matters, so each step renumbers them. Watermarks
+//! are left to `another_signer`.
 
 mod cases;
 mod steps;
@@ -39,7 +37,7 @@ pub enum Condition {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct LimitEpochs {
     pub limit: Limit,
     pub threshold: usize,
     pub members: usize,
@@ -57,7 +55,7 @@ pub struct Limits {
     pub without: Option<Condition>,
 }
 
-impl Limits {
+impl LimitEpochs {
     fn enforces(&self, condition: Condition) -> bool {
         self.without != Some(condition)
     }

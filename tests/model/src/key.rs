@@ -19,19 +19,19 @@ const NOW: UnixMillis = UnixMillis(0);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// The height of the watermark; 0 if the key has never signed.
-    pub mark: Height,
+    pub watermark: Height,
     /// The watermark is a vote that may be repeated. Otherwise it covers its whole height.
     pub has_content: bool,
     /// The highest height that may be signed.
     ceiling: Option<Height>,
     /// Whether the key is active, and if not, why.
-    flag: Flag,
+    activity: Activity,
 }
 
 /// The product's `InactiveReason`, with the ordering and hash that a search needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Flag {
-    None,
+enum Activity {
+    Active,
     /// The key is staged, or its chain was removed from the settings.
     LeftOut,
     /// The state was exported for another signer.
@@ -73,7 +73,8 @@ pub fn apply(own: Option<Key>, event: Event<'_>) -> Option<Key> {
 }
 
 impl Key {
-    pub const NEW: Self = Self { mark: 0, has_content: false, ceiling: None, flag: Flag::None };
+    pub const NEW: Self =
+        Self { watermark: 0, has_content: false, ceiling: None, activity: Activity::Active };
 
     /// A key that is installed, but signs nothing until it is activated.
     pub fn staged() -> Self {
@@ -81,13 +82,13 @@ impl Key {
     }
 
     /// An active key that signs nothing at or below a height.
-    pub const fn above(mark: Height) -> Self {
-        Self { mark, ..Self::NEW }
+    pub const fn above(watermark: Height) -> Self {
+        Self { watermark, ..Self::NEW }
     }
 
     /// What a cosigner would report or adopt if it knew only watermarks.
     pub const fn without_limits(self) -> Self {
-        Self { ceiling: None, flag: Flag::None, ..self }
+        Self { ceiling: None, activity: Activity::Active, ..self }
     }
 
     pub fn after(self, event: Event<'_>) -> Option<Self> {
@@ -116,16 +117,16 @@ impl Key {
     }
 
     pub fn record(self) -> Record {
-        let record = match self.mark {
+        let record = match self.watermark {
             0 => Record::never_signed(NOW),
-            mark if self.has_content => Record::at_mark(Mark::signed(vote(mark)), NOW),
-            mark => Record::floor(height(mark), NOW),
+            at if self.has_content => Record::at_mark(Mark::signed(vote(at)), NOW),
+            at => Record::floor(height(at), NOW),
         };
 
-        let inactive_reason = match self.flag {
-            Flag::None => None,
-            Flag::LeftOut => Some(InactiveReason::LeftOut),
-            Flag::HandedOver => Some(InactiveReason::HandedOver),
+        let inactive_reason = match self.activity {
+            Activity::Active => None,
+            Activity::LeftOut => Some(InactiveReason::LeftOut),
+            Activity::HandedOver => Some(InactiveReason::HandedOver),
         };
         record.with_ceiling(self.ceiling.map(height)).with_inactive_reason(inactive_reason)
     }
@@ -133,13 +134,13 @@ impl Key {
     pub fn from_record(record: &Record) -> Self {
         let small = |height: types::Height| height.get().try_into().unwrap();
         Self {
-            mark: record.hrs().map_or(0, |hrs| small(hrs.height)),
+            watermark: record.hrs().map_or(0, |hrs| small(hrs.height)),
             has_content: record.mark().is_some_and(|mark| mark.fields().is_some()),
             ceiling: record.configured_ceiling().map(small),
-            flag: match record.inactive_reason() {
-                None => Flag::None,
-                Some(InactiveReason::LeftOut) => Flag::LeftOut,
-                Some(InactiveReason::HandedOver) => Flag::HandedOver,
+            activity: match record.inactive_reason() {
+                None => Activity::Active,
+                Some(InactiveReason::LeftOut) => Activity::LeftOut,
+                Some(InactiveReason::HandedOver) => Activity::HandedOver,
             },
         }
     }
@@ -147,7 +148,7 @@ impl Key {
 
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "watermark {}, {:?}", self.mark, self.state())
+        write!(f, "watermark {}, {:?}", self.watermark, self.state())
     }
 }
 

@@ -1,9 +1,9 @@
 //! A model checker that searches small clusters for a double sign, and shows that each condition of
 //! the protocol is necessary. `README.md` explains what each step stands for.
 //!
-//! A *condition* is a safety rule. Searching without it must find a violation, which the output
-//! calls being "missed". The *main model* covers signing, restarts and state recovery; each *small
-//! model* covers one procedure, such as a reshare.
+//! The main model covers signing, restarts and state recovery. Each of the other models covers one
+//! procedure, such as a reshare, and is searched by `runner`. A condition is a safety rule: a
+//! search without it must find a violation.
 
 mod another_signer;
 mod approval;
@@ -11,23 +11,23 @@ mod begin;
 mod boot_record;
 mod chain_check;
 mod clusters;
+mod condition_list;
 mod describe;
 mod epochs;
-mod forget;
-mod guards;
-mod handover;
 mod key;
-mod list;
 mod mutation;
+mod mutation_cases;
 mod planned_stop;
 mod properties;
 mod protocol;
 mod recovery;
+mod reduction;
 mod removal;
 mod rename;
 mod repeat;
+mod reshare;
+mod runner;
 mod search;
-mod small;
 mod state;
 mod steps;
 mod suspension;
@@ -40,14 +40,15 @@ use another_signer::AnotherSigner;
 use begin::Begin;
 use chain_check::ChainCheck;
 use clusters::{Cluster, Suite, clusters};
-use guards::{Expected, MutationCase, guards};
+use epochs::LimitEpochs;
+use mutation_cases::{Expected, MutationCase, mutation_cases};
 use planned_stop::PlannedStop;
 use properties::NOT_STUCK;
 use removal::Removal;
 use rename::Rename;
 use repeat::Repeat;
+use runner::{Cases as _, Runner};
 use search::{Limits, Outcome, Summary, search};
-use small::{Cases as _, Runner};
 use suspension::Suspension;
 use unexplained::Unexplained;
 
@@ -178,13 +179,13 @@ fn main() -> ExitCode {
     let Summary { passed, count } = match arguments.command.as_str() {
         "check" => {
             let clusters = check(&arguments, Suite::Check);
-            clusters.and(run_small_models(&arguments, |runner| {
-                handover::check(handover::quick(), runner);
+            clusters.and(run_procedures(&arguments, |runner| {
+                reshare::check(reshare::quick(), runner);
                 AnotherSigner::check(runner);
                 approval::check(runner);
                 Begin::check(runner);
                 Removal::check(runner);
-                epochs::Limits::check(runner);
+                LimitEpochs::check(runner);
                 ChainCheck::check(runner);
                 Unexplained::check(runner);
                 Suspension::check(runner);
@@ -195,18 +196,18 @@ fn main() -> ExitCode {
         }
         "deep" => check(&arguments, Suite::Deep),
         "mutations" => mutations(&arguments),
-        "handover" => run_small_models(&arguments, handover::run),
-        "signer" => run_small_models(&arguments, AnotherSigner::run),
-        "approval" => run_small_models(&arguments, approval::run),
-        "begin" => run_small_models(&arguments, Begin::run),
-        "removal" => run_small_models(&arguments, Removal::run),
-        "epochs" => run_small_models(&arguments, epochs::Limits::run),
-        "chain-check" => run_small_models(&arguments, ChainCheck::run),
-        "unexplained" => run_small_models(&arguments, Unexplained::run),
-        "suspension" => run_small_models(&arguments, Suspension::run),
-        "planned-stop" => run_small_models(&arguments, PlannedStop::run),
-        "repeat" => run_small_models(&arguments, Repeat::run),
-        "rename" => run_small_models(&arguments, Rename::run),
+        "handover" => run_procedures(&arguments, reshare::run),
+        "signer" => run_procedures(&arguments, AnotherSigner::run),
+        "approval" => run_procedures(&arguments, approval::run),
+        "begin" => run_procedures(&arguments, Begin::run),
+        "removal" => run_procedures(&arguments, Removal::run),
+        "epochs" => run_procedures(&arguments, LimitEpochs::run),
+        "chain-check" => run_procedures(&arguments, ChainCheck::run),
+        "unexplained" => run_procedures(&arguments, Unexplained::run),
+        "suspension" => run_procedures(&arguments, Suspension::run),
+        "planned-stop" => run_procedures(&arguments, PlannedStop::run),
+        "repeat" => run_procedures(&arguments, Repeat::run),
+        "rename" => run_procedures(&arguments, Rename::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -218,19 +219,19 @@ fn main() -> ExitCode {
     }
 
     let are_listed = [
-        list::is_complete("fence", guards().iter().map(|case| case.mutation)),
-        list::is_complete("handover", handover::conditions()),
-        list::is_complete("another-signer", AnotherSigner::conditions()),
-        list::is_complete("approval", approval::conditions()),
-        list::is_complete("begin", Begin::conditions()),
-        list::is_complete("removal", Removal::conditions()),
-        list::is_complete("epochs", epochs::Limits::conditions()),
-        list::is_complete("chain-check", ChainCheck::conditions()),
-        list::is_complete("unexplained", Unexplained::conditions()),
-        list::is_complete("suspension", Suspension::conditions()),
-        list::is_complete("planned-stop", PlannedStop::conditions()),
-        list::is_complete("repeat", Repeat::conditions()),
-        list::is_complete("rename", Rename::conditions()),
+        condition_list::is_complete("fence", mutation_cases().iter().map(|case| case.mutation)),
+        condition_list::is_complete("handover", reshare::conditions()),
+        condition_list::is_complete("another-signer", AnotherSigner::conditions()),
+        condition_list::is_complete("approval", approval::conditions()),
+        condition_list::is_complete("begin", Begin::conditions()),
+        condition_list::is_complete("removal", Removal::conditions()),
+        condition_list::is_complete("epochs", LimitEpochs::conditions()),
+        condition_list::is_complete("chain-check", ChainCheck::conditions()),
+        condition_list::is_complete("unexplained", Unexplained::conditions()),
+        condition_list::is_complete("suspension", Suspension::conditions()),
+        condition_list::is_complete("planned-stop", PlannedStop::conditions()),
+        condition_list::is_complete("repeat", Repeat::conditions()),
+        condition_list::is_complete("rename", Rename::conditions()),
     ];
 
     let succeeded = passed && count > 0 && !are_listed.contains(&false);
@@ -270,8 +271,8 @@ fn check(arguments: &Arguments, suite: Suite) -> Summary {
     Summary { passed, count }
 }
 
-/// Searches the small models that `run` selects.
-fn run_small_models(arguments: &Arguments, run: impl Fn(&Runner)) -> Summary {
+/// Searches the models of procedures that `run` selects.
+fn run_procedures(arguments: &Arguments, run: impl Fn(&Runner)) -> Summary {
     let runner = Runner::new(&arguments.only, arguments.limits(), arguments.story);
     run(&runner);
     runner.finish()
@@ -281,7 +282,7 @@ fn run_small_models(arguments: &Arguments, run: impl Fn(&Runner)) -> Summary {
 fn judge(outcome: &Outcome, gets_stuck: bool, suite: Suite) -> (String, bool) {
     match &outcome.found {
         Some(found) if gets_stuck && found.property == NOT_STUCK => {
-            ("waits for the one that is away".to_owned(), true)
+            ("waits for the offline cosigner".to_owned(), true)
         }
         Some(found) => (format!("BROKEN: {}", found.property), false),
         None if !outcome.finished => ("holds as far as searched".to_owned(), suite == Suite::Deep),
@@ -299,19 +300,21 @@ fn mutations(arguments: &Arguments) -> Summary {
     let mut count = 0;
 
     println!(
-        "{:<20} {:<48} {:>8} {:>5} {:>7}  result",
+        "{:<30} {:<52} {:>8} {:>5} {:>7}  result",
         "without", "cluster", "states", "steps", "seconds"
     );
-    for MutationCase { mutation, cluster, expected } in guards() {
+    for MutationCase { mutation, cluster, expected } in mutation_cases() {
         let name = format!("{mutation:?}");
         if !name.contains(&arguments.only) {
             continue;
         }
 
         count += 1;
-        let mut all = clusters().into_iter().chain([clusters::half(), clusters::two_rolled_back()]);
+        let mut all = clusters()
+            .into_iter()
+            .chain([clusters::threshold_of_half(), clusters::two_rolled_back()]);
         let Some(found) = all.find(|other| other.name == cluster) else {
-            println!("{name:<20} there is no cluster {cluster:?}");
+            println!("{name:<30} there is no cluster {cluster:?}");
             passed = false;
             continue;
         };
@@ -320,15 +323,15 @@ fn mutations(arguments: &Arguments) -> Summary {
         let (result, is_as_expected) = match (expected, &outcome.found) {
             (Expected::Holds, None) if outcome.finished => ("holds without it, exhausted", true),
             (Expected::Holds, None) => ("NOT EXHAUSTED", false),
-            (Expected::Holds, Some(_)) => ("MISSED AFTER ALL", false),
-            (_, None) => ("NOT MISSED", false),
+            (Expected::Holds, Some(_)) => ("VIOLATED AFTER ALL", false),
+            (_, None) => ("NO VIOLATION", false),
             (Expected::DoubleSign, Some(_)) => ("two signatures", true),
             (Expected::Stuck, Some(_)) => ("stuck", true),
         };
 
         let steps = outcome.found.as_ref().map_or(0, |found| found.steps.len());
         println!(
-            "{name:<20} {cluster:<48} {:>8} {steps:>5} {:>7.1}  {result}",
+            "{name:<30} {cluster:<52} {:>8} {steps:>5} {:>7.1}  {result}",
             outcome.states, outcome.seconds
         );
         if arguments.story {

@@ -1,10 +1,6 @@
 //! The conditions that can be removed from the main model's protocol.
 //!
-//! I1 to I8 are the invariants in docs/internals/design.md; I8 is rollback protection. A cosigner
-//! is *proven* once its disk is known to be current, in one of two ways. The in-memory *boot
-//! record* (`Witness`) may match the disk's random *tag* and write counts. Otherwise the cosigner
-//! takes a higher *incarnation* (`Life`), an ID that sessions name, and recovers its state from its
-//! peers.
+//! I1 to I8 are the invariants in docs/internals/design.md; I8 is rollback protection.
 
 /// One missing condition. Each variant describes the faulty behaviour that results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -3,8 +3,9 @@
 //!
 //! That cosigner may crash, reboot, be restored wholly or in part, and run as a copy on a second
 //! machine. Its peers may restart, be restored or removed, run an earlier release, or be malicious.
-//! Any subset of them answers. The model follows one step of one chain. Once that step is signed, or
-//! a limit has left it to another signer, no signing set may be willing to sign something else there.
+//! Any subset of them answers. The model follows one step of one chain. Once that step is signed,
+//! or a limit has left it to another signer, no signing set may be willing to sign something else
+//! there.
 
 mod cases;
 mod steps;
@@ -52,7 +53,7 @@ pub struct PlannedStop {
     /// How often the stopping cosigner's disk may be restored or copied.
     disk_faults: u8,
     copies: bool,
-    event: Option<Event>,
+    disturbance: Option<Disturbance>,
     /// Requires that a restart on the boot record needs no peer, as it does after a crash.
     restarts_alone: bool,
     without: Option<Condition>,
@@ -60,7 +61,7 @@ pub struct PlannedStop {
 
 /// What else happens in a case, at most once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Event {
+enum Disturbance {
     PeerRestart,
     PeerRestore,
     /// A ceiling, handover or suspension reaches just enough cosigners to stop the cluster.
@@ -148,11 +149,11 @@ pub struct State {
     /// Bit n is set if incarnation n exists.
     incarnations: u8,
     /// The step is signed, or belongs to another signer.
-    is_taken: bool,
+    is_step_used: bool,
     disk_faults: u8,
     /// A restored or copied disk has not finished its state recovery.
     is_faulty: bool,
-    has_event_happened: bool,
+    was_disturbed: bool,
 }
 
 /// The first number in a step is a machine.

@@ -1,26 +1,22 @@
 //! The properties that the main model checks in every state.
-//!
-//! A *content* is the block that a vote is for, and a [`Mark`] is a watermark: the highest height
-//! that a cosigner has agreed to sign, and the content. A [`Slot`] is the index of a disk and its
-//! process. There is one for each cosigner, and one for a clone.
 
 use std::sync::atomic::Ordering;
 
 use stateright::{Model as _, Property};
 
 use crate::protocol::{Liveness, Protocol};
-use crate::state::{Content, Mark, RecoveryPhase, Slot, State, Violation};
+use crate::state::{Content, RecoveryPhase, Slot, State, Violation, Watermark};
 
 /// Two different contents are never signed at one height.
 pub const ONE_SIGNATURE: &str = "no two signatures at one height";
 /// A watermark never goes down on a disk, except by the rollback itself. A process never has a
 /// lower watermark than its disk (I2).
-pub const NO_WATERMARK_REGRESSION: &str = "no mark goes down";
+pub const NO_WATERMARK_REGRESSION: &str = "no watermark goes down";
 /// A cosigner whose disk was never rolled back or cloned releases signature shares for at most one
 /// content per height, even if it is killed or rebooted (I1).
-pub const ONE_CONTENT: &str = "no untouched member gives for two contents";
+pub const ONE_CONTENT: &str = "no intact cosigner releases shares for two contents";
 /// While a state recovery or a signature is pending, some step other than a fault is possible.
-pub const NOT_STUCK: &str = "nobody is stuck";
+pub const NOT_STUCK: &str = "no cosigner is stuck";
 /// Some run produces a signature, so the other properties do not hold merely because nothing signs.
 pub const SIGNED: &str = "something is signed";
 
@@ -51,12 +47,13 @@ impl Protocol {
     /// Records a violation if a watermark has gone down (I2). Runs after every step except a
     /// rollback or a clone.
     pub fn check_no_regression(&self, last: &State, state: &mut State) {
-        let mark_on = |state: &State, slot: Slot| state.disk(slot).and_then(|disk| disk.mark);
+        let watermark_on =
+            |state: &State, slot: Slot| state.disk(slot).and_then(|disk| disk.watermark);
         let has_regressed = (0..=self.members).any(|slot| {
             let process_is_behind_disk = state
                 .process(slot)
-                .is_some_and(|process| is_below(process.mark, mark_on(state, slot)));
-            process_is_behind_disk || is_below(mark_on(state, slot), mark_on(last, slot))
+                .is_some_and(|process| is_below(process.watermark, watermark_on(state, slot)));
+            process_is_behind_disk || is_below(watermark_on(state, slot), watermark_on(last, slot))
         });
 
         if has_regressed {
@@ -78,7 +75,9 @@ impl Protocol {
 
     /// Evaluates a property so that only the first violating state is reported.
     fn holds(&self, property: impl Fn() -> bool) -> bool {
-        self.found.load(Ordering::Relaxed) || property() || self.found.swap(true, Ordering::Relaxed)
+        self.violation_found.load(Ordering::Relaxed)
+            || property()
+            || self.violation_found.swap(true, Ordering::Relaxed)
     }
 
     /// Whether a cosigner is down or has not finished state recovery, or a signature is still due.
@@ -89,11 +88,12 @@ impl Protocol {
         let has_recovered = |slot: &Slot| {
             state.process(*slot).is_some_and(|process| process.phase == RecoveryPhase::Proven)
         };
-        let contents = |slot: &Slot| state.process(*slot).and_then(|process| process.mark)?.content;
+        let contents =
+            |slot: &Slot| state.process(*slot).and_then(|process| process.watermark)?.content;
 
         // A cosigner stops with an error if its peers know a later incarnation of it. That is
         // acceptable only after a fault.
-        let stops = |slot: &Slot| {
+        let is_superseded = |slot: &Slot| {
             let member = self.member(*slot);
             let others = (0..self.members).filter(|other| *other != member);
             let mut disks = others.filter_map(|other| state.disk(other));
@@ -101,26 +101,30 @@ impl Protocol {
             state.faults > 0 && disks.any(|disk| disk.incarnations[member] > own)
         };
 
-        let running = slots.iter().filter(|slot| !stops(slot));
+        let running = slots.iter().filter(|slot| !is_superseded(slot));
         let held_contents: Vec<Option<Content>> = running.map(contents).collect();
 
         let holding =
             |content: Content| held_contents.iter().filter(|held| **held == Some(content)).count();
         // No signature is due if conflicting contents were requested, and too few cosigners hold
         // either one.
-        let denied = self.contents > 1
+        let is_split = self.contents > 1
             && (0..self.contents).all(|content| holding(content) < self.threshold);
 
-        !slots.iter().all(has_recovered) || (state.signed.is_empty() && !denied)
+        !slots.iter().all(has_recovered) || (state.signed.is_empty() && !is_split)
     }
 }
 
-fn is_below(mark: Option<Mark>, other: Option<Mark>) -> bool {
-    match (mark, other) {
+fn is_below(watermark: Option<Watermark>, other: Option<Watermark>) -> bool {
+    match (watermark, other) {
         (_, None) => false,
         (None, Some(_)) => true,
-        (Some(mark), Some(other)) if mark.height != other.height => mark.height < other.height,
+        (Some(watermark), Some(other)) if watermark.height != other.height => {
+            watermark.height < other.height
+        }
         // Unknown content is stricter than known content.
-        (Some(mark), Some(other)) => mark.content.is_some() && mark.content != other.content,
+        (Some(watermark), Some(other)) => {
+            watermark.content.is_some() && watermark.content != other.content
+        }
     }
 }

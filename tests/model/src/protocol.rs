@@ -4,11 +4,6 @@
 //! Any cosigner may coordinate at any time, so every possible share request may arrive at any time
 //! and any number of times. The model therefore has no coordinators and no request messages. It
 //! also omits nonces, which permits more behaviour than the product does.
-//!
-//! A *slot* indexes a disk and its process, a [`Mark`] is a watermark, and a *content* is the block
-//! voted for. A session names each signer's *incarnation*, an ID that rises with each state
-//! recovery. Only a *proven* cosigner, whose disk is known to be current, signs. Each [`Mutation`]
-//! breaks one rule on purpose.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -16,8 +11,8 @@ use std::time::Instant;
 
 use crate::mutation::Mutation;
 use crate::state::{
-    Content, Height, Incarnation, MAX_MEMBERS, Mark, Member, Process, RecoveryPhase, Session, Slot,
-    State, Violation, Write,
+    Content, Height, Incarnation, MAX_MEMBERS, Member, Process, RecoveryPhase, Session, Slot,
+    State, Violation, Watermark, Write,
 };
 
 /// A fault that affects a disk.
@@ -54,7 +49,7 @@ pub struct Protocol {
     pub threshold: usize,
     /// Models a whole key or a split BLS key: any t of the cosigners that a session names are
     /// enough.
-    pub approvals: bool,
+    pub uses_approvals: bool,
     pub heights: Height,
     pub contents: Content,
     /// How often the process in each slot may die. The clone's slot is last.
@@ -70,7 +65,7 @@ pub struct Protocol {
     pub faults: Vec<Fault>,
     /// Lets a fault of another member happen before that state recovery has finished.
     /// docs/restarts.md states that the protocol does not tolerate this.
-    pub in_any_order: bool,
+    pub faults_may_overlap: bool,
     /// The clone runs on the original's machine, and finds its boot record.
     pub same_machine: bool,
     /// How often a state recovery may restart above a higher incarnation.
@@ -84,11 +79,11 @@ pub struct Protocol {
     /// The deadline of the search.
     pub deadline: Option<Instant>,
     /// Set when the search has ended, so that the deadline does not stop the replay of a trace.
-    pub searched: Arc<AtomicBool>,
+    pub search_ended: Arc<AtomicBool>,
     /// The only property to check, or `None` for all.
     pub only_property: Option<&'static str>,
     /// Set at the first violation, which is the one with the shortest trace.
-    pub found: Arc<AtomicBool>,
+    pub violation_found: Arc<AtomicBool>,
 }
 
 impl Protocol {
@@ -123,7 +118,7 @@ impl Protocol {
     }
 
     pub fn may_die(&self, state: &State, slot: Slot) -> bool {
-        state.places[slot].deaths < self.deaths[slot] && state.deaths < self.max_total_deaths
+        state.slot_states[slot].deaths < self.deaths[slot] && state.deaths < self.max_total_deaths
     }
 
     /// Whether a write can be one atomic step with the action that causes it.
@@ -140,7 +135,7 @@ impl Protocol {
     }
 
     pub fn own_incarnation(&self, state: &State, slot: Slot) -> Incarnation {
-        state.disk(slot).map_or(Incarnation::FIRST, |disk| disk.own)
+        state.disk(slot).map_or(Incarnation::FIRST, |disk| disk.own_incarnation)
     }
 
     /// The possible signer sets, as bit masks: exactly t cosigners for FROST, t or more with
@@ -148,7 +143,7 @@ impl Protocol {
     fn signer_sets(&self) -> impl Iterator<Item = u8> + '_ {
         (0..1_u8 << self.members).filter(|set| {
             let size = set.count_ones() as usize;
-            size == self.threshold || (self.approvals && size > self.threshold)
+            size == self.threshold || (self.uses_approvals && size > self.threshold)
         })
     }
 
@@ -162,7 +157,7 @@ impl Protocol {
             state.shares.iter().filter(|(_, contributors)| **contributors & (1 << member) != 0);
 
         let mut all: Vec<Incarnation> = disks
-            .map(|disk| disk.own)
+            .map(|disk| disk.own_incarnation)
             .chain(has_released.filter_map(|(session, _)| session.signers[member]))
             .collect();
         all.sort_unstable();
@@ -206,29 +201,31 @@ impl Protocol {
     }
 
     /// The double-sign rule. Returns the new watermark, or `None` for a denial.
-    pub fn rule(&self, mark: Option<Mark>, request: Mark) -> Option<Mark> {
-        match mark {
+    pub fn rule(&self, watermark: Option<Watermark>, request: Watermark) -> Option<Watermark> {
+        match watermark {
             _ if self.has_mutation(Mutation::NoRule) => Some(request),
             None => Some(request),
-            Some(mark) if request.height > mark.height => Some(request),
-            Some(mark) if mark == request => Some(request),
+            Some(watermark) if request.height > watermark.height => Some(request),
+            Some(watermark) if watermark == request => Some(request),
             Some(_) => None,
         }
     }
 
     /// Raises the watermark for a request that the rule permits.
-    pub fn agree(&self, state: &mut State, slot: Slot, request: Mark) {
-        let at_once = self.writes_atomically(state, slot);
-        let place = &mut state.places[slot];
-        let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
-        process.mark = Some(request);
+    pub fn agree(&self, state: &mut State, slot: Slot, request: Watermark) {
+        let is_atomic = self.writes_atomically(state, slot);
+        let slot_state = &mut state.slot_states[slot];
+        let (Some(process), Some(disk)) = (&mut slot_state.process, &mut slot_state.disk) else {
+            return;
+        };
+        process.watermark = Some(request);
 
-        if at_once {
-            disk.mark = process.mark;
-            disk.mark_seq += 1;
+        if is_atomic {
+            disk.watermark = process.watermark;
+            disk.watermark_seq += 1;
             self.update_boot_record(state, slot);
         } else {
-            process.mark_write = Write::Begun;
+            process.watermark_write = Write::Started;
         }
     }
 
@@ -262,18 +259,21 @@ impl Protocol {
     pub fn release_all(&self, state: &mut State) {
         for slot in 0..=self.members {
             let Some(process) = state.process(slot) else { continue };
-            let Some(Mark { height, content: Some(content) }) = process.mark else { continue };
+            let Some(Watermark { height, content: Some(content) }) = process.watermark else {
+                continue;
+            };
             let member = self.member(slot);
             let own = self.own_incarnation(state, slot);
 
-            let given = |session: &Session| {
+            let is_released = |session: &Session| {
                 state.shares.get(session).is_some_and(|by| by & (1 << member) != 0)
             };
             let mut sessions = self.sessions(state, member, height, content);
-            sessions
-                .retain(|session| !given(session) && self.may_join(process, member, own, session));
+            sessions.retain(|session| {
+                !is_released(session) && self.may_join(process, member, own, session)
+            });
 
-            if let Some(process) = &mut state.places[slot].process {
+            if let Some(process) = &mut state.slot_states[slot].process {
                 process.withheld.extend(sessions);
             }
             self.release(state, slot);
@@ -283,11 +283,12 @@ impl Protocol {
     /// Releases the shares that were waiting for the watermark write, if it has finished.
     pub fn release(&self, state: &mut State, slot: Slot) {
         let member = self.member(slot);
-        let Some(process) = &mut state.places[slot].process else { return };
-        let gives = process.mark_write == Write::Done
+        let Some(process) = &mut state.slot_states[slot].process else { return };
+        let may_release = process.watermark_write == Write::Done
             || self.has_mutation(Mutation::NoWait)
-            || (self.has_mutation(Mutation::NoWitnessWait) && process.mark_write == Write::Halfway);
-        if !gives {
+            || (self.has_mutation(Mutation::NoWitnessWait)
+                && process.watermark_write == Write::Halfway);
+        if !may_release {
             return;
         }
 
@@ -329,9 +330,9 @@ impl Protocol {
         }
 
         state.signed.extend(complete);
-        let State { shares, signed, places, .. } = state;
+        let State { shares, signed, slot_states, .. } = state;
         shares.retain(|session, _| !signed.contains(&(session.height, session.content)));
-        for process in places.iter_mut().filter_map(|place| place.process.as_mut()) {
+        for process in slot_states.iter_mut().filter_map(|slot_state| slot_state.process.as_mut()) {
             process.withheld.retain(|session| !signed.contains(&(session.height, session.content)));
         }
     }

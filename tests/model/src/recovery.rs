@@ -1,16 +1,15 @@
 //! Process starts and state recovery (invariant I8): requests, answers and adopting the result.
 //!
-//! A process signs only once its disk is *proven* to be current. The machine's in-memory boot
-//! record can prove that, if it has the disk's random *tag*. Otherwise the process takes a higher
-//! *incarnation* (an ID that supersedes its earlier ones) and adopts its peers' watermarks. A
-//! *slot* indexes a disk and its process. Each [`Mutation`] breaks one rule on purpose.
+//! A process signs only once its disk is proven to be current. The machine's boot record can prove
+//! that. Otherwise the process takes a higher incarnation, and adopts its peers' watermarks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::mutation::Mutation;
 use crate::protocol::Protocol;
 use crate::state::{
-    Answer, Incarnation, Mark, Member, Process, RecoveryPhase, RecoveryReport, Slot, State, Write,
+    Answer, Incarnation, Member, Process, RecoveryPhase, RecoveryReport, Slot, State, Watermark,
+    Write,
 };
 
 impl Protocol {
@@ -25,7 +24,7 @@ impl Protocol {
 
     /// The IDs that a new incarnation of a member may draw: one for each position in the order of
     /// the existing incarnations with the same number.
-    pub fn ids(&self, state: &State, member: Member, number: u8) -> Vec<u8> {
+    pub fn new_incarnation_ids(&self, state: &State, member: Member, number: u8) -> Vec<u8> {
         let asked = state
             .recovery_requests
             .iter()
@@ -35,16 +34,21 @@ impl Protocol {
             self.faults.iter().zip(&state.snapshots).filter(|(fault, _)| fault.member() == member);
         let copies = copies.filter_map(|(_, snapshot)| snapshot.as_ref());
         let disks = state
-            .places
+            .slot_states
             .iter()
             .enumerate()
-            .filter_map(|(slot, place)| Some((slot, place.disk.as_ref()?)));
+            .filter_map(|(slot, slot_state)| Some((slot, slot_state.disk.as_ref()?)));
         let known = disks.map(|(slot, disk)| {
-            if self.member(slot) == member { disk.own } else { disk.incarnations[member] }
+            if self.member(slot) == member {
+                disk.own_incarnation
+            } else {
+                disk.incarnations[member]
+            }
         });
-        let processes = state.places.iter().filter_map(|place| place.process.as_ref());
+        let processes =
+            state.slot_states.iter().filter_map(|slot_state| slot_state.process.as_ref());
         let recorded = processes.map(|process| process.incarnations[member]);
-        let all = asked.chain(copies.map(|disk| disk.own)).chain(known).chain(recorded);
+        let all = asked.chain(copies.map(|disk| disk.own_incarnation)).chain(known).chain(recorded);
 
         let mut used: Vec<u8> = all
             .filter(|incarnation| incarnation.number == number)
@@ -60,27 +64,31 @@ impl Protocol {
 
     pub fn start(&self, state: &mut State, slot: Slot, id: u8) {
         let proven = self.boot_record_proves(state, slot);
-        let lock = !self.is_locked(state, slot);
-        let place = &mut state.places[slot];
-        let Some(disk) = &mut place.disk else { return };
+        let has_lock = !self.is_locked(state, slot);
+        let slot_state = &mut state.slot_states[slot];
+        let Some(disk) = &mut slot_state.disk else { return };
 
         // A start rewrites the watermark that it has read.
-        disk.mark_seq += 1;
-        place.process = Some(Process {
+        disk.watermark_seq += 1;
+        slot_state.process = Some(Process {
             phase: RecoveryPhase::Asking,
-            lock,
-            mark: if self.has_mutation(Mutation::BeginsAtZero) { None } else { disk.mark },
-            mark_write: Write::Done,
+            has_lock,
+            watermark: if self.has_mutation(Mutation::BeginsAtZero) {
+                None
+            } else {
+                disk.watermark
+            },
+            watermark_write: Write::Done,
             incarnations: disk.incarnations,
             incarnations_write: Write::Done,
             withheld: BTreeSet::new(),
             pending_answers: BTreeSet::new(),
         });
 
-        let number = disk.own.number;
+        let number = disk.own_incarnation.number;
         if proven {
             if self.has_mutation(Mutation::NewLifeIfProven) {
-                disk.own = Incarnation { number: number + 1, id };
+                disk.own_incarnation = Incarnation { number: number + 1, id };
             }
             self.prove(state, slot);
         } else {
@@ -90,16 +98,16 @@ impl Protocol {
 
     /// Begins a new incarnation, which is on disk before any peer is asked.
     pub fn begin_incarnation(&self, state: &mut State, slot: Slot, above: u8, id: u8) {
-        let Some(disk) = &mut state.places[slot].disk else { return };
+        let Some(disk) = &mut state.slot_states[slot].disk else { return };
         if !self.has_mutation(Mutation::SameIncarnation) {
-            disk.own = Incarnation { number: above + 1, id };
+            disk.own_incarnation = Incarnation { number: above + 1, id };
         }
         disk.incarnations_seq += 1;
         if !self.has_mutation(Mutation::TagStays) {
             disk.tag = None;
         }
 
-        let own = disk.own;
+        let own = disk.own_incarnation;
         if self.has_mutation(Mutation::UnprovenWitness) {
             self.write_boot_record(state, slot, true);
         }
@@ -107,7 +115,7 @@ impl Protocol {
     }
 
     pub fn prove(&self, state: &mut State, slot: Slot) {
-        let Some(process) = &mut state.places[slot].process else { return };
+        let Some(process) = &mut state.slot_states[slot].process else { return };
         let renew =
             process.phase != RecoveryPhase::Asking || !self.has_mutation(Mutation::TagNotRenewed);
         process.phase = RecoveryPhase::Proven;
@@ -117,17 +125,19 @@ impl Protocol {
     /// The peer in `slot` handles a state recovery request from incarnation `asked` of `caller`.
     pub fn answer(&self, state: &mut State, slot: Slot, caller: Member, asked: Incarnation) {
         let from = self.member(slot);
-        let at_once = self.writes_atomically(state, slot);
-        let place = &mut state.places[slot];
-        let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
+        let is_atomic = self.writes_atomically(state, slot);
+        let slot_state = &mut state.slot_states[slot];
+        let (Some(process), Some(disk)) = (&mut slot_state.process, &mut slot_state.disk) else {
+            return;
+        };
         if process.phase != RecoveryPhase::Proven && self.has_mutation(Mutation::UnprovenSilent) {
             return;
         }
 
-        let own = disk.own;
+        let own = disk.own_incarnation;
         let known = process.incarnations[caller];
         let same = |answer: &Answer| {
-            let body = answer.body.is_ok_and(|report| report.own == own);
+            let body = answer.body.is_ok_and(|report| report.own_incarnation == own);
             (answer.to, answer.asked, answer.from, body) == (caller, asked, from, true)
         };
         if self.answers_once && known == asked && state.answers.iter().any(same) {
@@ -141,18 +151,21 @@ impl Protocol {
 
         if known != asked {
             process.incarnations[caller] = asked;
-            if at_once {
+            if is_atomic {
                 disk.incarnations = process.incarnations;
                 disk.incarnations_seq += 1;
             } else {
-                process.incarnations_write = Write::Begun;
+                process.incarnations_write = Write::Started;
             }
         }
 
-        let mark =
-            if self.has_mutation(Mutation::AnswersFromDisk) { disk.mark } else { process.mark };
-        process.pending_answers.insert((caller, asked, mark));
-        if at_once {
+        let watermark = if self.has_mutation(Mutation::AnswersFromDisk) {
+            disk.watermark
+        } else {
+            process.watermark
+        };
+        process.pending_answers.insert((caller, asked, watermark));
+        if is_atomic {
             self.update_boot_record(state, slot);
         }
         self.send_answers(state, slot);
@@ -162,16 +175,20 @@ impl Protocol {
     pub fn send_answers(&self, state: &mut State, slot: Slot) {
         let own = self.own_incarnation(state, slot);
         let from = self.member(slot);
-        let Some(process) = &mut state.places[slot].process else { return };
+        let Some(process) = &mut state.slot_states[slot].process else { return };
         let recorded = process.incarnations_write == Write::Done
             || self.has_mutation(Mutation::VolatileRecord);
-        let is_mark_durable = process.mark_write == Write::Done
+        let is_watermark_durable = process.watermark_write == Write::Done
             || self.has_mutation(Mutation::AnswersBeforeWrites)
             || self.has_mutation(Mutation::AnswersFromDisk);
 
-        if recorded && is_mark_durable {
-            for (to, asked, mark) in std::mem::take(&mut process.pending_answers) {
-                let report = RecoveryReport { own, mark, incarnations: process.incarnations };
+        if recorded && is_watermark_durable {
+            for (to, asked, watermark) in std::mem::take(&mut process.pending_answers) {
+                let report = RecoveryReport {
+                    own_incarnation: own,
+                    watermark,
+                    incarnations: process.incarnations,
+                };
                 state.answers.insert(Answer { to, asked, from, body: Ok(report) });
             }
         }
@@ -229,7 +246,7 @@ impl Protocol {
                 answers.iter().filter_map(report_of).map(|other| other.incarnations[answer.from]);
             let highest = incarnations.chain([process.incarnations[answer.from]]).max();
             self.has_mutation(Mutation::SupersededCounts)
-                || highest <= report_of(answer).map(|report| report.own)
+                || highest <= report_of(answer).map(|report| report.own_incarnation)
         };
         answers.iter().filter(counts).filter_map(report_of).collect()
     }
@@ -237,19 +254,21 @@ impl Protocol {
     /// Adopts the highest of the local and the counted watermarks, and the highest incarnation that
     /// any answer reports for each peer.
     pub fn adopt_answers(&self, state: &mut State, slot: Slot, answers: &[Answer]) {
-        let at_once = self.writes_atomically(state, slot);
+        let is_atomic = self.writes_atomically(state, slot);
         let member = self.member(slot);
-        let place = &mut state.places[slot];
-        let (Some(process), Some(disk)) = (&mut place.process, &mut place.disk) else { return };
+        let slot_state = &mut state.slot_states[slot];
+        let (Some(process), Some(disk)) = (&mut slot_state.process, &mut slot_state.disk) else {
+            return;
+        };
 
-        let own = process.mark;
-        let marks = self.counted(process, answers).into_iter().map(|report| report.mark);
-        let mark = if self.has_mutation(Mutation::OwnDiskWins) {
-            self.adopt(marks)
+        let own = process.watermark;
+        let watermarks = self.counted(process, answers).into_iter().map(|report| report.watermark);
+        let watermark = if self.has_mutation(Mutation::OwnDiskWins) {
+            self.adopt(watermarks)
                 .filter(|reported| Some(reported.height) > own.map(|own| own.height))
                 .or(own)
         } else {
-            self.adopt(marks.chain([own]))
+            self.adopt(watermarks.chain([own]))
         };
 
         let others = (0..self.members).filter(|other| *other != member);
@@ -260,37 +279,40 @@ impl Protocol {
                 reported.fold(process.incarnations[other], Incarnation::max);
         }
 
-        process.mark = mark;
+        process.watermark = watermark;
         process.phase = RecoveryPhase::Adopting;
-        if at_once {
-            disk.mark = process.mark;
+        if is_atomic {
+            disk.watermark = process.watermark;
             disk.incarnations = process.incarnations;
-            disk.mark_seq += 1;
+            disk.watermark_seq += 1;
             disk.incarnations_seq += 1;
             return self.prove(state, slot);
         }
 
-        if process.mark != disk.mark {
-            process.mark_write = Write::Begun;
+        if process.watermark != disk.watermark {
+            process.watermark_write = Write::Started;
         }
         if process.incarnations != disk.incarnations {
-            process.incarnations_write = Write::Begun;
+            process.incarnations_write = Write::Started;
         }
     }
 
     /// The highest watermark. Its content is unknown if the watermarks at that height disagree.
-    fn adopt(&self, marks: impl Iterator<Item = Option<Mark>> + Clone) -> Option<Mark> {
-        let highest = marks.clone().flatten().map(|mark| mark.height).max()?;
-        let mut holding = marks.flatten().filter(|mark| mark.height == highest);
+    fn adopt(
+        &self,
+        watermarks: impl Iterator<Item = Option<Watermark>> + Clone,
+    ) -> Option<Watermark> {
+        let highest = watermarks.clone().flatten().map(|watermark| watermark.height).max()?;
+        let mut holding = watermarks.flatten().filter(|watermark| watermark.height == highest);
         let first = holding.next()?;
-        let agree =
-            holding.all(|mark| mark == first) || self.has_mutation(Mutation::FirstAnswerWins);
-        Some(if agree { first } else { Mark { height: highest, content: None } })
+        let agree = holding.all(|watermark| watermark == first)
+            || self.has_mutation(Mutation::FirstAnswerWins);
+        Some(if agree { first } else { Watermark { height: highest, content: None } })
     }
 
     pub fn may_prove(&self, process: &Process) -> bool {
         let written =
-            process.mark_write == Write::Done && process.incarnations_write == Write::Done;
+            process.watermark_write == Write::Done && process.incarnations_write == Write::Done;
         process.phase == RecoveryPhase::Adopting
             && (written || self.has_mutation(Mutation::ProvenBeforeWrites))
     }

@@ -35,7 +35,7 @@ pub struct Removal {
     pub threshold: usize,
     pub members: usize,
     /// The highest height that is signed.
-    pub highest: Height,
+    pub max_height: Height,
     /// How often an operator removes the chain from a cosigner, or adds it again.
     pub edits: u8,
     pub reboots: u8,

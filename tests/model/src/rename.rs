@@ -3,8 +3,8 @@
 //! the ID, or are restored one after the other.
 //!
 //! Each ID has its own watermark, so a search follows only the ID that is being added. The other ID
-//! merely supplies the share, and is assumed to be always there. To rename back is to add an ID that
-//! has signed before.
+//! merely supplies the share, and is assumed to be always there. To rename back is to add an ID
+//! that has signed before.
 //!
 //! The records, their transitions and the double-sign rule are the product's.
 
@@ -49,7 +49,7 @@ pub struct Rename {
     has_removals: bool,
     has_restores: bool,
     /// Whether a cosigner renames during its state recovery, which the product refuses.
-    renames_unproven: bool,
+    renames_during_recovery: bool,
     goal: Option<Goal>,
     without: Option<Condition>,
 }

@@ -1,9 +1,9 @@
 //! Models a playbook that runs one `begin` or `resume` command line on the cosigners, and later
 //! runs it again. A repetition supplies all approvals, but must not lift a later stop.
 //!
-//! A *stop* is a staged or left-out key, a pause, a suspension or a handover. It is *later* if it
-//! was set after the command succeeded. The command has *succeeded* once it has taken effect on a
-//! threshold of cosigners, or has found and remembered that nothing is stopped.
+//! A [`Stop`](state::Stop) is a staged or left-out key, a pause, a suspension or a handover. It is
+//! later if it was set after the command succeeded. The command has succeeded once it has taken
+//! effect on a threshold of cosigners, or has found and remembered that nothing is stopped.
 //!
 //! The records and their transitions are the product's. The checks of the commands are described
 //! in `commands.rs`.
@@ -13,7 +13,8 @@
 //! - Unless the command names a state, a pause at the previous ceiling counts as the same pause.
 //! - The memory of a command's first use is lost with `state/`.
 //! - `resume --no-other-signer` may be reused for ten minutes after its first use.
-//! - While a cosigner is still active, `begin` can undo a removal on a peer that missed its first run.
+//! - While a cosigner is still active, `begin` can undo a removal on a peer that missed its first
+//!   run.
 
 mod cases;
 mod commands;
@@ -64,12 +65,12 @@ enum Verb {
     Begin,
     Resume,
     /// `resume --no-other-signer`, which leaves the watermark as it is.
-    ResumeUnused,
+    ResumeNoOtherSigner,
 }
 
 /// What ties a command line to one stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum StopBinding {
     /// `--state-file`, `--state-height` or `--height`.
     State(Height),
     /// The cosigners' memory of its first use.
@@ -81,7 +82,7 @@ enum Form {
 #[derive(Clone, Copy, Debug)]
 pub struct Repeat {
     verb: Verb,
-    form: Form,
+    binding: StopBinding,
     without: Option<Condition>,
 }
 

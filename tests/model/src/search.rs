@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker as _, HasDiscoveries, Model as _};
 
-use crate::guards::Expected;
 use crate::mutation::Mutation;
+use crate::mutation_cases::Expected;
 use crate::properties::{NOT_STUCK, ONE_SIGNATURE, SIGNED};
 use crate::protocol::Protocol;
-use crate::state::{Names, Slot};
+use crate::state::{OriginalIds, Slot};
 use crate::steps::Step;
 
 pub struct Limits {
@@ -59,7 +59,7 @@ pub struct Outcome {
 pub struct Counterexample {
     pub property: &'static str,
     /// Each step, with the members' original IDs at that point.
-    pub steps: Vec<(Names, Step)>,
+    pub steps: Vec<(OriginalIds, Step)>,
     /// The index that stands for a cloned cosigner in `steps`.
     clone_slot: Slot,
 }
@@ -79,7 +79,7 @@ pub fn search(
     let protocol = Protocol { mutation, deadline, only_property, ..protocol };
 
     let clone_slot = protocol.clone_slot();
-    let searched = Arc::clone(&protocol.searched);
+    let search_ended = Arc::clone(&protocol.search_ended);
     let checker = protocol
         .checker()
         .threads(limits.threads)
@@ -87,13 +87,13 @@ pub fn search(
         .spawn_bfs()
         .join();
     let finished = deadline.is_none_or(|deadline| Instant::now() < deadline);
-    searched.store(true, Ordering::Relaxed);
+    search_ended.store(true, Ordering::Relaxed);
 
     let mut discoveries = checker.discoveries();
     let has_signed = discoveries.remove(SIGNED).is_some();
     let found = discoveries.into_iter().next().map(|(property, path)| {
         let steps = path.into_vec().into_iter();
-        let steps = steps.filter_map(|(state, step)| Some((state.names, step?))).collect();
+        let steps = steps.filter_map(|(state, step)| Some((state.original_ids, step?))).collect();
         Counterexample { property, steps, clone_slot }
     });
 
@@ -111,8 +111,8 @@ impl Outcome {
     pub fn print_trace(&self) {
         let Some(found) = &self.found else { return };
         println!("  violated: {}", found.property);
-        for (number, (names, step)) in found.steps.iter().enumerate() {
-            println!("  {:>3}. {}", number + 1, step.describe(names, found.clone_slot));
+        for (number, (original_ids, step)) in found.steps.iter().enumerate() {
+            println!("  {:>3}. {}", number + 1, step.describe(original_ids, found.clone_slot));
         }
     }
 }

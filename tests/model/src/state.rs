@@ -1,8 +1,4 @@
 //! The state of the main model: disks, boot records, processes and every message that was sent.
-//!
-//! A disk is *proven* once it is known to be current: by the boot record, an in-memory copy of its
-//! write counts, or by a state recovery from peers. Each state recovery begins a higher
-//! *incarnation*, an ID that lets peers refuse the cosigner's earlier signing sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -11,7 +7,7 @@ use std::hash::{Hash, Hasher};
 pub type Member = usize;
 /// The index of a disk and its process. The members come first, followed by one slot for a clone.
 pub type Slot = usize;
-/// One of two blocks.
+/// What a vote is for: one of two conflicting blocks.
 pub type Content = u8;
 pub type Height = u8;
 
@@ -38,7 +34,7 @@ pub type Incarnations = [Incarnation; MAX_MEMBERS];
 
 /// A watermark: the highest height that a cosigner has agreed to sign, and the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Mark {
+pub struct Watermark {
     /// The block height.
     pub height: Height,
     /// `None` if the content is unknown.
@@ -49,16 +45,16 @@ pub struct Mark {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
     /// The watermark.
-    pub mark: Option<Mark>,
-    /// The write count of `mark`. Only differences matter, so the search renumbers it.
-    pub mark_seq: u8,
+    pub watermark: Option<Watermark>,
+    /// The write count of `watermark`. Only differences matter, so the search renumbers it.
+    pub watermark_seq: u8,
     /// The cosigner's own incarnation.
-    pub own: Incarnation,
+    pub own_incarnation: Incarnation,
     /// The highest recorded incarnation of each peer.
     pub incarnations: Incarnations,
-    /// The write count of the file that holds `own`, `incarnations` and `tag`.
+    /// The write count of the file that holds `own_incarnation`, `incarnations` and `tag`.
     pub incarnations_seq: u8,
-    /// Ties the disk to a boot record. With `None`, no boot record proves this disk.
+    /// A random ID that ties the disk to a boot record. With `None`, no boot record proves this disk.
     pub tag: Option<u8>,
 }
 
@@ -67,8 +63,8 @@ pub struct Disk {
 pub struct BootRecord {
     /// Must match the tag of the disk.
     pub tag: u8,
-    /// The disk's `mark_seq` as last recorded. A disk with a lower one was rolled back.
-    pub mark_seq: u8,
+    /// The disk's `watermark_seq` as last recorded. A disk with a lower one was rolled back.
+    pub watermark_seq: u8,
     /// The disk's `incarnations_seq` as last recorded, which is checked in the same way.
     pub incarnations_seq: u8,
 }
@@ -78,7 +74,7 @@ pub struct BootRecord {
 pub enum Write {
     Done,
     /// The value is only in memory.
-    Begun,
+    Started,
     /// The value has reached the first of the disk and the boot record, but not the second.
     Halfway,
 }
@@ -86,7 +82,9 @@ pub enum Write {
 /// The progress of state recovery, which decides whether a process may release shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RecoveryPhase {
+    /// The disk is known to be current, by the boot record or by a finished state recovery.
     Proven,
+    /// The process is waiting for the answers of its peers.
     Asking,
     /// Enough peers have answered, and the adopted state is being written.
     Adopting,
@@ -110,11 +108,11 @@ pub struct Process {
     /// The progress of state recovery.
     pub phase: RecoveryPhase,
     /// Whether the process holds the lock on its machine's boot record.
-    pub lock: bool,
+    pub has_lock: bool,
     /// The watermark in memory, which is ahead of the disk during a write.
-    pub mark: Option<Mark>,
-    /// The progress of writing `mark` to the disk and counting it in the boot record.
-    pub mark_write: Write,
+    pub watermark: Option<Watermark>,
+    /// The progress of writing `watermark` to the disk and counting it in the boot record.
+    pub watermark_write: Write,
     /// The highest known incarnation of each peer, in memory.
     pub incarnations: Incarnations,
     /// The progress of writing `incarnations` to the disk and counting it in the boot record.
@@ -122,16 +120,16 @@ pub struct Process {
     /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
     /// State recovery answers that are waiting for all pending writes.
-    pub pending_answers: BTreeSet<(Member, Incarnation, Option<Mark>)>,
+    pub pending_answers: BTreeSet<(Member, Incarnation, Option<Watermark>)>,
 }
 
 /// What a peer reports in answer to a state recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecoveryReport {
     /// The answering peer's incarnation.
-    pub own: Incarnation,
+    pub own_incarnation: Incarnation,
     /// The answering peer's watermark when it received the request.
-    pub mark: Option<Mark>,
+    pub watermark: Option<Watermark>,
     /// The highest incarnation that the answering peer knows for each other member.
     pub incarnations: Incarnations,
 }
@@ -151,7 +149,7 @@ pub struct Answer {
 
 /// A disk, and the process that has it open.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Place {
+pub struct SlotState {
     /// `None` in the clone's slot until a disk is copied there.
     pub disk: Option<Disk>,
     /// The running process, if any.
@@ -172,7 +170,7 @@ pub enum Violation {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct State {
     /// Indexed by [`Slot`].
-    pub places: Vec<Place>,
+    pub slot_states: Vec<SlotState>,
     /// One for each machine: those of the members, followed by that of the clone.
     pub boot_records: Vec<Option<BootRecord>>,
     /// For each fault, the disk as it was when it was copied.
@@ -197,33 +195,33 @@ pub struct State {
     /// The number of kills and reboots so far, across all slots.
     pub deaths: u8,
     /// The original member IDs, for printing a trace after symmetry reduction.
-    pub names: Names,
+    pub original_ids: OriginalIds,
 }
 
 /// The members' original IDs, for printing a trace. Comparison and hashing ignore them, so states
 /// that differ only in member IDs are equal.
 #[derive(Clone, Copy, Debug)]
-pub struct Names(pub [Member; MAX_MEMBERS]);
+pub struct OriginalIds(pub [Member; MAX_MEMBERS]);
 
-impl Hash for Names {
+impl Hash for OriginalIds {
     fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
-impl PartialEq for Names {
+impl PartialEq for OriginalIds {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Names {}
+impl Eq for OriginalIds {}
 
-impl PartialOrd for Names {
+impl PartialOrd for OriginalIds {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Names {
+impl Ord for OriginalIds {
     fn cmp(&self, _: &Self) -> std::cmp::Ordering {
         std::cmp::Ordering::Equal
     }
@@ -231,11 +229,11 @@ impl Ord for Names {
 
 impl State {
     pub fn disk(&self, slot: Slot) -> Option<&Disk> {
-        self.places[slot].disk.as_ref()
+        self.slot_states[slot].disk.as_ref()
     }
 
     pub fn process(&self, slot: Slot) -> Option<&Process> {
-        self.places[slot].process.as_ref()
+        self.slot_states[slot].process.as_ref()
     }
 
     pub fn has_signed_twice(&self) -> bool {

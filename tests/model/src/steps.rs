@@ -1,8 +1,4 @@
 //! The steps of the main model: which are enabled in a state, and what each does.
-//!
-//! A *slot* indexes a disk and its process, and a [`Mark`] is a watermark. A process signs only
-//! once its disk is *proven* to be current, by the in-memory boot record or by a state recovery.
-//! Each state recovery begins a higher *incarnation*, which is a number and a random ID.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,14 +10,14 @@ use crate::boot_record::WriteTarget;
 use crate::mutation::Mutation;
 use crate::protocol::{Fault, Protocol};
 use crate::state::{
-    Answer, BootRecord, Disk, Incarnation, MAX_MEMBERS, Mark, Member, Names, Place, Process,
-    RecoveryPhase, Slot, State, Write,
+    Answer, BootRecord, Disk, Incarnation, MAX_MEMBERS, Member, OriginalIds, Process,
+    RecoveryPhase, Slot, SlotState, State, Watermark, Write,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// A cosigner is asked to sign something that its rule permits.
-    Agree(Slot, Mark),
+    Agree(Slot, Watermark),
     /// A write to the disk or to the boot record finishes.
     Write(Slot, WriteTarget),
     /// A peer receives a state recovery request, and answers as soon as its writes are on disk.
@@ -39,15 +35,15 @@ pub enum Step {
     Reboot(Slot),
     /// A disk is copied for the fault with this index.
     Snapshot(usize),
-    Fault(Fault, Files),
+    Fault(Fault, RolledBackFiles),
 }
 
 /// The files of a disk that are rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Files {
+pub enum RolledBackFiles {
     All,
     /// Only the watermark.
-    Mark,
+    Watermark,
     /// Only the recorded incarnations.
     Incarnations,
 }
@@ -66,37 +62,37 @@ impl Model for Protocol {
     fn init_states(&self) -> Vec<State> {
         let initial = [Incarnation::FIRST; MAX_MEMBERS];
         let disk = Disk {
-            mark: None,
-            mark_seq: 0,
-            own: Incarnation::FIRST,
+            watermark: None,
+            watermark_seq: 0,
+            own_incarnation: Incarnation::FIRST,
             incarnations: initial,
             incarnations_seq: 0,
             tag: Some(0),
         };
         let process = Process {
             phase: RecoveryPhase::Proven,
-            lock: true,
-            mark: None,
-            mark_write: Write::Done,
+            has_lock: true,
+            watermark: None,
+            watermark_write: Write::Done,
             incarnations: initial,
             incarnations_write: Write::Done,
             withheld: BTreeSet::new(),
             pending_answers: BTreeSet::new(),
         };
 
-        let place = |member: Member| Place {
+        let slot_state = |member: Member| SlotState {
             disk: Some(disk.clone()),
             process: Some(process.clone()).filter(|_| self.offline != Some(member)),
             deaths: 0,
         };
-        let mut places: Vec<Place> = (0..self.members).map(place).collect();
-        places.push(Place { disk: None, process: None, deaths: 0 });
+        let mut slot_states: Vec<SlotState> = (0..self.members).map(slot_state).collect();
+        slot_states.push(SlotState { disk: None, process: None, deaths: 0 });
         let mut boot_records =
-            vec![Some(BootRecord { tag: 0, mark_seq: 0, incarnations_seq: 0 }); self.members];
+            vec![Some(BootRecord { tag: 0, watermark_seq: 0, incarnations_seq: 0 }); self.members];
         boot_records.push(None);
 
         let mut state = State {
-            places,
+            slot_states,
             boot_records,
             snapshots: vec![None; self.faults.len()],
             faults: 0,
@@ -108,9 +104,9 @@ impl Model for Protocol {
             violation: None,
             recovery_restarts: 0,
             deaths: 0,
-            names: Names(std::array::from_fn(|member| member)),
+            original_ids: OriginalIds(std::array::from_fn(|member| member)),
         };
-        self.forget(&mut state);
+        self.reduce(&mut state);
         vec![state]
     }
 
@@ -133,7 +129,7 @@ impl Model for Protocol {
             self.send_answers(&mut state, slot);
         }
 
-        self.forget(&mut state);
+        self.reduce(&mut state);
         (state != *last).then_some(state)
     }
 
@@ -149,7 +145,7 @@ impl Model for Protocol {
 
 impl Protocol {
     fn is_past_deadline(&self) -> bool {
-        !self.searched.load(Ordering::Relaxed)
+        !self.search_ended.load(Ordering::Relaxed)
             && self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
     }
 
@@ -170,10 +166,11 @@ impl Protocol {
                 && state.snapshots[number].is_some()
                 && self.may_fault(state, number)
             {
-                steps.push(Step::Fault(*fault, Files::All));
+                steps.push(Step::Fault(*fault, RolledBackFiles::All));
                 if matches!(fault, Fault::RollBack(_)) {
                     steps.extend(
-                        [Files::Mark, Files::Incarnations].map(|files| Step::Fault(*fault, files)),
+                        [RolledBackFiles::Watermark, RolledBackFiles::Incarnations]
+                            .map(|files| Step::Fault(*fault, files)),
                     );
                 }
             }
@@ -188,7 +185,8 @@ impl Protocol {
             return steps.push(Step::Start(slot, 0));
         }
 
-        let ids = self.ids(state, self.member(slot), disk.own.number + 1);
+        let ids =
+            self.new_incarnation_ids(state, self.member(slot), disk.own_incarnation.number + 1);
         steps.extend(ids.into_iter().map(|id| Step::Start(slot, id)));
     }
 
@@ -196,8 +194,8 @@ impl Protocol {
         let member = self.member(slot);
         self.agree_steps(state, slot, process, steps);
 
-        if process.mark_write != Write::Done {
-            steps.push(Step::Write(slot, WriteTarget::Mark));
+        if process.watermark_write != Write::Done {
+            steps.push(Step::Write(slot, WriteTarget::Watermark));
         }
         if process.incarnations_write != Write::Done {
             steps.push(Step::Write(slot, WriteTarget::Incarnations));
@@ -209,7 +207,7 @@ impl Protocol {
         if process.phase == RecoveryPhase::Asking {
             if state.recovery_restarts < self.max_recovery_restarts {
                 for above in self.higher_incarnation_numbers(state, slot) {
-                    let ids = self.ids(state, member, above + 1);
+                    let ids = self.new_incarnation_ids(state, member, above + 1);
                     steps.extend(ids.into_iter().map(|id| Step::RestartRecovery(slot, above, id)));
                 }
             }
@@ -237,16 +235,18 @@ impl Protocol {
         }
 
         // The two blocks are symmetric, so the second is requested only after the first.
-        let has_mark = |place: &Place| {
-            place.process.as_ref().is_some_and(|process| process.mark.is_some())
-                || place.disk.as_ref().is_some_and(|disk| disk.mark.is_some())
+        let has_watermark = |slot_state: &SlotState| {
+            slot_state.process.as_ref().is_some_and(|process| process.watermark.is_some())
+                || slot_state.disk.as_ref().is_some_and(|disk| disk.watermark.is_some())
         };
-        let was_requested = !state.released.is_empty() || state.places.iter().any(has_mark);
+        let was_requested =
+            !state.released.is_empty() || state.slot_states.iter().any(has_watermark);
 
         for height in 0..self.heights {
             for content in (0..self.contents).filter(|content| *content == 0 || was_requested) {
-                let asked = Mark { height, content: Some(content) };
-                if process.mark != Some(asked) && self.rule(process.mark, asked).is_some() {
+                let asked = Watermark { height, content: Some(content) };
+                if process.watermark != Some(asked) && self.rule(process.watermark, asked).is_some()
+                {
                     steps.push(Step::Agree(slot, asked));
                 }
             }
@@ -258,19 +258,20 @@ impl Protocol {
     fn may_fault(&self, state: &State, number: usize) -> bool {
         let fault = self.faults[number];
         let last = number.checked_sub(1).map(|last| self.faults[last].member());
-        let settled = self.in_any_order
+        let is_previous_fault_over = self.faults_may_overlap
             || last.is_none_or(|last| last == fault.member() || self.has_recovered(state, last));
-        let dead = match fault {
+        let is_slot_free = match fault {
             Fault::RollBack(member) => state.process(member).is_none(),
             Fault::Clone(_) => state.disk(self.clone_slot()).is_none(),
         };
-        settled && dead
+        is_previous_fault_over && is_slot_free
     }
 
     /// Whether the newest incarnation of a member has finished its state recovery.
     fn has_recovered(&self, state: &State, member: Member) -> bool {
-        let newest =
-            self.slots_of(member).max_by_key(|slot| state.disk(*slot).map(|disk| disk.own));
+        let newest = self
+            .slots_of(member)
+            .max_by_key(|slot| state.disk(*slot).map(|disk| disk.own_incarnation));
         let process = newest.and_then(|slot| state.process(slot).map(|process| (slot, process)));
         process.is_some_and(|(slot, process)| {
             process.phase == RecoveryPhase::Proven
@@ -296,7 +297,7 @@ impl Protocol {
                 state.boot_records[machine] = None;
                 self.die(state, slot);
                 let others = (0..=self.members).filter(|other| self.machine(*other) == machine);
-                others.for_each(|other| state.places[other].process = None);
+                others.for_each(|other| state.slot_states[other].process = None);
             }
             Step::Snapshot(number) => {
                 let member = self.faults[number].member();
@@ -308,7 +309,7 @@ impl Protocol {
                     Fault::Clone(_) => self.clone_slot(),
                 };
                 let old = state.snapshots[state.faults].take();
-                let disk = &mut state.places[slot].disk;
+                let disk = &mut state.slot_states[slot].disk;
                 *disk = roll_back(old, disk.take(), files);
                 state.faults += 1;
             }
@@ -317,17 +318,21 @@ impl Protocol {
 
     fn die(&self, state: &mut State, slot: Slot) {
         state.deaths += 1;
-        state.places[slot].deaths += 1;
-        state.places[slot].process = None;
+        state.slot_states[slot].deaths += 1;
+        state.slot_states[slot].process = None;
     }
 }
 
 /// The disk that results when `files` are rolled back from `new` to `old`.
-fn roll_back(old: Option<Disk>, new: Option<Disk>, files: Files) -> Option<Disk> {
-    let (marks, incarnations) = match files {
-        Files::All => (old.clone()?, old?),
-        Files::Mark => (old?, new?),
-        Files::Incarnations => (new?, old?),
+fn roll_back(old: Option<Disk>, new: Option<Disk>, files: RolledBackFiles) -> Option<Disk> {
+    let (watermarks, incarnations) = match files {
+        RolledBackFiles::All => (old.clone()?, old?),
+        RolledBackFiles::Watermark => (old?, new?),
+        RolledBackFiles::Incarnations => (new?, old?),
     };
-    Some(Disk { mark: marks.mark, mark_seq: marks.mark_seq, ..incarnations })
+    Some(Disk {
+        watermark: watermarks.watermark,
+        watermark_seq: watermarks.watermark_seq,
+        ..incarnations
+    })
 }

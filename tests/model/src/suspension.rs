@@ -15,7 +15,7 @@ use cosigner_core::watermark::{Event, PeerReport, Record, transition};
 use stateright::{Model, Property};
 
 use crate::key::{Height, Key, height, reports, subsets, threshold, vote};
-use crate::small::{Case, Cases};
+use crate::runner::{Case, Cases};
 
 const NOW: UnixMillis = UnixMillis(0);
 
@@ -75,7 +75,7 @@ pub struct State {
     /// Every state that each disk has had.
     images: Vec<BTreeSet<Disk>>,
     /// The number of suspensions and resumptions so far. It is odd while the key is suspended.
-    events: Height,
+    transitions: Height,
     faults: u8,
 }
 
@@ -89,12 +89,12 @@ pub enum Step {
 
 impl State {
     const fn is_suspended(&self) -> bool {
-        self.events % 2 == 1
+        self.transitions % 2 == 1
     }
 
     /// The height of the last foreign vote or resumption. Height 1 would look like a staged key.
     const fn height(&self) -> Height {
-        self.events + 1
+        self.transitions + 1
     }
 
     fn active(&self) -> Vec<usize> {
@@ -120,7 +120,7 @@ impl Model for Suspension {
 
     fn init_states(&self) -> Vec<State> {
         let images = vec![BTreeSet::from([Disk::NEW]); self.members];
-        vec![State { disks: vec![Disk::NEW; self.members], images, events: 0, faults: 0 }]
+        vec![State { disks: vec![Disk::NEW; self.members], images, transitions: 0, faults: 0 }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -128,7 +128,7 @@ impl Model for Suspension {
         let is_quorum = |set: &Vec<usize>| set.len() >= self.threshold;
         if state.is_suspended() {
             steps.extend(subsets(&all).filter(is_quorum).map(Step::Resume));
-        } else if state.events < self.suspensions * 2 {
+        } else if state.transitions < self.suspensions * 2 {
             steps.extend(subsets(&state.active()).filter(is_quorum).map(Step::Suspend));
         }
 
@@ -145,14 +145,14 @@ impl Model for Suspension {
         let mut state = before.clone();
         match step {
             Step::Suspend(set) => {
-                state.events += 1;
+                state.transitions += 1;
                 let foreign = vote(state.height());
                 for at in set {
                     state.disks[at] = apply(Some(before.disks[at]), Event::Suspend(&foreign))?;
                 }
             }
             Step::Resume(set) => {
-                state.events += 1;
+                state.transitions += 1;
                 let event = Event::Resume(height(state.height()));
                 for at in set {
                     let disk = before.disks[at];
@@ -186,13 +186,13 @@ impl Model for Suspension {
             }),
             Property::always("an excluded height is signed", |model: &Self, state: &State| {
                 let signs = |disk: &&Disk| disk.key.after_vote(state.height()).is_some();
-                state.events == 0 || state.disks.iter().filter(signs).count() < model.threshold
+                state.transitions == 0 || state.disks.iter().filter(signs).count() < model.threshold
             }),
         ]
     }
 }
 
-const THREE: Case<Suspension> = Case {
+const TWO_OF_THREE: Case<Suspension> = Case {
     name: "2-of-3, two suspensions and restores",
     protocol: Suspension { threshold: 2, members: 3, suspensions: 2, faults: 3, without: None },
 };
@@ -202,12 +202,12 @@ impl Cases for Suspension {
 
     fn cases() -> Vec<Case<Self>> {
         let five = Self { threshold: 3, members: 5, suspensions: 1, faults: 2, without: None };
-        vec![THREE, Case { name: "3-of-5, a suspension and restores", protocol: five }]
+        vec![TWO_OF_THREE, Case { name: "3-of-5, a suspension and restores", protocol: five }]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
         [Condition::AdoptsSuspension, Condition::ReportsLifting, Condition::ActiveRecordsLifting]
-            .map(|condition| (condition, THREE))
+            .map(|condition| (condition, TWO_OF_THREE))
             .into()
     }
 

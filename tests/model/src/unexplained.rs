@@ -17,7 +17,7 @@ use cosigner_core::watermark::Event;
 use stateright::{Model, Property};
 
 use crate::key::{Height, Key, height, subsets, vote};
-use crate::small::{Case, Cases};
+use crate::runner::{Case, Cases};
 
 /// A condition that can be removed from the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ struct Member {
     seen: SeenVotes<SeenVote>,
     is_suspended: bool,
     /// The other signer's votes that it has ever seen. Only the properties read this.
-    witnessed: BTreeSet<Height>,
+    seen_foreign_heights: BTreeSet<Height>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -163,7 +163,7 @@ impl Unexplained {
         };
 
         !member.is_suspended
-            && at > member.key.mark
+            && at > member.key.watermark
             && member.key.permits(at)
             && hold.withholds(&member.key.record(), height(at)).is_none()
             && hold.check_advance(vote(at).hrs()).is_ok()
@@ -197,7 +197,7 @@ impl Model for Unexplained {
             agreements: Agreements::above(None),
             seen: SeenVotes::default(),
             is_suspended: false,
-            witnessed: BTreeSet::new(),
+            seen_foreign_heights: BTreeSet::new(),
         };
         let mut members = vec![member; self.members];
         if self.last_member == LastMember::Inactive {
@@ -242,7 +242,7 @@ impl Model for Unexplained {
             Step::Inquire(at, voted, peers) => {
                 self.inquire(&mut state, at, &SeenVote::new(voted), &peers);
                 let is_foreign = before.is_foreign[usize::from(voted) - 1];
-                state.members[at].witnessed.extend(is_foreign.then_some(voted));
+                state.members[at].seen_foreign_heights.extend(is_foreign.then_some(voted));
             }
             Step::Restart(at) => {
                 let member = &mut state.members[at];
@@ -260,7 +260,10 @@ impl Model for Unexplained {
         vec![
             Property::always("signs where it saw a vote", |model: &Self, state: &State| {
                 state.members.iter().all(|member| {
-                    member.witnessed.iter().all(|voted| !model.would_sign(member, *voted))
+                    member
+                        .seen_foreign_heights
+                        .iter()
+                        .all(|voted| !model.would_sign(member, *voted))
                 })
             }),
             Property::always("signs on after a provable vote", |model: &Self, state: &State| {
@@ -270,7 +273,7 @@ impl Model for Unexplained {
                         .all(|at| model.testimony(state, at, &vote) != Testimony::Covered)
                 };
                 state.members.iter().all(|member| {
-                    !member.witnessed.iter().any(is_provable)
+                    !member.seen_foreign_heights.iter().any(is_provable)
                         || !model.would_sign(member, state.next_height())
                 })
             }),
@@ -285,7 +288,7 @@ impl Model for Unexplained {
     }
 }
 
-const THREE: Unexplained = Unexplained {
+const TWO_OF_THREE: Unexplained = Unexplained {
     threshold: 2,
     members: 3,
     heights: 3,
@@ -295,22 +298,28 @@ const THREE: Unexplained = Unexplained {
     without: None,
 };
 
-const RESTARTS: Case<Unexplained> = Case { name: "2-of-3, unexplained votes", protocol: THREE };
-const OLDER: Case<Unexplained> = Case {
+const RESTARTS: Case<Unexplained> =
+    Case { name: "2-of-3, unexplained votes", protocol: TWO_OF_THREE };
+const OLDER_RELEASE: Case<Unexplained> = Case {
     name: "2-of-3, unexplained, one older release",
-    protocol: Unexplained { last_member: LastMember::OlderRelease, restarts: 1, ..THREE },
+    protocol: Unexplained { last_member: LastMember::OlderRelease, restarts: 1, ..TWO_OF_THREE },
 };
 const INACTIVE: Case<Unexplained> = Case {
     name: "2-of-3, unexplained, one inactive",
-    protocol: Unexplained { last_member: LastMember::Inactive, ..THREE },
+    protocol: Unexplained { last_member: LastMember::Inactive, ..TWO_OF_THREE },
 };
 
 impl Cases for Unexplained {
     type Condition = Condition;
 
     fn cases() -> Vec<Case<Self>> {
-        let five = Self { threshold: 3, members: 5, heights: 2, readers: 1, ..THREE };
-        vec![RESTARTS, OLDER, INACTIVE, Case { name: "3-of-5, unexplained votes", protocol: five }]
+        let five = Self { threshold: 3, members: 5, heights: 2, readers: 1, ..TWO_OF_THREE };
+        vec![
+            RESTARTS,
+            OLDER_RELEASE,
+            INACTIVE,
+            Case { name: "3-of-5, unexplained votes", protocol: five },
+        ]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -321,7 +330,7 @@ impl Cases for Unexplained {
             (Condition::ExpectedIsNoAnswer, INACTIVE),
             (Condition::SignsAbove, RESTARTS),
             (Condition::CoveredAnswers, RESTARTS),
-            (Condition::OlderAnswers, OLDER),
+            (Condition::OlderAnswers, OLDER_RELEASE),
         ]
     }
 

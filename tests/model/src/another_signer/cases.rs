@@ -1,43 +1,43 @@
 //! The clusters that the handover model searches. In each, another signer takes the key over,
-//! either above a ceiling (the cluster's maximum height) or after `state export`. Each safety rule
-//! (a [`Condition`]) is paired with a case that must fail without it.
+//! either above a ceiling or after `state export`. Each safety rule (a [`Condition`]) is paired
+//! with a case that must fail without it.
 
-use super::{AnotherSigner, Condition, HandoverMethod, List};
-use crate::small::{self, Cases};
+use super::{AnotherSigner, Condition, HandoverMethod, MemberList};
+use crate::runner::{self, Cases};
 
-type Case = small::Case<AnotherSigner>;
+type Case = runner::Case<AnotherSigner>;
 
-const fn list(members: &'static [usize], threshold: usize) -> List {
-    List { members, threshold }
+const fn list(members: &'static [usize], threshold: usize) -> MemberList {
+    MemberList { members, threshold }
 }
 
-const fn ceiling(lists: &'static [List], recoveries: u8) -> AnotherSigner {
+const fn with_ceiling(member_lists: &'static [MemberList], max_recoveries: u8) -> AnotherSigner {
     let method = HandoverMethod::Ceiling(1);
     AnotherSigner {
         method,
-        lists,
-        recoveries,
+        member_lists,
+        max_recoveries,
         may_lose_state: true,
         malicious: None,
         without: None,
     }
 }
 
-const fn exports(lists: &'static [List], recoveries: u8) -> AnotherSigner {
-    AnotherSigner { method: HandoverMethod::Exports, ..ceiling(lists, recoveries) }
+const fn with_exports(member_lists: &'static [MemberList], max_recoveries: u8) -> AnotherSigner {
+    AnotherSigner { method: HandoverMethod::Exports, ..with_ceiling(member_lists, max_recoveries) }
 }
 
 const fn one_malicious(protocol: AnotherSigner) -> AnotherSigner {
     AnotherSigner { malicious: Some(0), may_lose_state: false, ..protocol }
 }
 
-const TWO_OF_TWO: &[List] = &[list(&[0, 1], 2)];
-const TWO_OF_THREE: &[List] = &[list(&[0, 1, 2], 2)];
-const THREE_OF_THREE: &[List] = &[list(&[0, 1, 2], 3)];
-const THREE_OF_FOUR: &[List] = &[list(&[0, 1, 2, 3], 3)];
-const THREE_OF_FIVE: &[List] = &[list(&[0, 1, 2, 3, 4], 3)];
-const FOUR_OF_FIVE: &[List] = &[list(&[0, 1, 2, 3, 4], 4)];
-const TWO_REPLACED: &[List] = &[
+const TWO_OF_TWO: &[MemberList] = &[list(&[0, 1], 2)];
+const TWO_OF_THREE: &[MemberList] = &[list(&[0, 1, 2], 2)];
+const THREE_OF_THREE: &[MemberList] = &[list(&[0, 1, 2], 3)];
+const THREE_OF_FOUR: &[MemberList] = &[list(&[0, 1, 2, 3], 3)];
+const THREE_OF_FIVE: &[MemberList] = &[list(&[0, 1, 2, 3, 4], 3)];
+const FOUR_OF_FIVE: &[MemberList] = &[list(&[0, 1, 2, 3, 4], 4)];
+const TWO_REPLACED: &[MemberList] = &[
     list(&[0, 1, 2], 2),
     list(&[0, 1, 2, 3], 3),
     list(&[0, 1, 3], 3),
@@ -53,18 +53,18 @@ impl Cases for AnotherSigner {
     fn cases() -> Vec<Case> {
         let case = |name, protocol| Case { name, protocol };
         vec![
-            case("2-of-2, a ceiling", ceiling(TWO_OF_TWO, 5)),
-            case("2-of-3, a ceiling", ceiling(TWO_OF_THREE, 5)),
-            case("3-of-3, a ceiling", ceiling(THREE_OF_THREE, 5)),
-            case("3-of-4, a ceiling", ceiling(THREE_OF_FOUR, 5)),
-            case("3-of-4, a ceiling, one lies", one_malicious(ceiling(THREE_OF_FOUR, 5))),
-            case("3-of-5, a ceiling", ceiling(THREE_OF_FIVE, 5)),
-            case("4-of-5, a ceiling", ceiling(FOUR_OF_FIVE, 5)),
-            case("2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 5)),
-            case("2-of-3, exported, two replaced", exports(TWO_REPLACED, 1)),
-            case("2-of-3, exported", exports(TWO_OF_THREE, 4)),
-            case("3-of-4, exported", exports(THREE_OF_FOUR, 3)),
-            case("3-of-5, exported", exports(THREE_OF_FIVE, 2)),
+            case("2-of-2, a ceiling", with_ceiling(TWO_OF_TWO, 5)),
+            case("2-of-3, a ceiling", with_ceiling(TWO_OF_THREE, 5)),
+            case("3-of-3, a ceiling", with_ceiling(THREE_OF_THREE, 5)),
+            case("3-of-4, a ceiling", with_ceiling(THREE_OF_FOUR, 5)),
+            case("3-of-4, a ceiling, one malicious", one_malicious(with_ceiling(THREE_OF_FOUR, 5))),
+            case("3-of-5, a ceiling", with_ceiling(THREE_OF_FIVE, 5)),
+            case("4-of-5, a ceiling", with_ceiling(FOUR_OF_FIVE, 5)),
+            case("2-of-3, a ceiling, two replaced", with_ceiling(TWO_REPLACED, 5)),
+            case("2-of-3, exported, two replaced", with_exports(TWO_REPLACED, 1)),
+            case("2-of-3, exported", with_exports(TWO_OF_THREE, 4)),
+            case("3-of-4, exported", with_exports(THREE_OF_FOUR, 3)),
+            case("3-of-5, exported", with_exports(THREE_OF_FIVE, 2)),
         ]
     }
 
@@ -75,22 +75,22 @@ impl Cases for AnotherSigner {
             OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
         };
         let without = |condition, name, protocol| (condition, Case { name, protocol });
-        let below = "2-of-3, a ceiling";
-        let exported = "2-of-3, exported";
-        let with_malicious = one_malicious(ceiling(THREE_OF_FOUR, 3));
+        let ceiling_case = "2-of-3, a ceiling";
+        let export_case = "2-of-3, exported";
+        let with_malicious = one_malicious(with_ceiling(THREE_OF_FOUR, 3));
 
         vec![
-            without(JoinsBelow, "2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 0)),
-            without(RecoversBelow, below, ceiling(TWO_OF_THREE, 2)),
-            without(BeginsBelow, below, ceiling(TWO_OF_THREE, 2)),
-            without(OneMoreThanLie, "3-of-4, a ceiling, one lies", with_malicious),
-            without(NoMoreThanStop, "2-of-2, a ceiling", ceiling(TWO_OF_TWO, 2)),
-            without(TrustOnce, below, ceiling(TWO_OF_THREE, 2)),
-            without(ProvenExport, exported, exports(TWO_OF_THREE, 1)),
-            without(AllExported, "3-of-4, exported", exports(THREE_OF_FOUR, 2)),
-            without(ExportMarks, exported, exports(TWO_OF_THREE, 0)),
-            without(MarkStays, exported, exports(TWO_OF_THREE, 1)),
-            without(RaisedAbove, exported, exports(TWO_OF_THREE, 0)),
+            without(JoinsBelow, "2-of-3, a ceiling, two replaced", with_ceiling(TWO_REPLACED, 0)),
+            without(RecoversBelow, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(BeginsBelow, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(OneMoreThanLie, "3-of-4, a ceiling, one malicious", with_malicious),
+            without(NoMoreThanStop, "2-of-2, a ceiling", with_ceiling(TWO_OF_TWO, 2)),
+            without(TrustOnce, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(ProvenExport, export_case, with_exports(TWO_OF_THREE, 1)),
+            without(AllExported, "3-of-4, exported", with_exports(THREE_OF_FOUR, 2)),
+            without(ExportMarks, export_case, with_exports(TWO_OF_THREE, 0)),
+            without(MarkStays, export_case, with_exports(TWO_OF_THREE, 1)),
+            without(RaisedAbove, export_case, with_exports(TWO_OF_THREE, 0)),
         ]
     }
 

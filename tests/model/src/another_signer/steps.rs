@@ -1,8 +1,7 @@
 //! The steps of the handover model: which are enabled in a state, and what each does.
 //!
-//! Another signer takes the key over, above a *ceiling* (the cluster's maximum height) or above the
-//! highest exported watermark (`mark`). A cosigner in state recovery signs nothing until its disk
-//! is *proven*, that is, known to be current. Properties are named after their violation.
+//! Another signer takes the key over, above a ceiling or above the highest exported watermark. A
+//! cosigner in state recovery signs nothing.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -10,17 +9,17 @@ use std::hash::{Hash, Hasher};
 use cosigner_core::watermark::{Event, FileCondition};
 use stateright::{Model, Property};
 
-use super::{AnotherSigner, Condition, HandoverMethod, List, MAX_HEIGHT, Member};
+use super::{AnotherSigner, Condition, HandoverMethod, MAX_HEIGHT, Member, MemberList};
 use crate::key::{self, Height, Key, apply, subsets};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Loss {
+pub enum DiskLoss {
     /// The machine reboots with its disk intact.
     Nothing,
     /// The disk is rolled back to its initial state.
-    Older,
+    RolledBack,
     /// The state is lost and recreated.
-    All,
+    WholeState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,15 +31,15 @@ pub struct State {
     /// For each height, a bit mask of the members that have released a share.
     released: [u8; MAX_HEIGHT as usize + 1],
     /// The cosigner that is in state recovery, and what its disk has lost.
-    recovering: Option<(Member, Loss)>,
+    recovering: Option<(Member, DiskLoss)>,
     /// The number of state recoveries that have started.
     recoveries: u8,
     /// The index of the current member list.
-    list: usize,
+    list_index: usize,
     /// A bit mask of the cosigners that have been stopped and have had their state exported.
     exported: u8,
     /// The highest exported watermark. The other signer signs above it.
-    highest: Height,
+    highest_export: Height,
     /// The other signer has had the key, and the cluster is running again.
     has_resumed: bool,
 }
@@ -54,8 +53,8 @@ pub enum Step {
     Raise(Member),
     /// The next member list receives shares.
     NextMemberList,
-    StartRecovery(Member, Loss),
-    Trust(Member),
+    StartRecovery(Member, DiskLoss),
+    TrustDisk(Member),
     Recover(Vec<Member>, Key),
 }
 
@@ -72,7 +71,8 @@ impl Hash for State {
         if self.is_symmetric {
             members.sort_unstable();
         }
-        (members, self.recoveries, self.list, self.highest, self.has_resumed).hash(hasher);
+        (members, self.recoveries, self.list_index, self.highest_export, self.has_resumed)
+            .hash(hasher);
     }
 }
 
@@ -82,33 +82,33 @@ impl Model for AnotherSigner {
 
     fn init_states(&self) -> Vec<State> {
         let members =
-            self.lists.iter().flat_map(|list| list.members).max().map_or(0, |last| last + 1);
+            self.member_lists.iter().flat_map(|list| list.members).max().map_or(0, |last| last + 1);
         let ceiling = match self.method {
             HandoverMethod::Ceiling(ceiling) => Some(key::height(ceiling)),
             HandoverMethod::Exports => None,
         };
         vec![State {
             disks: vec![Key::NEW.after(Event::SetCeiling(ceiling)).unwrap(); members],
-            is_symmetric: self.lists.len() == 1 && self.malicious.is_none(),
+            is_symmetric: self.member_lists.len() == 1 && self.malicious.is_none(),
             released: Default::default(),
             recovering: None,
             recoveries: 0,
-            list: 0,
+            list_index: 0,
             exported: 0,
-            highest: 0,
+            highest_export: 0,
             has_resumed: false,
         }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        let List { members, .. } = self.lists[state.list];
-        let is_up = |member: Member| state.has_resumed || state.exported & 1 << member == 0;
+        let MemberList { members, .. } = self.member_lists[state.list_index];
+        let is_running = |member: Member| state.has_resumed || state.exported & 1 << member == 0;
         let is_recovering =
             |member: Member| state.recovering.is_some_and(|(requester, _)| requester == member);
         let honest = || members.iter().copied().filter(|member| Some(*member) != self.malicious);
 
-        for member in honest().filter(|member| !is_recovering(*member) && is_up(*member)) {
-            let heights = state.disks[member].mark + 1..=MAX_HEIGHT;
+        for member in honest().filter(|member| !is_recovering(*member) && is_running(*member)) {
+            let heights = state.disks[member].watermark + 1..=MAX_HEIGHT;
             steps.extend(heights.map(|height| Step::ReleaseShare(member, height)));
             if state.has_resumed && !state.disks[member].is_active() {
                 steps.push(Step::Raise(member));
@@ -122,7 +122,8 @@ impl Model for AnotherSigner {
                 is_state_current && state.exported & 1 << member == 0
             };
             steps.extend(honest().filter(may_export).map(Step::Export));
-            if state.exported.count_ones() as usize >= self.required_exports(self.lists[state.list])
+            if state.exported.count_ones() as usize
+                >= self.required_exports(self.member_lists[state.list_index])
             {
                 steps.push(Step::ResumeCluster);
             }
@@ -132,17 +133,22 @@ impl Model for AnotherSigner {
             return self.recovery_steps(state, member, loss, steps);
         }
 
-        if state.recoveries < self.recoveries {
-            let losses: &[Loss] = if self.may_lose_state {
-                &[Loss::Nothing, Loss::Older, Loss::All]
+        if state.recoveries < self.max_recoveries {
+            let losses: &[DiskLoss] = if self.may_lose_state {
+                &[DiskLoss::Nothing, DiskLoss::RolledBack, DiskLoss::WholeState]
             } else {
-                &[Loss::Nothing]
+                &[DiskLoss::Nothing]
             };
-            let asks = |member| losses.iter().map(move |loss| Step::StartRecovery(member, *loss));
-            steps.extend(honest().filter(|candidate| is_up(*candidate)).flat_map(asks));
+            let starts_recovery =
+                |member| losses.iter().map(move |loss| Step::StartRecovery(member, *loss));
+            steps.extend(
+                honest().filter(|candidate| is_running(*candidate)).flat_map(starts_recovery),
+            );
         }
 
-        if (state.exported == 0 || state.has_resumed) && state.list + 1 < self.lists.len() {
+        if (state.exported == 0 || state.has_resumed)
+            && state.list_index + 1 < self.member_lists.len()
+        {
             steps.push(Step::NextMemberList);
         }
     }
@@ -156,7 +162,7 @@ impl Model for AnotherSigner {
             }
             Step::Export(member) => {
                 state.exported |= 1 << member;
-                state.highest = state.highest.max(state.disks[member].mark);
+                state.highest_export = state.highest_export.max(state.disks[member].watermark);
                 if self.enforces(Condition::ExportMarks) {
                     state.disks[member] = state.disks[member].after(Event::HandOver)?;
                 }
@@ -167,33 +173,39 @@ impl Model for AnotherSigner {
                 let to = if self.enforces(Condition::RaisedAbove) {
                     MAX_HEIGHT
                 } else {
-                    own.mark.max(1)
+                    own.watermark.max(1)
                 };
                 let event = Event::Raise(key::height(to), FileCondition::Current);
                 state.disks[member] = own.after(event)?;
             }
             Step::NextMemberList => {
-                let previous = self.lists[state.list];
-                state.list += 1;
-                let members = self.lists[state.list].members;
+                let previous = self.member_lists[state.list_index];
+                state.list_index += 1;
+                let members = self.member_lists[state.list_index].members;
                 let joined = members.iter().filter(|member| !previous.members.contains(member));
                 joined.for_each(|joiner| {
-                    state.disks[*joiner] = self.learn(last, None, *joiner, previous)
+                    state.disks[*joiner] =
+                        self.key_after_membership_change(last, None, *joiner, previous)
                 });
 
                 // All members settle the change.
                 let before = state.clone();
                 for member in members {
                     let own = before.disks[*member];
-                    state.disks[*member] =
-                        self.learn(&before, Some(own), *member, self.lists[state.list]);
+                    state.disks[*member] = self.key_after_membership_change(
+                        &before,
+                        Some(own),
+                        *member,
+                        self.member_lists[state.list_index],
+                    );
                 }
 
                 // Shares of different generations never combine. A cosigner that has agreed to a
                 // height releases a new share for it.
                 for height in 1..=MAX_HEIGHT {
-                    let gives = |member: &&Member| releases_again(state.disks[**member], height);
-                    let contributors = members.iter().filter(gives);
+                    let releases_share =
+                        |member: &&Member| releases_again(state.disks[**member], height);
+                    let contributors = members.iter().filter(releases_share);
                     state.released[usize::from(height)] =
                         contributors.fold(0, |all, contributor| all | 1 << contributor);
                 }
@@ -201,11 +213,11 @@ impl Model for AnotherSigner {
             Step::StartRecovery(member, loss) => {
                 state.recoveries += 1;
                 state.recovering = Some((member, loss));
-                if loss != Loss::Nothing {
+                if loss != DiskLoss::Nothing {
                     state.disks[member] = Key::NEW;
                 }
             }
-            Step::Trust(_) => state.recovering = None,
+            Step::TrustDisk(_) => state.recovering = None,
             Step::Recover(others, disk) => {
                 let (member, _) = state.recovering.take()?;
                 state.disks[member] = disk;
@@ -232,10 +244,10 @@ impl Model for AnotherSigner {
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let handover_height = match model.method {
                     HandoverMethod::Ceiling(ceiling) => ceiling,
-                    HandoverMethod::Exports if state.has_resumed => state.highest,
+                    HandoverMethod::Exports if state.has_resumed => state.highest_export,
                     HandoverMethod::Exports => MAX_HEIGHT,
                 };
-                let List { members, threshold } = model.lists[state.list];
+                let MemberList { members, threshold } = model.member_lists[state.list_index];
                 let malicious = model
                     .malicious
                     .filter(|malicious| members.contains(malicious))
@@ -248,7 +260,7 @@ impl Model for AnotherSigner {
             }),
             Property::always("too few sign below the ceiling", |model: &Self, state: &State| {
                 let HandoverMethod::Ceiling(ceiling) = model.method else { return true };
-                let List { members, threshold } = model.lists[state.list];
+                let MemberList { members, threshold } = model.member_lists[state.list_index];
                 let signs = |member: &&Member| {
                     Some(**member) != model.malicious && state.disks[**member].permits(ceiling)
                 };
@@ -261,10 +273,16 @@ impl Model for AnotherSigner {
 impl AnotherSigner {
     /// A cosigner's key after it has heard from all these holders. No cosigner is malicious during
     /// a membership change.
-    fn learn(&self, state: &State, own: Option<Key>, member: Member, list: List) -> Key {
+    fn key_after_membership_change(
+        &self,
+        state: &State,
+        own: Option<Key>,
+        member: Member,
+        list: MemberList,
+    ) -> Key {
         let others = list.members.iter().filter(|other| **other != member);
         let keys: Vec<Key> = others.map(|other| state.disks[*other]).collect();
-        let keys = self.distorted(&keys, list, self.enforces(Condition::JoinsBelow));
+        let keys = self.reports_for_product(&keys, list, self.enforces(Condition::JoinsBelow));
         let records: Vec<_> = keys.into_iter().map(Key::record).collect();
         let threshold = list.threshold();
         let has_share = own.is_some();
@@ -276,26 +294,29 @@ impl AnotherSigner {
     }
 
     /// The steps by which the recovering cosigner may become proven.
-    fn recovery_steps(&self, state: &State, member: Member, loss: Loss, steps: &mut Vec<Step>) {
-        let list = self.lists[state.list];
+    fn recovery_steps(&self, state: &State, member: Member, loss: DiskLoss, steps: &mut Vec<Step>) {
+        let list = self.member_lists[state.list_index];
         // The operator knows that this disk is current. At a second start it could be stale.
-        if loss == Loss::Nothing || (loss == Loss::Older && !self.enforces(Condition::TrustOnce)) {
-            steps.push(Step::Trust(member));
+        if loss == DiskLoss::Nothing
+            || (loss == DiskLoss::RolledBack && !self.enforces(Condition::TrustOnce))
+        {
+            steps.push(Step::TrustDisk(member));
         }
 
-        let is_up = |other: &Member| state.has_resumed || state.exported & 1 << other == 0;
-        let others = list.members.iter().copied().filter(|other| *other != member && is_up(other));
+        let is_running = |other: &Member| state.has_resumed || state.exported & 1 << other == 0;
+        let others =
+            list.members.iter().copied().filter(|other| *other != member && is_running(other));
         let others: Vec<Member> = others.collect();
         let needed = list.members.len() - list.members.len() / 2;
-        let limits = match loss {
-            Loss::Nothing | Loss::Older => self.enforces(Condition::RecoversBelow),
-            Loss::All => self.enforces(Condition::BeginsBelow),
+        let keeps_limits = match loss {
+            DiskLoss::Nothing | DiskLoss::RolledBack => self.enforces(Condition::RecoversBelow),
+            DiskLoss::WholeState => self.enforces(Condition::BeginsBelow),
         };
-        let own = (loss != Loss::All).then_some(state.disks[member]);
+        let own = (loss != DiskLoss::WholeState).then_some(state.disks[member]);
 
         for peers in subsets(&others).filter(|peers| peers.len() == needed) {
             for keys in self.possible_reports(state, &peers) {
-                let disk = self.recovered(own, &keys, list, limits);
+                let disk = self.recovered(own, &keys, list, keeps_limits);
                 steps.push(Step::Recover(peers.clone(), disk));
             }
         }
@@ -304,16 +325,18 @@ impl AnotherSigner {
 
 /// Whether the watermark is a vote at this height that the cosigner would sign again.
 fn releases_again(key: Key, height: Height) -> bool {
-    key.mark == height && key.after_vote(height).is_some()
+    key.watermark == height && key.after_vote(height).is_some()
 }
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::ReleaseShare(member, height) => {
-                write!(f, "member {member} gives a share at height {height}")
+                write!(f, "member {member} releases a share at height {height}")
             }
-            Self::Export(member) => write!(f, "member {member} is stopped, and exported from"),
+            Self::Export(member) => {
+                write!(f, "member {member} is stopped, and its state is exported")
+            }
             Self::ResumeCluster => {
                 write!(
                     f,
@@ -324,13 +347,13 @@ impl fmt::Display for Step {
             Self::NextMemberList => write!(f, "the next members have shares"),
             Self::StartRecovery(member, loss) => {
                 let loss = match loss {
-                    Loss::Nothing => "the machine reboots",
-                    Loss::Older => "the disk goes back to the beginning",
-                    Loss::All => "the state is lost, and made anew",
+                    DiskLoss::Nothing => "the machine reboots",
+                    DiskLoss::RolledBack => "the disk is rolled back to its initial state",
+                    DiskLoss::WholeState => "the state is lost and recreated",
                 };
                 write!(f, "member {member}: {loss}")
             }
-            Self::Trust(member) => write!(f, "member {member} starts after `state trust-disk`"),
+            Self::TrustDisk(member) => write!(f, "member {member} starts after `state trust-disk`"),
             Self::Recover(others, disk) => {
                 let others: Vec<String> = others.iter().map(ToString::to_string).collect();
                 write!(f, "it hears from {}: {disk}", others.join(" and "))

@@ -1,35 +1,54 @@
-//! The clusters that the key activation model (`cosigner begin`) searches. Each safety rule (a
-//! [`Condition`]) is paired with a case that must fail without it. `CONTESTED` is the height that
-//! both the old signer and the cluster might sign.
+//! The clusters that the key activation model (`cosigner begin`) searches. Each case is a cluster
+//! with a number of restarts and at most one [`Fault`]. Each safety rule (a [`Condition`]) is
+//! paired with a case that must fail without it.
 
-use super::{Begin, CONTESTED, Condition, Fault};
-use crate::small::{self, Cases};
+use super::{Begin, CONTESTED_HEIGHT, Condition, Fault};
+use crate::runner::{self, Cases};
 
-type Case = small::Case<Begin>;
+type Case = runner::Case<Begin>;
 
-const THREE: Begin = Begin {
+/// The smallest cluster can also be searched one height above the one that both sides might sign.
+const TWO_OF_THREE: Begin = Begin {
     threshold: 2,
     members: 3,
     has_malicious: false,
-    highest: CONTESTED + 1,
-    restarts: 2,
+    max_height: CONTESTED_HEIGHT + 1,
+    max_restarts: 2,
     fault: None,
     without: None,
 };
-const SHORT: Begin = Begin { highest: CONTESTED, ..THREE };
-const FIVE: Begin = Begin { threshold: 3, members: 5, highest: CONTESTED, restarts: 1, ..THREE };
-const WITH_LIAR: Begin = Begin { threshold: 4, has_malicious: true, ..FIVE };
+/// Stops at the contested height, which keeps the searches with a new machine small.
+const SHORT_TWO_OF_THREE: Begin = Begin { max_height: CONTESTED_HEIGHT, ..TWO_OF_THREE };
+const THREE_OF_FIVE: Begin = Begin {
+    threshold: 3,
+    members: 5,
+    max_height: CONTESTED_HEIGHT,
+    max_restarts: 1,
+    ..TWO_OF_THREE
+};
+/// One of the five is malicious.
+const FOUR_OF_FIVE: Begin = Begin { threshold: 4, has_malicious: true, ..THREE_OF_FIVE };
 
-const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
-const LOST: Case = with_fault("2-of-3, a state is lost", THREE, Fault::Lost);
-const REPLACED: Case = with_fault("2-of-3, one replaced", THREE, Fault::Replaced);
-const DIES: Case = with_fault("2-of-3, one dies, replaced in steps", SHORT, Fault::ReplacedInSteps);
-const LIES: Case = Case { name: "4-of-5, one lies, a restart", protocol: WITH_LIAR };
-const LIES_AND_LOST: Case = with_fault("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost);
+// These cases have names because `cases_without_a_condition` uses them too.
+const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: TWO_OF_THREE };
+const STATE_LOST: Case = with_fault("2-of-3, a state is lost", TWO_OF_THREE, Fault::StateLost);
+const MEMBER_REPLACED: Case =
+    with_fault("2-of-3, one replaced", TWO_OF_THREE, Fault::MemberReplaced);
+const REPLACED_IN_STEPS: Case = with_fault(
+    "2-of-3, one dies, replaced in steps",
+    SHORT_TWO_OF_THREE,
+    Fault::MemberReplacedInSteps,
+);
+const MALICIOUS: Case = Case { name: "4-of-5, one malicious, a restart", protocol: FOUR_OF_FIVE };
+const MALICIOUS_AND_STATE_LOST: Case =
+    with_fault("4-of-5, one malicious, a state is lost", FOUR_OF_FIVE, Fault::StateLost);
 
 /// A case in which a fault replaces one of the restarts.
 const fn with_fault(name: &'static str, cluster: Begin, fault: Fault) -> Case {
-    Case { name, protocol: Begin { fault: Some(fault), restarts: cluster.restarts - 1, ..cluster } }
+    Case {
+        name,
+        protocol: Begin { fault: Some(fault), max_restarts: cluster.max_restarts - 1, ..cluster },
+    }
 }
 
 impl Cases for Begin {
@@ -38,36 +57,44 @@ impl Cases for Begin {
     fn cases() -> Vec<Case> {
         vec![
             RESTARTS,
-            with_fault("2-of-3, a disk goes back", THREE, Fault::Older),
-            LOST,
-            with_fault("2-of-3, one joins", SHORT, Fault::Joins),
-            REPLACED,
-            DIES,
-            with_fault("2-of-3, one joins in steps", SHORT, Fault::JoinsInSteps),
-            Case { name: "3-of-5, a restart", protocol: FIVE },
-            with_fault("3-of-5, a disk goes back", FIVE, Fault::Older),
-            with_fault("3-of-5, a state is lost", FIVE, Fault::Lost),
-            with_fault("3-of-5, one joins", FIVE, Fault::Joins),
-            with_fault("3-of-5, one replaced", FIVE, Fault::Replaced),
-            with_fault("3-of-5, one dies, replaced in steps", FIVE, Fault::ReplacedInSteps),
-            LIES,
-            with_fault("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
-            LIES_AND_LOST,
-            with_fault("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
-            with_fault("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
+            with_fault("2-of-3, a disk rolled back", TWO_OF_THREE, Fault::RolledBack),
+            STATE_LOST,
+            with_fault("2-of-3, one joins", SHORT_TWO_OF_THREE, Fault::MemberJoins),
+            MEMBER_REPLACED,
+            REPLACED_IN_STEPS,
+            with_fault("2-of-3, one joins in steps", SHORT_TWO_OF_THREE, Fault::MemberJoinsInSteps),
+            Case { name: "3-of-5, a restart", protocol: THREE_OF_FIVE },
+            with_fault("3-of-5, a disk rolled back", THREE_OF_FIVE, Fault::RolledBack),
+            with_fault("3-of-5, a state is lost", THREE_OF_FIVE, Fault::StateLost),
+            with_fault("3-of-5, one joins", THREE_OF_FIVE, Fault::MemberJoins),
+            with_fault("3-of-5, one replaced", THREE_OF_FIVE, Fault::MemberReplaced),
+            with_fault(
+                "3-of-5, one dies, replaced in steps",
+                THREE_OF_FIVE,
+                Fault::MemberReplacedInSteps,
+            ),
+            MALICIOUS,
+            with_fault(
+                "4-of-5, one malicious, a disk rolled back",
+                FOUR_OF_FIVE,
+                Fault::RolledBack,
+            ),
+            MALICIOUS_AND_STATE_LOST,
+            with_fault("4-of-5, one malicious, one joins", FOUR_OF_FIVE, Fault::MemberJoins),
+            with_fault("4-of-5, one malicious, one replaced", FOUR_OF_FIVE, Fault::MemberReplaced),
         ]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
             (Condition::OwnOperator, RESTARTS),
-            (Condition::EnoughMembers, LIES_AND_LOST),
-            (Condition::MarksOfSigners, LIES_AND_LOST),
+            (Condition::EnoughMembers, MALICIOUS_AND_STATE_LOST),
+            (Condition::MarksOfSigners, MALICIOUS_AND_STATE_LOST),
             (Condition::OneWrite, RESTARTS),
-            (Condition::FollowsEnough, LIES),
-            (Condition::LostWaits, LOST),
-            (Condition::JoinsWaiting, REPLACED),
-            (Condition::NewcomerWaits, DIES),
+            (Condition::FollowsEnough, MALICIOUS),
+            (Condition::LostWaits, STATE_LOST),
+            (Condition::JoinsWaiting, MEMBER_REPLACED),
+            (Condition::NewcomerWaits, REPLACED_IN_STEPS),
         ]
     }
 

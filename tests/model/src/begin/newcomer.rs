@@ -7,13 +7,13 @@ use cosigner_core::types::Threshold;
 use cosigner_core::watermark::Event;
 
 use super::state::{Member, Newcomer, State};
-use super::steps::{Step, push_new};
+use super::steps::{Step, push_unique};
 use super::{Begin, Condition, Fault};
 use crate::key::{Key, apply, peer_reports_of, reports};
 
 impl Begin {
     pub(super) fn has_newcomer(&self) -> bool {
-        matches!(self.fault, Some(Fault::ReplacedInSteps | Fault::JoinsInSteps))
+        matches!(self.fault, Some(Fault::MemberReplacedInSteps | Fault::MemberJoinsInSteps))
     }
 
     pub(super) fn newcomer_steps(&self, state: &State, steps: &mut Vec<Step>) {
@@ -37,12 +37,16 @@ impl Begin {
         for keys in self.possible_reports(state.members.iter(), needed) {
             let answers = peer_reports_of(&keys);
             let event = Event::RecoverUnserved(reports(&answers, self.threshold_in(state)));
-            push_new(steps, Step::Learn(apply(member.record, event).unwrap()));
+            push_unique(steps, Step::NewcomerRecovers(apply(member.record, event).unwrap()));
         }
 
         if let Some(key) = merged(member.record, state.members.iter().collect(), false) {
-            let waits = self.enforces(Condition::NewcomerWaits);
-            steps.push(Step::Receive(if waits { key } else { key.without_limits() }));
+            let stays_staged = self.enforces(Condition::NewcomerWaits);
+            steps.push(Step::NewcomerGetsShare(if stays_staged {
+                key
+            } else {
+                key.without_limits()
+            }));
         }
     }
 }

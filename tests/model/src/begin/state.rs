@@ -1,7 +1,4 @@
 //! The state of the activation model: the cosigners and the old signer.
-//!
-//! The key is *staged* (installed but not signing) until the operators approve the old signer's
-//! last height. The *contested* height is the one that both sides might sign.
 
 use std::hash::{Hash, Hasher};
 
@@ -84,8 +81,8 @@ impl Member {
         }
     }
 
-    pub fn mark(&self) -> Height {
-        self.record.map_or(0, |record| record.mark)
+    pub fn watermark(&self) -> Height {
+        self.record.map_or(0, |record| record.watermark)
     }
 
     pub fn is_staged(&self) -> bool {

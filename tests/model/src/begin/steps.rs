@@ -1,8 +1,6 @@
 //! The steps of the activation model: which are enabled in a state, and what each does.
 //!
-//! The key is *staged* (installed but not signing) while an old signer may still sign the height
-//! `CONTESTED`. A *careless* operator approves a stale height or approves too early. A disk is
-//! *proven* once it is known to be current. Properties are named after their violation.
+//! The key is staged while the old signer may still sign [`CONTESTED_HEIGHT`].
 
 use std::fmt;
 
@@ -11,21 +9,21 @@ use cosigner_core::watermark::Event;
 use stateright::{Model, Property};
 
 use super::state::{Member, State};
-use super::{Begin, CONTESTED, Condition, FIRST, Fault};
+use super::{Begin, CONTESTED_HEIGHT, Condition, Fault, STAGED_HEIGHT};
 use crate::key::{Height, Key, apply, peer_reports_of, reports, subsets, threshold};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    OldSigns,
-    OldStops,
+    OldSignerSigns,
+    OldSignerStops,
     Approve(usize, Height),
     Withdraw(usize),
     /// `state import` or `state raise`, which consult no peer.
     Import(usize),
     /// The cosigner activates the key at the height that its operator has approved.
-    Begin(usize, Key),
+    Activate(usize, Key),
     /// The first of two writes, without [`Condition::OneWrite`].
-    StopWaiting(usize),
+    ActivateWithoutWatermark(usize),
     /// A cosigner without an approval activates the key because enough peers are signing.
     Follow(usize, Key),
     ReleaseShare(usize, Height),
@@ -34,15 +32,15 @@ pub enum Step {
     Reboot(usize),
     BackUp(usize),
     Restore(usize),
-    Lose(usize),
+    LoseState(usize),
     Recover(usize, Key),
     Join(usize, Key),
     /// A new machine starts without a state, in place of a dead cosigner if one is given.
-    Arrive(Option<usize>),
+    NewcomerStarts(Option<usize>),
     /// The new machine runs state recovery before it has a share.
-    Learn(Key),
+    NewcomerRecovers(Key),
     /// It merges the holders' records, and gets its share.
-    Receive(Key),
+    NewcomerGetsShare(Key),
     /// It merges their records again when the change is over.
     Settle(usize, Key),
 }
@@ -57,7 +55,7 @@ impl Model for Begin {
         vec![State {
             members: (0..self.members - self.malicious_count()).map(member).collect(),
             threshold: self.threshold,
-            old_signer_height: FIRST,
+            old_signer_height: STAGED_HEIGHT,
             old_signer_stopped: false,
             cosigner_restarts_used: 0,
             fault_injected: false,
@@ -68,7 +66,7 @@ impl Model for Begin {
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         if !state.old_signer_stopped {
-            steps.extend([Step::OldSigns, Step::OldStops]);
+            steps.extend([Step::OldSignerSigns, Step::OldSignerStops]);
         }
 
         for (index, member) in state.members.iter().enumerate() {
@@ -78,7 +76,7 @@ impl Model for Begin {
             if !member.is_state_current {
                 self.recovery_steps(state, index, steps);
             } else if member.signs() {
-                let heights = member.mark() + 1..=self.highest;
+                let heights = member.watermark() + 1..=self.max_height;
                 steps.extend(heights.map(|height| Step::ReleaseShare(index, height)));
             } else if member.is_staged() {
                 self.activation_steps(state, index, steps);
@@ -89,9 +87,9 @@ impl Model for Begin {
                 let approved =
                     peer_reports_of(Vec::from_iter(member.approved.map(Key::above)).as_slice());
                 let event = Event::Recover(reports(&approved, self.threshold_in(state)));
-                steps.extend(apply(member.record, event).map(|key| Step::Begin(index, key)));
+                steps.extend(apply(member.record, event).map(|key| Step::Activate(index, key)));
             }
-            if state.cosigner_restarts_used < self.restarts {
+            if state.cosigner_restarts_used < self.max_restarts {
                 steps.extend([Step::Kill(index), Step::Reboot(index)]);
             }
         }
@@ -104,10 +102,10 @@ impl Model for Begin {
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
-        // A key that is already active here was imported, and `Begin` only raises its watermark.
+        // A key that is already active here was imported, and `Activate` only raises its watermark.
         state.is_activated |= self.has_newcomer()
-            && matches!(step, Step::Begin(index, _) if last.members[index].is_staged());
-        state.take(step);
+            && matches!(step, Step::Activate(index, _) if last.members[index].is_staged());
+        state.apply_step(step);
         Some(state)
     }
 
@@ -115,16 +113,16 @@ impl Model for Begin {
         vec![
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let replaced = state.newcomer.iter().map(|newcomer| &newcomer.member);
-                let given = state
+                let released_shares = state
                     .members
                     .iter()
                     .chain(replaced)
                     .filter(|member| member.has_released)
                     .count();
-                state.old_signer_height < CONTESTED
-                    || given + model.malicious_count() < state.threshold
+                state.old_signer_height < CONTESTED_HEIGHT
+                    || released_shares + model.malicious_count() < state.threshold
             }),
-            Property::always("enough approve, and too few sign", Self::can_begin),
+            Property::always("enough approve, and too few sign", Self::can_activate),
             Property::always("a newcomer signs too early", |_, state: &State| {
                 state.is_activated
                     || !state.members.iter().any(|member| member.is_new && member.signs())
@@ -160,7 +158,7 @@ impl Begin {
 
         let is_safe_to_approve =
             |height: Height| state.old_signer_stopped && height >= state.old_signer_height;
-        let heights = member.mark()..=self.highest;
+        let heights = member.watermark()..=self.max_height;
         let heights = heights.filter(|height| member.is_careless || is_safe_to_approve(*height));
         steps.extend(heights.map(|height| Step::Approve(index, height)));
     }
@@ -169,7 +167,7 @@ impl Begin {
         let begin = |height: Height, active: &[Key]| {
             let last = Key::above(height).record();
             let event = Event::Activate { last: last.mark()?, active: &peer_reports_of(active) };
-            apply(state.members[index].record, event).map(|key| Step::Begin(index, key))
+            apply(state.members[index].record, event).map(|key| Step::Activate(index, key))
         };
         if !self.enforces(Condition::OwnOperator) {
             steps.extend(state.others(index).filter_map(|other| begin(other.approved?, &[])));
@@ -183,18 +181,18 @@ impl Begin {
         for responders in subsets(&agreeing)
             .filter(|responders| 1 + responders.len() + self.malicious_count() >= needed)
         {
-            let takes_mark =
+            let adopts_watermark =
                 |other: &&Member| other.signs() && self.enforces(Condition::MarksOfSigners);
             let active: Vec<Key> = responders
                 .into_iter()
-                .filter(takes_mark)
+                .filter(adopts_watermark)
                 .filter_map(|other| other.record)
                 .collect();
 
             if !self.enforces(Condition::OneWrite) {
-                push_new(steps, Step::StopWaiting(index));
+                push_unique(steps, Step::ActivateWithoutWatermark(index));
             } else if let Some(step) = begin(height, &active) {
-                push_new(steps, step);
+                push_unique(steps, step);
             }
         }
     }
@@ -208,18 +206,18 @@ impl Begin {
             if let Some(key) =
                 apply(record, Event::Follow(reports(&keys, self.threshold_in(state))))
             {
-                push_new(steps, Step::Follow(index, key));
+                push_unique(steps, Step::Follow(index, key));
             }
         }
     }
 
     fn recovery_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
-        let recreated = (!self.enforces(Condition::LostWaits)).then_some(Key::above(FIRST));
+        let recreated = (!self.enforces(Condition::LostWaits)).then_some(Key::above(STAGED_HEIGHT));
         let own = state.members[index].record.or(recreated);
         for keys in
             self.possible_reports(state.others(index), Threshold::in_every_set(self.size(state)))
         {
-            push_new(steps, Step::Recover(index, self.recovered(state, own, &keys)));
+            push_unique(steps, Step::Recover(index, self.recovered(state, own, &keys)));
         }
     }
 
@@ -232,17 +230,21 @@ impl Begin {
         let all = 0..state.members.len();
         match self.fault {
             None => {}
-            Some(Fault::Older) => {
+            Some(Fault::RolledBack) => {
                 match state.members.iter().position(|member| member.backup.is_some()) {
                     Some(index) => steps.push(Step::Restore(index)),
                     None => steps.extend(all.map(Step::BackUp)),
                 }
             }
-            Some(Fault::Lost) => steps.extend(all.map(Step::Lose)),
-            Some(Fault::Joins) => self.join_steps(state, all.end, steps),
-            Some(Fault::Replaced) => all.for_each(|index| self.join_steps(state, index, steps)),
-            Some(Fault::ReplacedInSteps) => steps.extend(all.map(Some).map(Step::Arrive)),
-            Some(Fault::JoinsInSteps) => steps.push(Step::Arrive(None)),
+            Some(Fault::StateLost) => steps.extend(all.map(Step::LoseState)),
+            Some(Fault::MemberJoins) => self.join_steps(state, all.end, steps),
+            Some(Fault::MemberReplaced) => {
+                all.for_each(|index| self.join_steps(state, index, steps))
+            }
+            Some(Fault::MemberReplacedInSteps) => {
+                steps.extend(all.map(Some).map(Step::NewcomerStarts))
+            }
+            Some(Fault::MemberJoinsInSteps) => steps.push(Step::NewcomerStarts(None)),
         }
     }
 
@@ -267,7 +269,7 @@ impl Begin {
             let key = apply(None, event).unwrap();
             let key =
                 if self.enforces(Condition::JoinsWaiting) { key } else { key.without_limits() };
-            push_new(steps, Step::Join(index, key));
+            push_unique(steps, Step::Join(index, key));
         }
     }
 
@@ -278,8 +280,10 @@ impl Begin {
         min_reports: usize,
     ) -> Vec<Vec<Key>> {
         let records: Vec<Key> = from.filter_map(|member| member.record).collect();
-        let forged_reports =
-            [FIRST, self.highest].into_iter().filter(|_| self.has_malicious).map(Key::above);
+        let forged_reports = [STAGED_HEIGHT, self.max_height]
+            .into_iter()
+            .filter(|_| self.has_malicious)
+            .map(Key::above);
         let forged_reports: Vec<Key> =
             forged_reports.flat_map(|key| [key, key.after(Event::LeaveOut).unwrap()]).collect();
 
@@ -287,7 +291,7 @@ impl Begin {
         for honest in
             subsets(&records).filter(|honest| honest.len() + self.malicious_count() >= min_reports)
         {
-            all.extend(forged_reports.iter().map(|lie| [&honest[..], &[*lie]].concat()));
+            all.extend(forged_reports.iter().map(|forged| [&honest[..], &[*forged]].concat()));
             all.extend((honest.len() >= min_reports).then_some(honest));
         }
         all
@@ -297,7 +301,7 @@ impl Begin {
     /// the malicious cosigner is silent. They approve the old signer's last signature, or the
     /// highest watermark if that is higher, because a cosigner refuses a state below its own
     /// watermark.
-    fn can_begin(&self, state: &State) -> bool {
+    fn can_activate(&self, state: &State) -> bool {
         let silent = Self { has_malicious: false, ..*self };
         let mut proven = state.clone();
         for index in
@@ -305,24 +309,24 @@ impl Begin {
         {
             let keys: Vec<Key> = proven.others(index).filter_map(|peer| peer.record).collect();
             let record = self.recovered(state, state.members[index].record, &keys);
-            proven.take(Step::Recover(index, record));
+            proven.apply_step(Step::Recover(index, record));
         }
 
         let height =
-            proven.members.iter().map(Member::mark).fold(state.old_signer_height, Height::max);
+            proven.members.iter().map(Member::watermark).fold(state.old_signer_height, Height::max);
         let mut steps = Vec::new();
         let members: Vec<usize> = (0..state.members.len()).collect();
         subsets(&members).filter(|set| set.len() == state.threshold).all(|set| {
             let mut state = proven.clone();
             for &index in set.iter().filter(|index| !proven.members[**index].signs()) {
-                state.take(Step::Approve(index, height));
+                state.apply_step(Step::Approve(index, height));
             }
             for &index in &set {
                 if state.members[index].is_staged() {
                     silent.activation_steps(&state, index, &mut steps);
                 }
                 if let Some(step) = steps.drain(..).next() {
-                    state.take(step);
+                    state.apply_step(step);
                 }
             }
             set.iter().all(|index| !state.members[*index].is_staged())
@@ -339,17 +343,17 @@ impl State {
             .map(|(_, member)| member)
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply_step(&mut self, step: Step) {
         let members = &mut self.members;
         match step {
-            Step::OldSigns => self.old_signer_height = CONTESTED,
-            Step::OldStops => self.old_signer_stopped = true,
+            Step::OldSignerSigns => self.old_signer_height = CONTESTED_HEIGHT,
+            Step::OldSignerStops => self.old_signer_stopped = true,
             Step::Approve(index, height) => members[index].approved = Some(height),
             Step::Withdraw(index) => members[index].approved = None,
-            Step::Begin(index, key) => {
+            Step::Activate(index, key) => {
                 (members[index].record, members[index].approved) = (Some(key), None)
             }
-            Step::StopWaiting(index) | Step::Import(index) => {
+            Step::ActivateWithoutWatermark(index) | Step::Import(index) => {
                 let own = members[index].record;
                 let imported = own.and_then(|key| key.after(Event::Import(key.record().mark())));
                 members[index].record = imported.or(own);
@@ -359,10 +363,10 @@ impl State {
                 (member.record, member.is_state_current) = (Some(record), true);
                 member.approved = member.approved.filter(|_| !record.is_active());
             }
-            Step::ReleaseShare(index, mark) => {
-                if let Some(key) = members[index].record.and_then(|key| key.after_vote(mark)) {
+            Step::ReleaseShare(index, height) => {
+                if let Some(key) = members[index].record.and_then(|key| key.after_vote(height)) {
                     members[index].record = Some(key);
-                    members[index].has_released |= mark == CONTESTED;
+                    members[index].has_released |= height == CONTESTED_HEIGHT;
                 }
             }
             Step::Kill(index) | Step::Reboot(index) => {
@@ -372,17 +376,17 @@ impl State {
                 self.cosigner_restarts_used += 1;
             }
             Step::BackUp(index) => members[index].backup = members[index].record,
-            Step::Restore(index) | Step::Lose(index) => {
+            Step::Restore(index) | Step::LoseState(index) => {
                 let member = &mut members[index];
                 member.record = member.backup.take();
                 (member.approved, member.is_state_current) = (None, false);
                 self.fault_injected = true;
             }
-            Step::Arrive(dead) => self.add_newcomer(dead),
-            Step::Learn(record) => {
+            Step::NewcomerStarts(dead) => self.add_newcomer(dead),
+            Step::NewcomerRecovers(record) => {
                 self.newcomer.iter_mut().for_each(|new| new.member.record = Some(record))
             }
-            Step::Receive(record) => self.admit_newcomer(record),
+            Step::NewcomerGetsShare(record) => self.admit_newcomer(record),
             Step::Settle(index, record) => members[index].record = Some(record),
             Step::Join(index, record) => {
                 match members.get_mut(index) {
@@ -403,7 +407,7 @@ impl State {
     }
 }
 
-pub(super) fn push_new(steps: &mut Vec<Step>, step: Step) {
+pub(super) fn push_unique(steps: &mut Vec<Step>, step: Step) {
     if !steps.contains(&step) {
         steps.push(step);
     }
@@ -412,8 +416,8 @@ pub(super) fn push_new(steps: &mut Vec<Step>, step: Step) {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Self::OldSigns => write!(f, "the old signer signs height {CONTESTED}"),
-            Self::OldStops => write!(f, "the old signer stops for good"),
+            Self::OldSignerSigns => write!(f, "the old signer signs height {CONTESTED_HEIGHT}"),
+            Self::OldSignerStops => write!(f, "the old signer stops permanently"),
             Self::Approve(index, height) => {
                 write!(f, "the operator of member {index} approves height {height}")
             }
@@ -421,27 +425,35 @@ impl fmt::Display for Step {
             Self::Import(index) => {
                 write!(f, "the operator of member {index} imports a stale state")
             }
-            Self::Begin(index, key) => write!(f, "member {index} begins: {key}"),
-            Self::StopWaiting(index) => write!(f, "member {index} writes that it waits no more"),
+            Self::Activate(index, key) => write!(f, "member {index} activates the key: {key}"),
+            Self::ActivateWithoutWatermark(index) => {
+                write!(f, "member {index} activates the key without raising its watermark")
+            }
             Self::Follow(index, record) => write!(f, "member {index} follows the others: {record}"),
             Self::ReleaseShare(index, height) => {
-                write!(f, "member {index} gives a share at height {height}")
+                write!(f, "member {index} releases a share at height {height}")
             }
             Self::Kill(index) => write!(f, "member {index} is killed, and starts again"),
             Self::Reboot(index) => write!(f, "member {index} reboots"),
             Self::BackUp(index) => write!(f, "the disk of member {index} is copied"),
-            Self::Restore(index) => write!(f, "the copy of member {index} is put back"),
-            Self::Lose(index) => write!(f, "the state of member {index} is lost, and made anew"),
+            Self::Restore(index) => write!(f, "the copy of member {index} is restored"),
+            Self::LoseState(index) => {
+                write!(f, "the state of member {index} is lost and recreated")
+            }
             Self::Recover(index, record) => {
                 write!(f, "member {index} recovers its state: {record}")
             }
             Self::Join(index, record) => write!(f, "a new machine is member {index}: {record}"),
-            Self::Arrive(Some(index)) => {
+            Self::NewcomerStarts(Some(index)) => {
                 write!(f, "member {index} dies, later members move up, and a new machine starts")
             }
-            Self::Arrive(None) => write!(f, "a new machine starts"),
-            Self::Learn(record) => write!(f, "the new machine recovers its state: {record}"),
-            Self::Receive(record) => write!(f, "the new machine gets its share: {record}"),
+            Self::NewcomerStarts(None) => write!(f, "a new machine starts"),
+            Self::NewcomerRecovers(record) => {
+                write!(f, "the new machine recovers its state: {record}")
+            }
+            Self::NewcomerGetsShare(record) => {
+                write!(f, "the new machine gets its share: {record}")
+            }
             Self::Settle(index, record) => write!(f, "member {index} settles the change: {record}"),
         }
     }

@@ -1,10 +1,7 @@
 //! The steps of the chain check model: which are enabled in a state, and what each does.
 //!
-//! Each cosigner remembers the votes that it agreed to sign (`Agreements`), and *denies* a vote if
-//! it is sure that it took no part. Enough denials make the vote *foreign*: signed with our key by
-//! another signer. A restored disk is not *proven* until state recovery ends. A membership change
-//! is *settled* once the holders have merged watermarks. Properties are named after their
-//! violation.
+//! Each cosigner remembers the votes that it agreed to sign ([`Agreements`]), and answers from that
+//! memory when it is asked about a vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,7 +20,7 @@ const MAX_MEMBERS: usize = 5;
 
 /// Votes of the first chain have the times 0 and 1, and those after the reset 2000 and 2001.
 const RESET_AT: UnixMillis = UnixMillis(1_000_000);
-const SECOND_CHAIN: u16 = 2000;
+const TIME_AFTER_RESET: u16 = 2000;
 
 /// A height and a timestamp in seconds. Each height has one content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,7 +29,7 @@ pub struct SignedVote(Height, u16);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Member {
     /// The height of the watermark, whether signed or learnt from peers; 0 if there is none.
-    mark: Height,
+    watermark: Height,
     /// The votes that the running process remembers agreeing to. A restart clears them.
     agreements: Agreements,
     /// No state recovery is pending.
@@ -77,10 +74,10 @@ pub enum Step {
     Recover(usize, Vec<usize>),
     Join,
     Leave(usize),
-    Threshold(usize),
+    ChangeThreshold(usize),
     Settle,
     Reset,
-    Show(SignedVote),
+    Examine(SignedVote),
     Ask(usize),
 }
 
@@ -96,13 +93,13 @@ impl SignedVote {
     }
 }
 
-fn hrs(mark: Height) -> Option<Hrs> {
-    (mark > 0).then(|| SignedVote(mark, 0).fields().hrs())
+fn hrs(watermark: Height) -> Option<Hrs> {
+    (watermark > 0).then(|| SignedVote(watermark, 0).fields().hrs())
 }
 
 impl Member {
     const NEW: Self = Self {
-        mark: 0,
+        watermark: 0,
         agreements: Agreements::above(None),
         is_state_current: true,
         is_holder: true,
@@ -116,7 +113,7 @@ impl State {
     }
 
     fn highest(&self, members: impl IntoIterator<Item = usize>) -> Height {
-        members.into_iter().map(|at| self.members[at].mark).max().unwrap_or(0)
+        members.into_iter().map(|at| self.members[at].watermark).max().unwrap_or(0)
     }
 }
 
@@ -168,15 +165,15 @@ impl ChainCheck {
         (self.testimony(state, at, vote) == Testimony::Denied).then_some((at, shares))
     }
 
-    fn learn(&self, member: &mut Member, mark: Height) {
-        member.mark = member.mark.max(mark);
+    fn adopt_watermark(&self, member: &mut Member, watermark: Height) {
+        member.watermark = member.watermark.max(watermark);
         if self.enforces(Condition::ForgetsOnLearning) {
-            member.agreements.forget_through(hrs(member.mark));
+            member.agreements.forget_through(hrs(member.watermark));
         }
     }
 
     fn restart(&self, member: &mut Member) {
-        let known = hrs(member.mark).filter(|_| self.enforces(Condition::ForgetsAtStart));
+        let known = hrs(member.watermark).filter(|_| self.enforces(Condition::ForgetsAtStart));
         member.agreements = Agreements::above(known);
     }
 
@@ -189,7 +186,7 @@ impl ChainCheck {
         if t < n && n > 2 {
             steps.extend(holders.iter().map(|at| Step::Leave(*at)));
         }
-        steps.extend((n / 2 + 1..=n).filter(|other| *other != t).map(Step::Threshold));
+        steps.extend((n / 2 + 1..=n).filter(|other| *other != t).map(Step::ChangeThreshold));
     }
 }
 
@@ -217,10 +214,11 @@ impl Model for ChainCheck {
             holders.iter().copied().filter(|at| state.members[*at].is_state_current).collect();
         let are_all_proven = proven.len() == holders.len();
 
-        let start = if state.resets > 0 { SECOND_CHAIN } else { 0 };
+        let start = if state.resets > 0 { TIME_AFTER_RESET } else { 0 };
         let votes = (1..=HEIGHTS).flat_map(|at| [SignedVote(at, start), SignedVote(at, start + 1)]);
         for vote in votes.clone().filter(|_| state.votes < self.votes) {
-            let willing = proven.iter().copied().filter(|at| state.members[*at].mark <= vote.0);
+            let willing =
+                proven.iter().copied().filter(|at| state.members[*at].watermark <= vote.0);
             let willing: Vec<usize> = willing.collect();
             let sets = subsets(&willing).filter(|set| set.len() == state.threshold);
             steps.extend(sets.map(|set| Step::Sign(vote, set)));
@@ -262,15 +260,15 @@ impl Model for ChainCheck {
                 );
             }
             None if self.enforces(Condition::AskedAfterwards) => {
-                steps.extend(state.signed.iter().copied().map(Step::Show));
+                steps.extend(state.signed.iter().copied().map(Step::Examine));
             }
-            None => steps.extend(votes.map(Step::Show)),
+            None => steps.extend(votes.map(Step::Examine)),
         }
     }
 
     fn next_state(&self, before: &State, step: Step) -> Option<State> {
         let mut state = before.clone();
-        let is_change = matches!(step, Step::Join | Step::Leave(_) | Step::Threshold(_));
+        let is_change = matches!(step, Step::Join | Step::Leave(_) | Step::ChangeThreshold(_));
         state.generation += u8::from(is_change);
         state.is_unsettled |= matches!(step, Step::Join | Step::Leave(_));
         state.faults += u8::from(matches!(step, Step::Restart(_) | Step::Restore(_)));
@@ -279,10 +277,10 @@ impl Model for ChainCheck {
             Step::Sign(vote, set) => {
                 for at in set {
                     let member = &mut state.members[at];
-                    if member.mark < vote.0 || self.enforces(Condition::EveryTimestamp) {
+                    if member.watermark < vote.0 || self.enforces(Condition::EveryTimestamp) {
                         member.agreements.add(&vote.fields());
                     }
-                    member.mark = vote.0;
+                    member.watermark = vote.0;
                 }
                 state.signed.insert(vote);
                 state.votes += 1;
@@ -293,23 +291,23 @@ impl Model for ChainCheck {
                 state.members[at] = Member { is_state_current: false, ..Member::NEW }
             }
             Step::Recover(at, responders) => {
-                self.learn(&mut state.members[at], before.highest(responders));
+                self.adopt_watermark(&mut state.members[at], before.highest(responders));
                 state.members[at].is_state_current = true;
             }
             Step::Join => {
                 let mut new = Member::NEW;
-                self.learn(&mut new, before.highest(before.holders()));
+                self.adopt_watermark(&mut new, before.highest(before.holders()));
                 state.members.push(new);
                 state.threshold += 1;
             }
             Step::Leave(at) => state.members[at].is_holder = false,
-            Step::Threshold(threshold) => state.threshold = threshold,
+            Step::ChangeThreshold(threshold) => state.threshold = threshold,
             Step::Settle => {
                 let highest = before.highest(before.holders());
                 before
                     .holders()
                     .into_iter()
-                    .for_each(|at| self.learn(&mut state.members[at], highest));
+                    .for_each(|at| self.adopt_watermark(&mut state.members[at], highest));
                 state.is_unsettled = false;
             }
             // All cosigners are stopped for a reset.
@@ -317,7 +315,7 @@ impl Model for ChainCheck {
                 state.members.fill(Member { is_reset: true, ..Member::NEW });
                 (state.inquiry, state.resets) = (None, state.resets + 1);
             }
-            Step::Show(vote) => state.inquiry = Some((vote, BTreeMap::new())),
+            Step::Examine(vote) => state.inquiry = Some((vote, BTreeMap::new())),
             Step::Ask(at) => {
                 let (vote, denials) = state.inquiry.as_mut()?;
                 denials.extend([self.denial(before, at, *vote)?]);
@@ -333,7 +331,7 @@ impl Model for ChainCheck {
                 own.is_none_or(|(_, denials)| !model.is_foreign(denials))
             }),
             Property::always("a foreign vote is not noticed", |model: &Self, state: &State| {
-                let vote = SignedVote(HEIGHTS + 1, SECOND_CHAIN);
+                let vote = SignedVote(HEIGHTS + 1, TIME_AFTER_RESET);
                 let holders = state.holders();
                 let proven =
                     holders.iter().filter(|at| state.members[**at].is_state_current).count();
@@ -357,10 +355,10 @@ impl fmt::Display for Step {
             }
             Self::Join => f.write_str("a member joins"),
             Self::Leave(at) => write!(f, "{at} leaves"),
-            Self::Threshold(threshold) => write!(f, "the threshold becomes {threshold}"),
+            Self::ChangeThreshold(threshold) => write!(f, "the threshold becomes {threshold}"),
             Self::Settle => f.write_str("the holders learn what was signed before the change"),
             Self::Reset => f.write_str("all cosigners are reset"),
-            Self::Show(SignedVote(at, time)) => {
+            Self::Examine(SignedVote(at, time)) => {
                 write!(f, "the vote of height {at} and time {time} is examined")
             }
             Self::Ask(at) => write!(f, "{at} denies it"),

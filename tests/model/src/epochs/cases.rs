@@ -1,13 +1,13 @@
 //! The clusters that the epoch model searches. Operators set and lift a limit on signing: a
-//! handover to another signer, or a ceiling (a maximum height). Each safety rule (a [`Condition`])
-//! is paired with a case that must fail without it.
+//! handover to another signer, or a ceiling. Each safety rule (a [`Condition`]) is paired with a
+//! case that must fail without it.
 
-use super::{Condition, Limit, Limits};
-use crate::small::{self, Cases};
+use super::{Condition, Limit, LimitEpochs};
+use crate::runner::{self, Cases};
 
-type Case = small::Case<Limits>;
+type Case = runner::Case<LimitEpochs>;
 
-const THREE: Limits = Limits {
+const TWO_OF_THREE: LimitEpochs = LimitEpochs {
     limit: Limit::Handover,
     threshold: 2,
     members: 3,
@@ -18,51 +18,60 @@ const THREE: Limits = Limits {
     has_malicious: false,
     without: None,
 };
-const FOUR: Limits = Limits { threshold: 3, members: 4, commands: 5, faults: 1, ..THREE };
-const FIVE: Limits = Limits { threshold: 3, members: 5, commands: 6, faults: 0, ..THREE };
-const LIAR: Limits = Limits { has_malicious: true, commands: 7, faults: 0, ..FOUR };
+const THREE_OF_FOUR: LimitEpochs =
+    LimitEpochs { threshold: 3, members: 4, commands: 5, faults: 1, ..TWO_OF_THREE };
+const THREE_OF_FIVE: LimitEpochs =
+    LimitEpochs { threshold: 3, members: 5, commands: 6, faults: 0, ..TWO_OF_THREE };
+const ONE_MALICIOUS: LimitEpochs =
+    LimitEpochs { has_malicious: true, commands: 7, faults: 0, ..THREE_OF_FOUR };
 
-const HANDOVER: Case = case("2-of-3, a handover, faults", THREE);
-const CLOCKS: Case = case(
+const HANDOVER: Case = case("2-of-3, a handover, faults", TWO_OF_THREE);
+const WRONG_CLOCKS: Case = case(
     "2-of-3, a handover, wrong clocks",
-    Limits { has_wrong_clocks: true, commands: 5, ..THREE },
+    LimitEpochs { has_wrong_clocks: true, commands: 5, ..TWO_OF_THREE },
 );
-const MIXED: Case = case(
+const MIXED_RELEASES: Case = case(
     "2-of-3, a handover, mixed releases",
-    Limits { has_mixed_releases: true, faults: 1, ..THREE },
+    LimitEpochs { has_mixed_releases: true, faults: 1, ..TWO_OF_THREE },
 );
-const POWER_CUTS: Case = case("3-of-5, a handover, power cuts", FIVE);
+const POWER_CUTS: Case = case("3-of-5, a handover, power cuts", THREE_OF_FIVE);
 
-const fn case(name: &'static str, protocol: Limits) -> Case {
+const fn case(name: &'static str, protocol: LimitEpochs) -> Case {
     Case { name, protocol }
 }
 
-const fn ceiling(limits: Limits) -> Limits {
-    Limits { limit: Limit::Ceiling, ..limits }
+const fn ceiling(limits: LimitEpochs) -> LimitEpochs {
+    LimitEpochs { limit: Limit::Ceiling, ..limits }
 }
 
-impl Cases for Limits {
+impl Cases for LimitEpochs {
     type Condition = Condition;
 
     fn cases() -> Vec<Case> {
         vec![
             HANDOVER,
-            CLOCKS,
-            MIXED,
+            WRONG_CLOCKS,
+            MIXED_RELEASES,
             POWER_CUTS,
-            case("3-of-4, a handover, a fault", FOUR),
-            case("3-of-4, a handover, one lies", LIAR),
-            case("2-of-3, a ceiling, faults", ceiling(Limits { commands: 5, ..THREE })),
+            case("3-of-4, a handover, a fault", THREE_OF_FOUR),
+            case("3-of-4, a handover, one malicious", ONE_MALICIOUS),
+            case("2-of-3, a ceiling, faults", ceiling(LimitEpochs { commands: 5, ..TWO_OF_THREE })),
             case(
                 "2-of-3, a ceiling, wrong clocks",
-                ceiling(Limits { commands: 4, ..CLOCKS.protocol }),
+                ceiling(LimitEpochs { commands: 4, ..WRONG_CLOCKS.protocol }),
             ),
             case(
                 "2-of-3, a ceiling, mixed releases",
-                ceiling(Limits { commands: 5, ..MIXED.protocol }),
+                ceiling(LimitEpochs { commands: 5, ..MIXED_RELEASES.protocol }),
             ),
-            case("3-of-5, a ceiling, power cuts", ceiling(Limits { commands: 3, ..FIVE })),
-            case("3-of-4, a ceiling, one lies", ceiling(Limits { commands: 5, ..LIAR })),
+            case(
+                "3-of-5, a ceiling, power cuts",
+                ceiling(LimitEpochs { commands: 3, ..THREE_OF_FIVE }),
+            ),
+            case(
+                "3-of-4, a ceiling, one malicious",
+                ceiling(LimitEpochs { commands: 5, ..ONE_MALICIOUS }),
+            ),
         ]
     }
 
@@ -72,9 +81,9 @@ impl Cases for Limits {
             (Condition::LiftedLater, HANDOVER),
             (Condition::LiftedByThreshold, HANDOVER),
             (Condition::RepeatRenews, HANDOVER),
-            (Condition::UnversionedStays, MIXED),
+            (Condition::UnversionedStays, MIXED_RELEASES),
             (Condition::WaitsForLifters, POWER_CUTS),
-            (Condition::AllLimited, CLOCKS),
+            (Condition::AllLimited, WRONG_CLOCKS),
         ]
     }
 

@@ -1,8 +1,6 @@
 //! The steps of the epoch model: which are enabled in a state, and what each does.
 //!
-//! Operators set and lift a *limit*: a handover to another signer, or a ceiling (a maximum height).
-//! Its *epoch* is a clock-based version that orders these commands; 0 means none. A cosigner is
-//! *proven* when no state recovery is pending. Properties are named after their violation.
+//! Operators set and lift a [`Limit`], and its [`Epoch`] orders these commands.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -14,10 +12,10 @@ use cosigner_core::watermark::{
 };
 use stateright::{Model, Property};
 
-use super::{Condition, Limit, Limits};
+use super::{Condition, Limit, LimitEpochs};
 use crate::key::{Height, Key, height, reports, subsets, threshold};
 
-const MARK: Height = 2;
+const WATERMARK: Height = 2;
 const CEILING: Height = 3;
 
 /// An epoch or a time. Epochs are renumbered to 2, 4, 6 and so on, which leaves room for a time
@@ -29,7 +27,7 @@ const NOW: Time = 100;
 
 /// A key, and the epoch of the limit that is searched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct Versioned {
+struct KeyWithEpoch {
     /// The watermark and state of the key.
     key: Key,
     /// When the limit was last set or lifted, as a rank among all epochs; 0 if it has no epoch.
@@ -39,20 +37,20 @@ struct Versioned {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Member {
     /// The record on its disk.
-    own: Versioned,
+    own: KeyWithEpoch,
     /// The most dangerous image of its disk: the last one without the limit.
-    image: Versioned,
+    image: KeyWithEpoch,
     /// No state recovery is pending.
     is_state_current: bool,
     /// It has had a fault, and no recovery has ended since.
     is_faulty: bool,
     /// It counts towards starting the other signer: the operator has set the limit here. Cleared on
     /// all members by `Lift`, or by a fault before the other signer starts.
-    is_counted: bool,
+    is_limited_by_operator: bool,
     /// It is running a release without epochs.
     is_previous_release: bool,
     /// Set for member 0 if it is malicious or switches releases.
-    is_special: bool,
+    is_malicious_or_mixed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +84,7 @@ pub enum Step {
     Recover {
         index: usize,
         responders: Vec<usize>,
-        liar_claims_limit: bool,
+        malicious_claims_limit: bool,
     },
     /// A cosigner with an inactive key activates it because enough peers are signing.
     Follow(usize),
@@ -101,8 +99,8 @@ impl Hash for State {
     }
 }
 
-impl Versioned {
-    const UNTOUCHED: Self = Self { key: Key::above(MARK), epoch: 0 };
+impl KeyWithEpoch {
+    const UNTOUCHED: Self = Self { key: Key::above(WATERMARK), epoch: 0 };
 
     fn is_unlimited(self) -> bool {
         self.key.permits(CEILING + 1)
@@ -114,19 +112,19 @@ impl Versioned {
     }
 }
 
-impl Model for Limits {
+impl Model for LimitEpochs {
     type State = State;
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
         let member = |index| Member {
-            own: Versioned::UNTOUCHED,
-            image: Versioned::UNTOUCHED,
+            own: KeyWithEpoch::UNTOUCHED,
+            image: KeyWithEpoch::UNTOUCHED,
             is_state_current: true,
             is_faulty: false,
-            is_counted: false,
+            is_limited_by_operator: false,
             is_previous_release: false,
-            is_special: index == 0 && (self.has_malicious || self.has_mixed_releases),
+            is_malicious_or_mixed: index == 0 && (self.has_malicious || self.has_mixed_releases),
         };
         vec![State {
             members: (0..self.members).map(member).collect(),
@@ -138,7 +136,7 @@ impl Model for Limits {
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        let counted = state.members.iter().filter(|member| member.is_counted).count();
+        let counted = state.members.iter().filter(|member| member.is_limited_by_operator).count();
         if !state.has_other_signer && counted >= self.limits_needed() {
             steps.push(Step::OtherSignerStarts);
         }
@@ -170,24 +168,24 @@ impl Model for Limits {
                     steps.push(Step::Recover {
                         index,
                         responders: responders.clone(),
-                        liar_claims_limit: true,
+                        malicious_claims_limit: true,
                     });
                 }
-                steps.push(Step::Recover { index, responders, liar_claims_limit: false });
+                steps.push(Step::Recover { index, responders, malicious_claims_limit: false });
             }
         }
     }
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
-        self.take(&mut state, &step)?;
+        self.apply_step(&mut state, &step)?;
 
         for member in &mut state.members {
             if member.is_previous_release || !self.enforces(Condition::HasEpochs) {
                 member.own.epoch = 0;
             }
             if state.faults == self.faults {
-                member.image = Versioned::UNTOUCHED;
+                member.image = KeyWithEpoch::UNTOUCHED;
             } else if member.own.is_unlimited() {
                 member.image = member.own;
             }
@@ -203,14 +201,14 @@ impl Model for Limits {
                 !state.has_other_signer || willing < model.threshold
             }),
             Property::always("reboots have stopped the chain", |model: &Self, state: &State| {
-                let are_back = state.members.iter().all(|member| member.is_state_current);
-                !state.must_sign || !are_back || model.signers(state) >= model.threshold
+                let have_recovered = state.members.iter().all(|member| member.is_state_current);
+                !state.must_sign || !have_recovered || model.signers(state) >= model.threshold
             }),
         ]
     }
 }
 
-impl Limits {
+impl LimitEpochs {
     fn honest(&self) -> impl Iterator<Item = usize> {
         usize::from(self.has_malicious)..self.members
     }
@@ -252,7 +250,8 @@ impl Limits {
         let liftable: Vec<usize> = intact.iter().copied().filter(can_lift).collect();
 
         for time in self.times(state) {
-            let uncounted = intact.iter().filter(|index| !state.members[**index].is_counted);
+            let uncounted =
+                intact.iter().filter(|index| !state.members[**index].is_limited_by_operator);
             steps.extend(uncounted.map(|index| Step::Set(*index, time)));
             let sets = subsets(&liftable).filter(|set| !set.is_empty());
             steps.extend(sets.map(|set| Step::Lift(set, time)));
@@ -277,23 +276,31 @@ impl Limits {
     fn events(&self) -> (Event<'static>, Event<'static>) {
         match self.limit {
             Limit::Handover => {
-                (Event::HandOver, Event::Raise(height(MARK), FileCondition::Current))
+                (Event::HandOver, Event::Raise(height(WATERMARK), FileCondition::Current))
             }
             Limit::Ceiling => (Event::SetCeiling(Some(height(CEILING))), Event::SetCeiling(None)),
         }
     }
 
     /// Runs the product's transition. `None` if it refuses.
-    fn apply(&self, own: Option<Versioned>, event: Event<'_>, time: Time) -> Option<Versioned> {
-        let own = own.map(Versioned::record);
+    fn apply(
+        &self,
+        own: Option<KeyWithEpoch>,
+        event: Event<'_>,
+        time: Time,
+    ) -> Option<KeyWithEpoch> {
+        let own = own.map(KeyWithEpoch::record);
         let next = transition(own.as_ref(), event, UnixMillis(time.into())).ok()?;
         let Epochs { ceiling, handover } = next.record().epochs();
         let epoch = if self.limit == Limit::Ceiling { ceiling } else { handover };
-        Some(Versioned { key: Key::from_record(next.record()), epoch: epoch.0.try_into().unwrap() })
+        Some(KeyWithEpoch {
+            key: Key::from_record(next.record()),
+            epoch: epoch.0.try_into().unwrap(),
+        })
     }
 
     /// `None` if the step cannot happen.
-    fn take(&self, state: &mut State, step: &Step) -> Option<()> {
+    fn apply_step(&self, state: &mut State, step: &Step) -> Option<()> {
         let (set, lift) = self.events();
         match *step {
             Step::Set(index, time) => {
@@ -302,13 +309,13 @@ impl Limits {
                 if member.own.is_unlimited() || self.enforces(Condition::RepeatRenews) {
                     member.own = self.apply(Some(member.own), set, time)?;
                 }
-                member.is_counted = true;
+                member.is_limited_by_operator = true;
             }
             Step::OtherSignerStarts => state.has_other_signer = true,
             Step::Lift(ref lifted, time) => {
                 (state.commands, state.has_other_signer) = (state.commands + 1, false);
                 for (index, member) in state.members.iter_mut().enumerate() {
-                    member.is_counted = false;
+                    member.is_limited_by_operator = false;
                     if lifted.contains(&index) {
                         member.own = self.apply(Some(member.own), lift, time)?;
                     }
@@ -321,7 +328,9 @@ impl Limits {
                         .iter()
                         .any(|cosigner| cosigner.is_faulty || cosigner.is_previous_release)
                     && !state.members.iter().any(|cosigner| {
-                        cosigner.is_special && self.has_mixed_releases && cosigner.own.epoch == 0
+                        cosigner.is_malicious_or_mixed
+                            && self.has_mixed_releases
+                            && cosigner.own.epoch == 0
                     });
                 state.must_sign |= is_orderly && lifted.len() >= self.threshold;
             }
@@ -341,7 +350,7 @@ impl Limits {
                 state.fault(index, own, true);
             }
             Step::Replace(index) => {
-                let records = self.unversioned(state, &self.others(index));
+                let records = self.records_without_epochs(state, &self.others(index));
                 let records = records.as_slice();
                 let threshold = self.cluster_threshold();
                 let event =
@@ -354,8 +363,8 @@ impl Limits {
                     (!member.is_previous_release, false);
                 state.must_sign = false;
             }
-            Step::Recover { index, ref responders, liar_claims_limit } => {
-                let answers = self.reports(state, index, responders, liar_claims_limit);
+            Step::Recover { index, ref responders, malicious_claims_limit } => {
+                let answers = self.reports(state, index, responders, malicious_claims_limit);
                 let member = state.members[index];
                 let own = self.recover(member.own, &answers)?;
                 state.members[index] =
@@ -367,8 +376,11 @@ impl Limits {
                         && state.members[*other].own.key.is_active()
                 };
                 let active: Vec<usize> = self.others(index).into_iter().filter(signs).collect();
-                let answers: Vec<PeerReport> =
-                    self.unversioned(state, &active).into_iter().map(PeerReport::from).collect();
+                let answers: Vec<PeerReport> = self
+                    .records_without_epochs(state, &active)
+                    .into_iter()
+                    .map(PeerReport::from)
+                    .collect();
                 let event = Event::Follow(reports(&answers, self.cluster_threshold()));
                 state.members[index].own =
                     self.apply(Some(state.members[index].own), event, NOW)?;
@@ -382,7 +394,7 @@ impl Limits {
     }
 
     /// `None` if the recovery waits for more answers.
-    fn recover(&self, own: Versioned, answers: &[PeerReport]) -> Option<Versioned> {
+    fn recover(&self, own: KeyWithEpoch, answers: &[PeerReport]) -> Option<KeyWithEpoch> {
         let distorted_key = self.distort(own, answers.iter().map(|answer| answer.record.epochs()));
         let waits = answers.len() + 1 < self.members
             && self.enforces(Condition::WaitsForLifters)
@@ -422,7 +434,7 @@ impl Limits {
             let mut own = state.members[*other].own;
             if self.has_malicious && *other == 0 {
                 let limited = self.apply(Some(own), self.events().0, NOW).filter(|_| claims_limit);
-                own = Versioned { epoch: NOW, ..limited.unwrap_or(own) };
+                own = KeyWithEpoch { epoch: NOW, ..limited.unwrap_or(own) };
             }
             if state.members[index].is_previous_release {
                 own.epoch = 0;
@@ -433,7 +445,7 @@ impl Limits {
     }
 
     /// Removes a condition from the product by changing the epoch that the product sees.
-    fn distort(&self, own: Versioned, others: impl Iterator<Item = Epochs>) -> Versioned {
+    fn distort(&self, own: KeyWithEpoch, others: impl Iterator<Item = Epochs>) -> KeyWithEpoch {
         let highest =
             others.map(|epochs| epochs.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
         let epoch = match self.without {
@@ -442,11 +454,11 @@ impl Limits {
             Some(Condition::UnversionedStays) if !own.is_unlimited() => own.epoch.max(1),
             _ => own.epoch,
         };
-        Versioned { epoch, ..own }
+        KeyWithEpoch { epoch, ..own }
     }
 
     /// The records that a reshare or `begin` carries, which have no epochs.
-    fn unversioned(&self, state: &State, members: &[usize]) -> Vec<Record> {
+    fn records_without_epochs(&self, state: &State, members: &[usize]) -> Vec<Record> {
         members.iter().map(|index| state.members[*index].own.key.record()).collect()
     }
 }
@@ -454,14 +466,14 @@ impl Limits {
 impl State {
     /// Replaces a cosigner's key after a fault. `is_state_current` means that it has already heard
     /// its peers.
-    fn fault(&mut self, index: usize, own: Versioned, is_state_current: bool) {
+    fn fault(&mut self, index: usize, own: KeyWithEpoch, is_state_current: bool) {
         (self.faults, self.must_sign) = (self.faults + 1, false);
         let is_faulty = !is_state_current;
         self.members[index] = Member { own, is_state_current, is_faulty, ..self.members[index] };
 
         // An operator who sees a fault during a handover starts again.
         if !self.has_other_signer {
-            self.members.iter_mut().for_each(|member| member.is_counted = false);
+            self.members.iter_mut().for_each(|member| member.is_limited_by_operator = false);
         }
     }
 
@@ -503,14 +515,18 @@ impl fmt::Display for Step {
             }
             Self::Reboot(index) => write!(f, "member {index} reboots"),
             Self::Restore(index) => {
-                write!(f, "member {index} comes back from an image without the limit")
+                write!(f, "member {index} is restored from an image without the limit")
             }
             Self::LoseState(index) => write!(f, "member {index} loses its state and rejoins"),
             Self::Replace(index) => write!(f, "a new machine takes the place of member {index}"),
             Self::SwitchRelease => write!(f, "member 0 is upgraded or downgraded"),
-            Self::Recover { index, responders, liar_claims_limit } => {
-                let lie = if *liar_claims_limit { "; the liar claims the limit" } else { "" };
-                write!(f, "member {index} recovers its state from {responders:?}{lie}")
+            Self::Recover { index, responders, malicious_claims_limit } => {
+                let claim = if *malicious_claims_limit {
+                    "; the malicious cosigner claims the limit"
+                } else {
+                    ""
+                };
+                write!(f, "member {index} recovers its state from {responders:?}{claim}")
             }
             Self::Follow(index) => write!(f, "member {index} follows the active members"),
         }

@@ -1,65 +1,77 @@
 //! The clusters that the model of planned stops searches.
 
-use super::steps::STRANDED;
-use super::{Condition, Event, PlannedStop};
-use crate::small::{Case, Cases};
+use super::steps::RESTART_WAITS_FOR_PEER;
+use super::{Condition, Disturbance, PlannedStop};
+use crate::runner::{Case, Cases};
 
-const THREE: PlannedStop = PlannedStop {
+const TWO_OF_THREE: PlannedStop = PlannedStop {
     peers: 2,
     threshold: 2,
     incarnations: 4,
     disk_faults: 2,
     copies: false,
-    event: None,
+    disturbance: None,
     restarts_alone: false,
     without: None,
 };
-const FIVE: PlannedStop =
-    PlannedStop { peers: 4, threshold: 3, incarnations: 3, disk_faults: 1, ..THREE };
-const COPY: PlannedStop = PlannedStop { copies: true, disk_faults: 1, ..THREE };
+const THREE_OF_FIVE: PlannedStop =
+    PlannedStop { peers: 4, threshold: 3, incarnations: 3, disk_faults: 1, ..TWO_OF_THREE };
+const WITH_COPY: PlannedStop = PlannedStop { copies: true, disk_faults: 1, ..TWO_OF_THREE };
 
 const fn case(name: &'static str, protocol: PlannedStop) -> Case<PlannedStop> {
     Case { name, protocol }
 }
 
-const fn with(name: &'static str, protocol: PlannedStop, event: Event) -> Case<PlannedStop> {
-    case(name, PlannedStop { event: Some(event), ..protocol })
+const fn with(
+    name: &'static str,
+    protocol: PlannedStop,
+    disturbance: Disturbance,
+) -> Case<PlannedStop> {
+    case(name, PlannedStop { disturbance: Some(disturbance), ..protocol })
 }
 
-const RESTORED: Case<PlannedStop> = case("2-of-3, stops and restores", THREE);
-const RESTORED_FIVE: Case<PlannedStop> = case("3-of-5, stops and a restore", FIVE);
+const RESTORED: Case<PlannedStop> = case("2-of-3, stops and restores", TWO_OF_THREE);
+const RESTORED_FIVE: Case<PlannedStop> = case("3-of-5, stops and a restore", THREE_OF_FIVE);
 const PEER_RESTORED: Case<PlannedStop> =
-    with("2-of-3, stops, a copy, a peer is restored", COPY, Event::PeerRestore);
-const LIMIT: Case<PlannedStop> = with("2-of-3, stops, restores and a limit", THREE, Event::Limit);
+    with("2-of-3, stops, a copy, a peer is restored", WITH_COPY, Disturbance::PeerRestore);
+const LIMIT: Case<PlannedStop> =
+    with("2-of-3, stops, restores and a limit", TWO_OF_THREE, Disturbance::Limit);
 const TRUSTED: Case<PlannedStop> =
-    with("2-of-3, stops, a trusted disk, restores", THREE, Event::TrustDisk);
-const MIXED: Case<PlannedStop> =
-    with("2-of-3, stops, restores, an earlier release", THREE, Event::EarlierRelease);
+    with("2-of-3, stops, a trusted disk, restores", TWO_OF_THREE, Disturbance::TrustDisk);
+const MIXED_RELEASES: Case<PlannedStop> =
+    with("2-of-3, stops, restores, an earlier release", TWO_OF_THREE, Disturbance::EarlierRelease);
 
 impl Cases for PlannedStop {
     type Condition = Condition;
 
     fn cases() -> Vec<Case<Self>> {
-        let four_of_five = Self { threshold: 4, disk_faults: 0, ..FIVE };
+        let four_of_five = Self { threshold: 4, disk_faults: 0, ..THREE_OF_FIVE };
         vec![
             RESTORED,
             RESTORED_FIVE,
             PEER_RESTORED,
             LIMIT,
             TRUSTED,
-            MIXED,
-            case("3-of-5, stops and a copy", Self { copies: true, ..FIVE }),
-            with("2-of-3, stops, a copy, a peer restarts", COPY, Event::PeerRestart),
-            with("2-of-3, stops, a copy, a peer is removed", COPY, Event::Removal),
-            with("3-of-5, stops, a restore and a limit", FIVE, Event::Limit),
-            with("3-of-5, stops, a restore, a peer is removed", FIVE, Event::Removal),
-            with("4-of-5, stops, a malicious peer", four_of_five, Event::Malicious),
+            MIXED_RELEASES,
+            case("3-of-5, stops and a copy", Self { copies: true, ..THREE_OF_FIVE }),
+            with("2-of-3, stops, a copy, a peer restarts", WITH_COPY, Disturbance::PeerRestart),
+            with("2-of-3, stops, a copy, a peer is removed", WITH_COPY, Disturbance::Removal),
+            with("3-of-5, stops, a restore and a limit", THREE_OF_FIVE, Disturbance::Limit),
+            with(
+                "3-of-5, stops, a restore, a peer is removed",
+                THREE_OF_FIVE,
+                Disturbance::Removal,
+            ),
+            with("4-of-5, stops, a malicious peer", four_of_five, Disturbance::Malicious),
         ]
     }
 
     fn known_faults() -> Vec<(&'static str, Case<Self>)> {
-        let protocol = Self { restarts_alone: true, disk_faults: 0, ..THREE };
-        vec![(STRANDED, case("2-of-3, a stop, then the confirmer is offline", protocol))]
+        let protocol = Self { restarts_alone: true, disk_faults: 0, ..TWO_OF_THREE };
+        vec![(
+            RESTART_WAITS_FOR_PEER,
+            case("2-of-3, a stop, then the confirmer is offline", protocol),
+        )]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -76,7 +88,7 @@ impl Cases for PlannedStop {
             (Condition::NoNewLimit, LIMIT),
             (Condition::AllStopForLimit, LIMIT),
             (Condition::RestartAfterTrust, TRUSTED),
-            (Condition::NamesOnlyAble, MIXED),
+            (Condition::NamesOnlyAble, MIXED_RELEASES),
         ]
     }
 

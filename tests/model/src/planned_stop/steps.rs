@@ -3,11 +3,11 @@
 use stateright::{Model, Property};
 
 use super::{
-    Condition, Disk, Event, Machine, Peer, Peers, PlannedStop, Process, Recovery, State, Step,
-    StopRecord, Watermark,
+    Condition, Disk, Disturbance, Machine, Peer, Peers, PlannedStop, Process, Recovery, State,
+    Step, StopRecord, Watermark,
 };
 
-pub(super) const STRANDED: &str = "a restart waits for a peer";
+pub(super) const RESTART_WAITS_FOR_PEER: &str = "a restart waits for a peer";
 
 pub(super) fn members(peers: Peers) -> impl Iterator<Item = usize> {
     (0..8).filter(move |peer| peers & 1 << peer != 0)
@@ -50,12 +50,13 @@ impl PlannedStop {
         (1 << self.peers) - 1
     }
 
-    fn is_first_peer(&self, peer: usize, event: Event) -> bool {
-        peer == 0 && self.event == Some(event)
+    /// Whether the case has this disturbance, and it concerns this peer, which is always peer 0.
+    fn is_affected_peer(&self, peer: usize, disturbance: Disturbance) -> bool {
+        peer == 0 && self.disturbance == Some(disturbance)
     }
 
-    fn may_happen(&self, state: &State, event: Event) -> bool {
-        self.event == Some(event) && !state.has_event_happened
+    fn may_happen(&self, state: &State, disturbance: Disturbance) -> bool {
+        self.disturbance == Some(disturbance) && !state.was_disturbed
     }
 
     /// The signing sets that would sign a new content at the step.
@@ -63,7 +64,7 @@ impl PlannedStop {
         let is_willing = |at: usize, peers: Peers, incarnation: u8| {
             let peer = state.peers[at];
             let is_free = peer.is_proven && peer.watermark == Watermark::default();
-            self.is_first_peer(at, Event::Malicious)
+            self.is_affected_peer(at, Disturbance::Malicious)
                 || (is_free && peer.peers == peers && peer.recorded <= incarnation)
         };
 
@@ -107,8 +108,8 @@ impl PlannedStop {
     }
 
     fn stop_steps(&self, state: &State, at: usize, disk: Disk, steps: &mut Vec<Step>) {
-        let is_able = |peer: usize| {
-            let is_earlier = self.is_first_peer(peer, Event::EarlierRelease);
+        let can_confirm = |peer: usize| {
+            let is_earlier = self.is_affected_peer(peer, Disturbance::EarlierRelease);
             state.peers[peer].is_proven
                 && state.peers[peer].recorded <= disk.incarnation
                 && !(is_earlier && self.enforces(Condition::NamesOnlyAble))
@@ -117,7 +118,7 @@ impl PlannedStop {
         if size(disk.peers).is_multiple_of(2) {
             let sets = subsets(disk.peers, self.confirmers_needed(disk.peers));
             steps.extend(
-                sets.filter(|set| members(*set).all(is_able)).map(|set| Step::Stop(at, set)),
+                sets.filter(|set| members(*set).all(can_confirm)).map(|set| Step::Stop(at, set)),
             );
         }
     }
@@ -134,7 +135,7 @@ impl PlannedStop {
                 if has_boot_record {
                     steps.push(Step::Start(at, disk.incarnation));
                 }
-                if self.may_happen(state, Event::TrustDisk) && state.disk_faults == 0 {
+                if self.may_happen(state, Disturbance::TrustDisk) && state.disk_faults == 0 {
                     steps.extend(unused.map(|number| Step::TrustDisk(at, number)));
                 }
             }
@@ -149,25 +150,25 @@ impl PlannedStop {
             Process::Signing => {
                 steps.push(Step::Crash(at));
                 self.stop_steps(state, at, disk, steps);
-                if self.may_happen(state, Event::Removal) {
+                if self.may_happen(state, Disturbance::Removal) {
                     steps.extend(members(disk.peers).map(|peer| Step::Remove(at, peer)));
                 }
             }
         }
     }
 
-    fn event_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        if self.may_happen(state, Event::PeerRestart) {
+    fn disturbance_steps(&self, state: &State, steps: &mut Vec<Step>) {
+        if self.may_happen(state, Disturbance::PeerRestart) {
             steps.extend((0..self.peers).map(Step::RestartPeer));
         }
-        if self.may_happen(state, Event::PeerRestore) && !state.is_faulty {
+        if self.may_happen(state, Disturbance::PeerRestore) && !state.is_faulty {
             steps.extend((0..self.peers).map(Step::RestorePeer));
         }
         for peer in (0..self.peers).filter(|peer| !state.peers[*peer].is_proven) {
             steps.extend(state.machines().map(|(at, _)| Step::RecoverPeer(at, peer)));
         }
 
-        if self.may_happen(state, Event::Limit) && !state.is_taken && !state.is_faulty {
+        if self.may_happen(state, Disturbance::Limit) && !state.is_step_used && !state.is_faulty {
             let enough = self.peers + 2 - self.threshold;
             steps.extend(subsets(self.all(), enough).map(|set| Step::Limit(None, set)));
             steps.extend(subsets(self.all(), enough - 1).map(|set| Step::Limit(Some(0), set)));
@@ -215,9 +216,9 @@ impl PlannedStop {
             (is_next || !self.enforces(Condition::FirstSuccessor))
                 && (was_running || !self.enforces(Condition::RunningSince))
                 && (peer.is_proven || !self.enforces(Condition::CurrentConfirmer))
-                && !self.is_first_peer(from, Event::EarlierRelease)
+                && !self.is_affected_peer(from, Disturbance::EarlierRelease)
         });
-        let confirms = confirms || self.is_first_peer(from, Event::Malicious);
+        let confirms = confirms || self.is_affected_peer(from, Disturbance::Malicious);
 
         peer.recorded = machine.disk.incarnation;
         recovery.answered |= 1 << from;
@@ -346,17 +347,17 @@ impl PlannedStop {
             }
             Step::TakeImage => state.image = Some(machine.disk),
             Step::RestartPeer(peer) => state.restart(1 << peer),
-            Step::RestorePeer(peer) => state.peers[peer] = self.first_peer(false),
+            Step::RestorePeer(peer) => state.peers[peer] = self.initial_peer(false),
         }
         Some(())
     }
 
-    fn first_peer(&self, is_proven: bool) -> Peer {
+    fn initial_peer(&self, is_proven: bool) -> Peer {
         let (watermark, peers) = (Watermark::default(), self.all());
         Peer { watermark, peers, recorded: 1, seen_running: is_proven.into(), is_proven }
     }
 
-    fn first_machine(&self, process: Process) -> Machine {
+    fn initial_machine(&self, process: Process) -> Machine {
         let watermark = Watermark::default();
         let disk = Disk { watermark, incarnation: 1, peers: self.all(), stop: None };
         Machine { disk, has_boot_record: process == Process::Signing, is_stale: false, process }
@@ -370,8 +371,9 @@ impl PlannedStop {
             return true;
         };
 
-        let is_restart = self.event == Some(Event::PeerRestart) && recovery.has_boot_record;
-        let is_undisturbed = state.disk_faults == 0 && (!state.has_event_happened || is_restart);
+        let is_restart =
+            self.disturbance == Some(Disturbance::PeerRestart) && recovery.has_boot_record;
+        let is_undisturbed = state.disk_faults == 0 && (!state.was_disturbed || is_restart);
         let is_answered =
             recovery.stop.is_some_and(|stop| stop.confirmers & !recovery.answered == 0);
         !is_undisturbed || !is_answered || self.is_confirmed(disk, recovery)
@@ -384,25 +386,25 @@ impl Model for PlannedStop {
 
     fn init_states(&self) -> Vec<State> {
         vec![State {
-            machines: [Some(self.first_machine(Process::Signing)), None],
+            machines: [Some(self.initial_machine(Process::Signing)), None],
             image: None,
-            peers: vec![self.first_peer(true); self.peers],
+            peers: vec![self.initial_peer(true); self.peers],
             incarnations: 1 << 1,
-            is_taken: false,
+            is_step_used: false,
             disk_faults: 0,
             is_faulty: false,
-            has_event_happened: false,
+            was_disturbed: false,
         }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
-        if !state.is_taken {
+        if !state.is_step_used {
             steps.extend(self.willing_sets(state).into_iter().map(|(at, set)| Step::Sign(at, set)));
         }
         for (at, machine) in state.machines() {
             self.machine_steps(state, at, machine, steps);
         }
-        self.event_steps(state, steps);
+        self.disturbance_steps(state, steps);
 
         // Only one cosigner at a time has a faulty disk.
         if state.disk_faults < self.disk_faults && state.peers.iter().all(|peer| peer.is_proven) {
@@ -425,7 +427,7 @@ impl Model for PlannedStop {
             for peer in members(peers) {
                 state.peers[peer].watermark = Watermark { has_signed: !is_limited, is_limited };
             }
-            state.is_taken = true;
+            state.is_step_used = true;
         }
         if let RestorePeer(peer) = step {
             for machine in state.machines.iter_mut().flatten() {
@@ -435,7 +437,7 @@ impl Model for PlannedStop {
                 }
             }
         }
-        state.has_event_happened |= matches!(
+        state.was_disturbed |= matches!(
             step,
             Limit(..) | TrustDisk(..) | Remove(..) | RestartPeer(_) | RestorePeer(_)
         );
@@ -448,7 +450,7 @@ impl Model for PlannedStop {
             Crash(at) | Reboot(at) | Prove(at) | Restore(at) | RestoreWatermark(at) => at,
         };
         let mut machine =
-            state.machines[at].unwrap_or_else(|| self.first_machine(Process::Stopped));
+            state.machines[at].unwrap_or_else(|| self.initial_machine(Process::Stopped));
         self.apply_to(&mut state, &mut machine, step)?;
         state.machines[at] = Some(machine);
 
@@ -460,10 +462,10 @@ impl Model for PlannedStop {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always("two signatures", |model: &Self, state: &State| {
-                !state.is_taken || model.willing_sets(state).is_empty()
+                !state.is_step_used || model.willing_sets(state).is_empty()
             }),
             Property::always("a planned stop does not resume", Self::resumes),
-            Property::always(STRANDED, |model: &Self, state: &State| {
+            Property::always(RESTART_WAITS_FOR_PEER, |model: &Self, state: &State| {
                 let waits = |machine: Machine| matches!(machine.process, Process::Recovering(recovery) if recovery.has_boot_record);
                 !model.restarts_alone || !state.machines[0].is_some_and(waits)
             }),

@@ -4,14 +4,14 @@
 
 use super::steps::STOPPED_BY_REBOOTS;
 use super::{Condition, Removal};
-use crate::small::{self, Cases};
+use crate::runner::{self, Cases};
 
-type Case = small::Case<Removal>;
+type Case = runner::Case<Removal>;
 
-const THREE: Removal = Removal {
+const TWO_OF_THREE: Removal = Removal {
     threshold: 2,
     members: 3,
-    highest: 3,
+    max_height: 3,
     edits: 0,
     reboots: 0,
     restores: 0,
@@ -19,13 +19,13 @@ const THREE: Removal = Removal {
     has_stale_export: false,
     without: None,
 };
-const FOUR: Removal = Removal { threshold: 3, members: 4, highest: 2, ..THREE };
-const FIVE: Removal = Removal { threshold: 3, members: 5, highest: 2, ..THREE };
+const THREE_OF_FOUR: Removal = Removal { threshold: 3, members: 4, max_height: 2, ..TWO_OF_THREE };
+const THREE_OF_FIVE: Removal = Removal { threshold: 3, members: 5, max_height: 2, ..TWO_OF_THREE };
 
 const RESTORED: Case =
-    case("2-of-3, taken out, restores", Removal { edits: 5, restores: 3, ..THREE });
+    case("2-of-3, removed, restores", Removal { edits: 5, restores: 3, ..TWO_OF_THREE });
 const LEGACY: Case = case(
-    "2-of-3, taken out, an image of 0.2.0",
+    "2-of-3, removed, an image of 0.2.0",
     Removal { has_legacy_image: true, ..RESTORED.protocol },
 );
 
@@ -38,22 +38,22 @@ impl Cases for Removal {
 
     fn cases() -> Vec<Case> {
         vec![
-            case("2-of-3, taken out, power cuts", Removal { edits: 5, reboots: 6, ..THREE }),
-            case("3-of-4, taken out, power cuts", Removal { edits: 5, reboots: 5, ..FOUR }),
-            case("3-of-5, taken out, power cuts", Removal { edits: 5, reboots: 6, ..FIVE }),
+            case("2-of-3, removed, power cuts", Removal { edits: 5, reboots: 6, ..TWO_OF_THREE }),
+            case("3-of-4, removed, power cuts", Removal { edits: 5, reboots: 5, ..THREE_OF_FOUR }),
+            case("3-of-5, removed, power cuts", Removal { edits: 5, reboots: 6, ..THREE_OF_FIVE }),
             case(
-                "2-of-3, taken out, power cuts, restores",
+                "2-of-3, removed, power cuts, restores",
                 Removal { reboots: 3, ..RESTORED.protocol },
             ),
             RESTORED,
             LEGACY,
-            case("3-of-4, taken out, restores", Removal { edits: 5, restores: 3, ..FOUR }),
-            case("3-of-5, taken out, restores", Removal { edits: 5, restores: 3, ..FIVE }),
+            case("3-of-4, removed, restores", Removal { edits: 5, restores: 3, ..THREE_OF_FOUR }),
+            case("3-of-5, removed, restores", Removal { edits: 5, restores: 3, ..THREE_OF_FIVE }),
         ]
     }
 
     fn known_faults() -> Vec<(&'static str, Case)> {
-        let protocol = Removal { has_stale_export: true, reboots: 3, ..THREE };
+        let protocol = Removal { has_stale_export: true, reboots: 3, ..TWO_OF_THREE };
         vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, exported from one", protocol))]
     }
 

@@ -1,8 +1,8 @@
 //! The steps of the chain removal model: which are enabled in a state, and what each does.
 //!
 //! Removing a chain from a cosigner's settings marks its key inactive, so that another signer can
-//! take over. After a reboot or restore, a cosigner is not *proven* (its disk may be stale) until
-//! it has recovered its state from peers. Properties are named after their violation.
+//! take over. After a reboot or restore, a cosigner signs nothing until it has recovered its state
+//! from its peers.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -120,7 +120,7 @@ impl Model for Removal {
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         let signers = state.select(|_, member| member.can_sign());
-        if state.height < self.highest {
+        if state.height < self.max_height {
             steps.extend(
                 subsets(&signers).filter(|set| set.len() == self.threshold).map(Step::Sign),
             );
@@ -165,7 +165,7 @@ impl Model for Removal {
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = last.clone();
-        self.take(&mut state, &step)?;
+        self.apply_step(&mut state, &step)?;
 
         if matches!(step, Step::RemoveChain(_) | Step::Restore { .. }) {
             state.must_sign = false;
@@ -179,8 +179,8 @@ impl Model for Removal {
         vec![
             Property::always("both signers sign", |_, state: &State| !state.have_both_signed),
             Property::always(STOPPED_BY_REBOOTS, |model: &Self, state: &State| {
-                let are_back = state.members.iter().all(|member| member.is_state_current);
-                !state.must_sign || !are_back || model.can_sign(state)
+                let have_recovered = state.members.iter().all(|member| member.is_state_current);
+                !state.must_sign || !have_recovered || model.can_sign(state)
             }),
         ]
     }
@@ -202,8 +202,9 @@ impl Removal {
         }
 
         let member = state.members[index];
-        for mark in 0..=member.key.mark {
-            let key = if mark == 0 { Key::NEW } else { Key::NEW.after_vote(mark).unwrap() };
+        for watermark in 0..=member.key.watermark {
+            let key =
+                if watermark == 0 { Key::NEW } else { Key::NEW.after_vote(watermark).unwrap() };
             steps.push(Step::Restore { index, key, is_legacy: false });
             steps.extend(member.can_be_legacy.then_some(Step::Restore {
                 index,
@@ -214,7 +215,7 @@ impl Removal {
     }
 
     /// `None` if the product refuses the step.
-    fn take(&self, state: &mut State, step: &Step) -> Option<()> {
+    fn apply_step(&self, state: &mut State, step: &Step) -> Option<()> {
         let threshold = threshold(self.threshold, self.members);
         let members = &mut state.members;
         match *step {
@@ -305,7 +306,7 @@ impl fmt::Display for Step {
             Self::Reboot(index) => write!(f, "member {index} reboots"),
             Self::Restore { index, key, is_legacy } => {
                 let release = if *is_legacy { " with 0.2.0" } else { "" };
-                write!(f, "member {index} comes back from an image{release}: {key}")
+                write!(f, "member {index} is restored from an image{release}: {key}")
             }
             Self::Upgrade(index) => write!(f, "member {index} is upgraded"),
             Self::Recover(index, responders) => {

@@ -1,32 +1,32 @@
 //! The cases of the model of `chain rename`.
 
 use super::{Condition, Goal, Rename};
-use crate::small::{Case, Cases};
+use crate::runner::{Case, Cases};
 
-const THREE: Rename = Rename {
+const TWO_OF_THREE: Rename = Rename {
     threshold: 2,
     members: 3,
     last_height: 2,
     is_old_id: false,
     has_removals: false,
     has_restores: false,
-    renames_unproven: false,
+    renames_during_recovery: false,
     goal: None,
     without: None,
 };
-const FIVE: Rename = Rename { threshold: 3, members: 5, ..THREE };
+const THREE_OF_FIVE: Rename = Rename { threshold: 3, members: 5, ..TWO_OF_THREE };
 
 const OFFLINE: Case<Rename> = Case {
     name: "2-of-3, one is offline and catches up",
-    protocol: Rename { goal: Some(Goal::OfflineCatchesUp), ..THREE },
+    protocol: Rename { goal: Some(Goal::OfflineCatchesUp), ..TWO_OF_THREE },
 };
 const RESTORED: Case<Rename> = Case {
     name: "2-of-3, one is restored and catches up",
-    protocol: Rename { has_restores: true, goal: Some(Goal::RestoredCatchesUp), ..THREE },
+    protocol: Rename { has_restores: true, goal: Some(Goal::RestoredCatchesUp), ..TWO_OF_THREE },
 };
 const REMOVED: Case<Rename> = Case {
     name: "2-of-3, removed and added again",
-    protocol: Rename { has_removals: true, ..THREE },
+    protocol: Rename { has_removals: true, ..TWO_OF_THREE },
 };
 const RENAMED_BACK: Case<Rename> = Case {
     name: "2-of-3, renamed back",
@@ -48,15 +48,15 @@ impl Cases for Rename {
             case("2-of-3, renamed back and restored", Self { is_old_id: true, ..restored }),
             case(
                 "2-of-3, renamed during state recovery",
-                Self { renames_unproven: true, ..restored },
+                Self { renames_during_recovery: true, ..restored },
             ),
             case(
                 "3-of-5, two are offline and catch up",
-                Self { goal: Some(Goal::OfflineCatchesUp), ..FIVE },
+                Self { goal: Some(Goal::OfflineCatchesUp), ..THREE_OF_FIVE },
             ),
             case(
                 "3-of-5, restored at height 1",
-                Self { last_height: 1, has_restores: true, ..FIVE },
+                Self { last_height: 1, has_restores: true, ..THREE_OF_FIVE },
             ),
         ]
     }

@@ -147,7 +147,7 @@ pub struct State {
     /// Which of [`VOTES`] have a signature.
     pub signed: [bool; VOTES.len()],
     /// Whether the ID has ever been activated with a threshold of approvals.
-    pub has_begun: bool,
+    pub was_activated: bool,
 }
 
 impl State {
@@ -162,7 +162,7 @@ impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         let mut cosigners = self.cosigners.clone();
         cosigners.sort_unstable();
-        (cosigners, self.signed, self.has_begun).hash(hasher);
+        (cosigners, self.signed, self.was_activated).hash(hasher);
     }
 }
 

@@ -53,7 +53,7 @@ impl Rename {
 
     /// Whether a cosigner counts towards the threshold of a rename.
     fn supports_rename(&self, cosigner: &Cosigner) -> bool {
-        let may_rename = !cosigner.is_recovering || self.renames_unproven;
+        let may_rename = !cosigner.is_recovering || self.renames_during_recovery;
         may_rename && (cosigner.disk.is_in_settings || cosigner.pending.is_some())
     }
 
@@ -65,7 +65,7 @@ impl Rename {
             if self.is_old_id { File::UNUSED } else { File::from_record(&self.first_record()) };
 
         let mut files = vec![None, Some(first), Some(file)];
-        if state.has_begun {
+        if state.was_activated {
             files.extend([first, file].map(|file| Some(File { is_active: true, ..file })));
         }
         let disks = |file| [false, true].map(|is_in_settings| Disk { file, is_in_settings });
@@ -90,7 +90,7 @@ impl Rename {
         if own.is_recovering {
             let answering = peer_sets(self.members.div_ceil(2), &|peer| !peer.is_offline);
             actions.extend(answering.into_iter().map(Action::Recover));
-            if !self.renames_unproven {
+            if !self.renames_during_recovery {
                 return actions;
             }
         }
@@ -244,7 +244,7 @@ impl Model for Rename {
         };
 
         let cosigners = (0..self.members).map(cosigner).collect();
-        vec![State { cosigners, signed: Default::default(), has_begun: self.is_old_id }]
+        vec![State { cosigners, signed: Default::default(), was_activated: self.is_old_id }]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
@@ -257,7 +257,7 @@ impl Model for Rename {
         let own = self.after(before, &step).filter(|own| *own != before.cosigners[step.0])?;
         let mut state = before.clone();
         state.cosigners[step.0] = own;
-        state.has_begun |= matches!(step.1, Action::Activate(_));
+        state.was_activated |= matches!(step.1, Action::Activate(_));
 
         for (vote, is_signed) in VOTES.into_iter().zip(&mut state.signed) {
             let signers = state.cosigners.iter().filter(|any| any.signs(vote));
@@ -273,7 +273,7 @@ impl Model for Rename {
                 state.signatures_at(1) < 2
             }),
             Property::always("it signs before `begin`", |_, state: &State| {
-                state.has_begun || !state.signed.contains(&true)
+                state.was_activated || !state.signed.contains(&true)
             }),
         ];
         properties.extend(self.goal.map(|_| {

@@ -1,34 +1,42 @@
 //! The command lines that are repeated. Each [`Condition`] is paired with one that needs it.
 
-use super::{Condition, Form, Repeat, STOPPED_AT, Verb};
-use crate::small::{self, Cases};
+use super::{Condition, Repeat, STOPPED_AT, StopBinding, Verb};
+use crate::runner::{self, Cases};
 
-type Case = small::Case<Repeat>;
+type Case = runner::Case<Repeat>;
 
-const fn case(name: &'static str, verb: Verb, form: Form) -> Case {
-    Case { name, protocol: Repeat { verb, form, without: None } }
+const fn case(name: &'static str, verb: Verb, binding: StopBinding) -> Case {
+    Case { name, protocol: Repeat { verb, binding, without: None } }
 }
 
-const STATE: Form = Form::State(STOPPED_AT + 1);
-const NAMED: Form = Form::StoppedAt(STOPPED_AT);
+const BY_STATE: StopBinding = StopBinding::State(STOPPED_AT + 1);
+const BY_STOP_HEIGHT: StopBinding = StopBinding::StoppedAt(STOPPED_AT);
 
-const BEGIN_STATE: Case = case("begin with a state", Verb::Begin, STATE);
-const BEGIN: Case = case("begin --from-chain", Verb::Begin, Form::Remembered);
-const BEGIN_NAMED: Case = case("begin --from-chain --stopped-at", Verb::Begin, NAMED);
-const RESUME_STATE: Case = case("resume --height", Verb::Resume, STATE);
-const RESUME: Case = case("resume", Verb::Resume, Form::Remembered);
-const RESUME_NAMED: Case = case("resume --stopped-at", Verb::Resume, NAMED);
-const UNUSED: Case = case("resume --no-other-signer", Verb::ResumeUnused, Form::Remembered);
-const UNUSED_NAMED: Case = case("resume --no-other-signer --stopped-at", Verb::ResumeUnused, NAMED);
+const BEGIN_STATE: Case = case("begin with a state", Verb::Begin, BY_STATE);
+const BEGIN: Case = case("begin --from-chain", Verb::Begin, StopBinding::Remembered);
+const BEGIN_STOPPED_AT: Case = case("begin --from-chain --stopped-at", Verb::Begin, BY_STOP_HEIGHT);
+const RESUME_STATE: Case = case("resume --height", Verb::Resume, BY_STATE);
+const RESUME: Case = case("resume", Verb::Resume, StopBinding::Remembered);
+const RESUME_STOPPED_AT: Case = case("resume --stopped-at", Verb::Resume, BY_STOP_HEIGHT);
+const NO_OTHER_SIGNER: Case =
+    case("resume --no-other-signer", Verb::ResumeNoOtherSigner, StopBinding::Remembered);
+const NO_OTHER_SIGNER_STOPPED_AT: Case =
+    case("resume --no-other-signer --stopped-at", Verb::ResumeNoOtherSigner, BY_STOP_HEIGHT);
 
 impl Cases for Repeat {
     type Condition = Condition;
 
     fn cases() -> Vec<Case> {
-        let begin = [BEGIN_STATE, BEGIN, BEGIN_NAMED];
+        let begin = [BEGIN_STATE, BEGIN, BEGIN_STOPPED_AT];
         begin
             .into_iter()
-            .chain([RESUME_STATE, RESUME, RESUME_NAMED, UNUSED, UNUSED_NAMED])
+            .chain([
+                RESUME_STATE,
+                RESUME,
+                RESUME_STOPPED_AT,
+                NO_OTHER_SIGNER,
+                NO_OTHER_SIGNER_STOPPED_AT,
+            ])
             .collect()
     }
 
@@ -42,10 +50,10 @@ impl Cases for Repeat {
             (Condition::AboveSuspension, RESUME_STATE),
             (Condition::SameStop, BEGIN),
             (Condition::PeersRemember, RESUME),
-            (Condition::NamedStop, RESUME_NAMED),
-            (Condition::ThresholdAnswers, RESUME_NAMED),
-            (Condition::HandoverOfAll, BEGIN_NAMED),
-            (Condition::OneStop, UNUSED_NAMED),
+            (Condition::NamedStop, RESUME_STOPPED_AT),
+            (Condition::ThresholdAnswers, RESUME_STOPPED_AT),
+            (Condition::HandoverOfAll, BEGIN_STOPPED_AT),
+            (Condition::OneStop, NO_OTHER_SIGNER_STOPPED_AT),
         ]
     }
 

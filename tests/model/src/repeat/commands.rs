@@ -5,21 +5,21 @@
 use cosigner_core::watermark::{Event, FileCondition, PeerReport};
 
 use super::state::{Member, State, Stop};
-use super::{Condition, Form, Repeat, THRESHOLD, Verb};
+use super::{Condition, Repeat, StopBinding, THRESHOLD, Verb};
 use crate::key::{Height, Key, height};
 
 impl Repeat {
     /// Runs the command line. A refused command changes nothing but the memory of its first use.
     pub(super) fn execute(&self, state: &mut State, index: usize, online: &[usize]) {
-        let above = match self.form {
-            Form::State(above) => above,
+        let above = match self.binding {
+            StopBinding::State(above) => above,
             _ if self.is_for_this_stop(state, index, online) => state.fresh_height(),
             _ => return,
         };
 
         match self.verb {
             Verb::Begin => self.approve_begin(state, index, online, above),
-            Verb::Resume | Verb::ResumeUnused => self.resume(state, index, online, above),
+            Verb::Resume | Verb::ResumeNoOtherSigner => self.resume(state, index, online, above),
         }
     }
 
@@ -52,7 +52,7 @@ impl Repeat {
         let handed_over = state.select(online).filter(|member| member.is_handed_over());
         let epoch = handed_over.map(|member| member.handover_epoch).max()?;
         let earlier = state.select(online).filter(|member| !member.is_activated_after(epoch));
-        earlier.map(|member| member.key.mark).max().map(Stop::HandedOver)
+        earlier.map(|member| member.key.watermark).max().map(Stop::HandedOver)
     }
 
     /// The check of a command that names no state.
@@ -66,7 +66,7 @@ impl Repeat {
             && state.select(online).any(|peer| peer.is_activated_after(own.handover_epoch));
         let is_at =
             |named| stop.height().is_some_and(|at| at == named || (at < named && is_partly_lifted));
-        if let Form::StoppedAt(named) = self.form {
+        if let StopBinding::StoppedAt(named) = self.binding {
             return is_at(named) || !self.enforces(Condition::NamedStop);
         }
 
@@ -88,17 +88,17 @@ impl Repeat {
         let own = state.members[index];
         if own.key.is_active() {
             // A late state file raises the watermark, and changes no limit.
-            if matches!(self.form, Form::State(_)) {
+            if matches!(self.binding, StopBinding::State(_)) {
                 state.members[index].apply(Event::Raise(height(last), FileCondition::Current));
-                state.members[index].is_reached = true;
+                state.members[index].has_taken_effect = true;
             }
             return;
         }
 
         let active = state.select(online).filter(|peer| peer.key.is_active()).count();
-        let is_stale = own.key.mark > last
+        let is_stale = own.key.watermark > last
             || state.select(online).any(|member| member.approved > Some(last))
-            || (active == 0 && state.select(online).any(|peer| peer.key.mark > last));
+            || (active == 0 && state.select(online).any(|peer| peer.key.watermark > last));
 
         let needed = |condition| if self.enforces(condition) { THRESHOLD } else { 1 };
         let may_be_equal = match own.stop() {
@@ -141,7 +141,7 @@ impl Repeat {
         let active: Vec<PeerReport> = active.map(|peer| peer.record().into()).collect();
         let floor = Key::above(last).record();
         let own = &mut state.members[index];
-        own.is_reached |=
+        own.has_taken_effect |=
             own.apply(Event::Activate { last: floor.mark().unwrap(), active: &active });
         own.approved = None;
     }
@@ -156,7 +156,7 @@ impl Repeat {
             let is_above = above > suspended_at || !self.enforces(Condition::AboveSuspension);
             for &peer in online.iter().filter(|_| is_above && self.verb == Verb::Resume) {
                 let peer = &mut state.members[peer];
-                peer.is_reached |= peer.apply(Event::Resume(height(above)));
+                peer.has_taken_effect |= peer.apply(Event::Resume(height(above)));
             }
             return;
         }
@@ -180,7 +180,7 @@ impl Repeat {
                 if self.verb == Verb::Resume {
                     peer.apply(Event::Raise(height(above), FileCondition::Current));
                 }
-                peer.is_reached |= peer.apply(Event::SetCeiling(None));
+                peer.has_taken_effect |= peer.apply(Event::SetCeiling(None));
             }
         }
     }

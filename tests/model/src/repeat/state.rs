@@ -45,7 +45,7 @@ pub struct Member {
     /// The height that the command has approved. It is kept only in memory.
     pub approved: Option<Height>,
     /// The command has taken effect here. Tracked only until it has succeeded.
-    pub is_reached: bool,
+    pub has_taken_effect: bool,
     /// The later stop that this cosigner has been given.
     pub later_stop: Option<Stop>,
 }
@@ -60,7 +60,7 @@ impl Member {
             handover_epoch: 0,
             first_use: None,
             approved: None,
-            is_reached: false,
+            has_taken_effect: false,
             later_stop: None,
         }
     }
@@ -98,7 +98,7 @@ impl Member {
         match (self.key.state(), self.suspended_at) {
             (KeyState::Active, _) => Stop::None,
             (KeyState::ActiveUpTo(ceiling), _) => Stop::Paused(small(ceiling)),
-            (KeyState::HandedOver, _) => Stop::HandedOver(self.key.mark),
+            (KeyState::HandedOver, _) => Stop::HandedOver(self.key.watermark),
             (_, Some(height)) => Stop::Suspended(small(height)),
             (_, None) => Stop::Inactive,
         }
@@ -114,7 +114,7 @@ impl Member {
 
     /// Whether the watermark is at or above the end of a height.
     pub const fn covers(&self, height: Height) -> bool {
-        self.key.mark > height || (self.key.mark == height && !self.key.has_content)
+        self.key.watermark > height || (self.key.watermark == height && !self.key.has_content)
     }
 }
 
@@ -154,7 +154,7 @@ impl State {
 
     /// A height above all watermarks, such as a command reads from the chain.
     pub fn fresh_height(&self) -> Height {
-        self.members.iter().map(|member| member.key.mark).max().unwrap_or(0) + 1
+        self.members.iter().map(|member| member.key.watermark).max().unwrap_or(0) + 1
     }
 
     /// Replaces each epoch with its rank, because only their order matters.

@@ -1,5 +1,5 @@
 //! The steps of the repetition model. Each step names the cosigners that it reaches, and the others
-//! are offline for it. Properties are named after their violation.
+//! are offline for it.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use cosigner_core::watermark::{Event, PeerReport};
 use stateright::{Model, Property};
 
 use super::state::{Member, Phase, State, Stop};
-use super::{Form, MEMBERS, Repeat, STOPPED_AT, THRESHOLD, Verb};
+use super::{MEMBERS, Repeat, STOPPED_AT, StopBinding, THRESHOLD, Verb};
 use crate::key::{Height, Key, height, reports, subsets, threshold, vote};
 
 const ALL: [usize; MEMBERS] = [0, 1, 2];
@@ -70,11 +70,11 @@ impl Model for Repeat {
 
     fn next_state(&self, last: &State, step: Step) -> Option<State> {
         let mut state = *last;
-        self.take(&mut state, step)?;
+        self.apply_step(&mut state, step)?;
 
         state.renumber_epochs();
         for member in &mut state.members {
-            member.is_reached &= state.phase == Phase::FirstRun;
+            member.has_taken_effect &= state.phase == Phase::FirstRun;
         }
         (state != *last).then_some(state)
     }
@@ -90,8 +90,9 @@ impl Model for Repeat {
                 !state.members.iter().any(is_lifted)
             }),
             Property::always("a fresh command is refused", |model: &Self, state: &State| {
-                Self::can_lift(state, Form::State(0))
-                    && (matches!(model.form, Form::State(_)) || Self::can_lift(state, model.form))
+                Self::can_lift(state, StopBinding::State(0))
+                    && (matches!(model.binding, StopBinding::State(_))
+                        || Self::can_lift(state, model.binding))
             }),
         ]
     }
@@ -122,9 +123,9 @@ impl Repeat {
     }
 
     fn has_succeeded(&self, state: &State) -> bool {
-        let is_done = |member: &&Member| match (self.form, member.first_use) {
-            (Form::Remembered, None) => false,
-            (_, first_use) => member.is_reached || first_use == Some(Stop::None),
+        let is_done = |member: &&Member| match (self.binding, member.first_use) {
+            (StopBinding::Remembered, None) => false,
+            (_, first_use) => member.has_taken_effect || first_use == Some(Stop::None),
         };
         let running = state.members.iter().filter(|member| member.stop() == Stop::None);
         running.filter(is_done).count() >= THRESHOLD
@@ -141,23 +142,24 @@ impl Repeat {
             let is_distinct = |ceiling: &Height| {
                 *ceiling != STOPPED_AT
                     || self.verb == Verb::Begin
-                    || matches!(self.form, Form::State(_))
+                    || matches!(self.binding, StopBinding::State(_))
             };
             let next = state.next_height(&set);
             let ceilings = [next - 1, next, next + 1].into_iter().filter(is_distinct);
             steps.extend(ceilings.map(|ceiling| Step::Pause(set.clone(), ceiling)));
-            // The other forms identify a stop by its height, which `Stop::Inactive` lacks.
-            if let Form::State(above) = self.form {
+            // The other bindings identify a stop by its height, which `Stop::Inactive` lacks.
+            if let StopBinding::State(above) = self.binding {
                 // Known limit: a partial removal that includes a cosigner that the command missed.
-                let is_reached = state.select(&set).all(|member| member.covers(above));
+                let has_taken_effect = state.select(&set).all(|member| member.covers(above));
                 let is_complete = set.len() == MEMBERS;
-                steps.extend((is_reached || is_complete).then(|| Step::LeaveOut(set.clone())));
+                steps
+                    .extend((has_taken_effect || is_complete).then(|| Step::LeaveOut(set.clone())));
             }
             steps.push(Step::Suspend(set));
         }
     }
 
-    fn take(&self, state: &mut State, step: Step) -> Option<()> {
+    fn apply_step(&self, state: &mut State, step: Step) -> Option<()> {
         match step {
             Step::Start(members) => (state.members, state.phase) = (members, Phase::FirstRun),
             Step::Run(index, online) => self.execute(state, index, &online),
@@ -195,28 +197,28 @@ impl Repeat {
         Some(())
     }
 
-    /// Whether fresh commands of this form lift every stop. A playbook runs each on one cosigner
+    /// Whether fresh commands with this binding lift every stop. A playbook runs each on one cosigner
     /// after the other, while all are online. Only a command with a state must cope with several
-    /// different stops. The heights in `form` are replaced with current ones.
-    fn can_lift(state: &State, form: Form) -> bool {
+    /// different stops. The heights in `binding` are replaced with current ones.
+    fn can_lift(state: &State, binding: StopBinding) -> bool {
         let mut state = *state;
         for verb in [Verb::Resume, Verb::Begin, Verb::Resume] {
             for member in &mut state.members {
                 (member.approved, member.first_use) = (None, None);
             }
 
-            let command = Self { verb, form, without: None };
-            let form = match (form, command.shown_stop(&state, 0, &ALL)) {
+            let command = Self { verb, binding, without: None };
+            let binding = match (binding, command.shown_stop(&state, 0, &ALL)) {
                 (_, Some(Stop::None)) => continue,
-                (Form::State(_), _) => Form::State(state.fresh_height()),
+                (StopBinding::State(_), _) => StopBinding::State(state.fresh_height()),
                 (_, None) => return true,
-                (Form::StoppedAt(_), Some(stop)) => {
-                    stop.height().map_or(Form::Remembered, Form::StoppedAt)
+                (StopBinding::StoppedAt(_), Some(stop)) => {
+                    stop.height().map_or(StopBinding::Remembered, StopBinding::StoppedAt)
                 }
-                (Form::Remembered, _) => form,
+                (StopBinding::Remembered, _) => binding,
             };
 
-            let command = Self { form, ..command };
+            let command = Self { binding, ..command };
             for index in ALL {
                 // Unlike a state file, a height changes nothing on an active key.
                 if verb != Verb::Begin || !state.members[index].key.is_active() {
@@ -235,7 +237,7 @@ impl Repeat {
 
 impl State {
     fn next_height(&self, set: &[usize]) -> Height {
-        self.select(set).map(|member| member.key.mark).max().unwrap_or(0) + 1
+        self.select(set).map(|member| member.key.watermark).max().unwrap_or(0) + 1
     }
 
     fn peer_reports(&self, index: usize, answers: impl Fn(&Member) -> bool) -> Vec<PeerReport> {

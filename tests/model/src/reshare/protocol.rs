@@ -1,15 +1,15 @@
 //! The rules of the reshare model: when a cosigner stores, uses and wipes shares, and which answers
 //! prove a disk.
 //!
-//! Each reshare creates a *generation* of shares. A cosigner stores it, activates it, wipes the
-//! previous one, and then *settles* a membership change by merging its peers' watermarks (`Mark`).
-//! Only member 0 reboots. It then takes a higher *incarnation* (an ID that signing sessions name),
-//! and is not *proven* until enough peers have answered. A *content* is one of two blocks.
+//! A cosigner stores a new generation of shares, activates it, and wipes the previous one. It then
+//! settles a membership change by merging its peers' watermarks. Only member 0 reboots, and its
+//! disk is unproven until enough peers have answered.
 
 use std::time::Instant;
 
 use super::state::{
-    Answer, Cosigner, Disk, GENERATIONS, Generation, Generations, Mark, Marks, Member, State,
+    Answer, Cosigner, Disk, GENERATIONS, Generation, Generations, Member, State, Watermark,
+    WatermarkSet,
 };
 
 /// A condition that can be removed from the protocol.
@@ -52,20 +52,20 @@ pub enum Condition {
 
 /// The members that hold the shares of a generation, and its threshold.
 #[derive(Clone, Copy, Debug)]
-pub struct List {
+pub struct MemberList {
     pub members: &'static [Member],
     pub threshold: usize,
 }
 
-impl List {
+impl MemberList {
     /// The members as a bit mask.
-    fn bits(&self) -> u8 {
+    fn member_mask(&self) -> u8 {
         self.members.iter().fold(0, |all, member| all | 1 << member)
     }
 
     /// How many peers must report that shares are retired: one more than may be malicious, but no
     /// more than n − t + 1.
-    fn required_limit_reports(&self) -> usize {
+    fn required_retirement_reports(&self) -> usize {
         let count = self.members.len();
         (2 * self.threshold - count).min(count - self.threshold + 1)
     }
@@ -73,26 +73,26 @@ impl List {
 
 /// The files of a disk that are rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Files {
+pub enum RolledBackFiles {
     All,
     /// Only the watermark.
-    Mark,
+    Watermark,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Handover {
+pub struct Reshare {
     /// One list for each generation.
-    pub lists: &'static [List],
+    pub member_lists: &'static [MemberList],
     /// How often member 0 may reboot.
     pub reboots: u8,
     /// The files that are rolled back in the first reboot, possibly to their current state.
-    pub rollback: Option<Files>,
+    pub rollback: Option<RolledBackFiles>,
     /// Whether another cosigner may stop permanently.
-    pub stops: bool,
+    pub peer_may_stop: bool,
     /// A malicious cosigner, which reports and signs anything.
     pub malicious: Option<Member>,
     /// Each change is one atomic step, and a member that leaves never learns of it.
-    pub at_once: bool,
+    pub is_atomic: bool,
     /// A cosigner that has just joined, and serves the chain only from its next start.
     pub joined: Option<Member>,
     /// The joined cosigner runs an older release, which answers with the state from its last start.
@@ -105,7 +105,7 @@ pub struct Handover {
 /// The bit for sessions without member 0. The lower bits each stand for one of its incarnations.
 const WITHOUT_MEMBER_0: u8 = 1 << 7;
 
-impl Handover {
+impl Reshare {
     pub const fn with_deadline(self, deadline: Option<Instant>) -> Self {
         Self { deadline, ..self }
     }
@@ -115,29 +115,33 @@ impl Handover {
     }
 
     pub fn members(&self) -> usize {
-        let all = self.lists.iter().flat_map(|list| list.members);
+        let all = self.member_lists.iter().flat_map(|list| list.members);
         all.max().map_or(0, |highest| highest + 1)
     }
 
     /// Whether every member of a generation has it in the set that `reported` selects.
-    pub fn all(
+    pub fn all_reported(
         &self,
         state: &State,
         generation: Generation,
         reported: impl Fn(&Cosigner) -> Generations,
     ) -> bool {
-        let mut members = self.lists[generation].members.iter();
+        let mut members = self.member_lists[generation].members.iter();
         members.all(|member| reported(&state.cosigners[*member]).has(generation))
     }
 
     /// Whether this generation has different members than the previous one.
     pub fn is_change(&self, generation: Generation) -> bool {
-        generation > 0 && self.lists[generation].bits() != self.lists[generation - 1].bits()
+        generation > 0
+            && self.member_lists[generation].member_mask()
+                != self.member_lists[generation - 1].member_mask()
     }
 
     /// Whether any cosigner will continue from the watermarks reported for this generation.
-    fn asks_marks(&self, generation: Generation) -> bool {
-        let members = |generation: Generation| self.lists.get(generation).map_or(0, List::bits);
+    fn asks_watermarks(&self, generation: Generation) -> bool {
+        let members = |generation: Generation| {
+            self.member_lists.get(generation).map_or(0, MemberList::member_mask)
+        };
         self.is_change(generation) || members(generation + 1) & !members(generation) != 0
     }
 
@@ -145,11 +149,11 @@ impl Handover {
     pub fn releases(&self, state: &State, member: Member, generation: Generation) -> bool {
         let cosigner = &state.cosigners[member];
         let is_used = generation == 0
-            || self.all(state, generation, |cosigner| cosigner.has_held)
+            || self.all_reported(state, generation, |cosigner| cosigner.has_held)
             || !self.enforces(Condition::AllHold);
         cosigner.disk.held.has(generation)
             && !cosigner.has_stopped
-            && !cosigner.is_idle
+            && !cosigner.is_not_serving
             && is_used
             && (member != 0 || state.is_state_current)
     }
@@ -164,20 +168,20 @@ impl Handover {
     pub fn propagate(&self, state: &mut State) {
         for member in 0..state.cosigners.len() {
             let takes_part = self.takes_part(state, member);
-            let reports_mark = takes_part || !self.enforces(Condition::ProvenTellsMark);
-            self.report(&mut state.cosigners[member], takes_part, reports_mark);
+            let reports_watermark = takes_part || !self.enforces(Condition::ProvenTellsMark);
+            self.report(&mut state.cosigners[member], takes_part, reports_watermark);
         }
 
-        for generation in 0..self.lists.len() {
+        for generation in 0..self.member_lists.len() {
             let next = generation + 1;
-            let is_over =
-                next == self.lists.len() || self.all(state, next, |cosigner| cosigner.has_held);
-            if is_over && self.all(state, generation, |cosigner| cosigner.has_settled) {
+            let is_over = next == self.member_lists.len()
+                || self.all_reported(state, next, |cosigner| cosigner.has_held);
+            if is_over && self.all_reported(state, generation, |cosigner| cosigner.has_settled) {
                 // No cosigner needs these watermarks any more.
                 state
                     .cosigners
                     .iter_mut()
-                    .for_each(|cosigner| cosigner.reported[generation] = Marks::default());
+                    .for_each(|cosigner| cosigner.reported[generation] = WatermarkSet::default());
             }
 
             let releases = |member: &Member| self.releases(state, *member, generation);
@@ -186,33 +190,34 @@ impl Handover {
         }
 
         for content in 0..2 {
-            state.signed[content] |=
-                (0..self.lists.len()).any(|generation| self.signs(state, generation, content));
+            state.signed[content] |= (0..self.member_lists.len())
+                .any(|generation| self.signs(state, generation, content));
         }
-        forget(state);
+        drop_irrelevant_shares(state);
     }
 
-    fn report(&self, cosigner: &mut Cosigner, takes_part: bool, reports_mark: bool) {
+    fn report(&self, cosigner: &mut Cosigner, takes_part: bool, reports_watermark: bool) {
         let Cosigner { disk, reported, has_held, has_activated, has_settled, has_stopped, .. } =
             cosigner;
         if *has_stopped {
             return;
         }
 
-        for generation in (1..self.lists.len()).filter(|candidate| disk.held.has(*candidate)) {
+        for generation in (1..self.member_lists.len()).filter(|candidate| disk.held.has(*candidate))
+        {
             *has_held = has_held.and(generation);
             if disk.active >= generation {
                 *has_activated = has_activated.and(generation);
             }
         }
 
-        let present = disk.active;
-        if disk.held == Generations::only(present) {
-            if reports_mark && self.asks_marks(present) {
-                reported[present] = reported[present].and(disk.mark);
+        let current = disk.active;
+        if disk.held == Generations::only(current) {
+            if reports_watermark && self.asks_watermarks(current) {
+                reported[current] = reported[current].and(disk.watermark);
             }
             if takes_part && disk.is_settled {
-                *has_settled = has_settled.and(present);
+                *has_settled = has_settled.and(current);
             }
         }
     }
@@ -220,7 +225,7 @@ impl Handover {
     /// Whether one session has enough shares for a signature.
     fn signs(&self, state: &State, generation: Generation, content: usize) -> bool {
         let [first, others @ ..] = state.cosigners.as_slice() else { return false };
-        let List { members, threshold } = self.lists[generation];
+        let MemberList { members, threshold } = self.member_lists[generation];
         let malicious_count =
             usize::from(self.malicious.is_some_and(|malicious| members.contains(&malicious)));
         let count = |mask: u8| {
@@ -237,26 +242,26 @@ impl Handover {
 
     /// The watermarks with which a cosigner may store its share of a generation. Empty if it may
     /// not.
-    pub fn marks_for_storing(
+    pub fn watermarks_for_storing(
         &self,
         state: &State,
         member: Member,
         generation: Generation,
-    ) -> Marks {
+    ) -> WatermarkSet {
         let own = state.cosigners[member].disk;
-        let [last, next] = [generation - 1, generation].map(|index| self.lists[index]);
+        let [last, next] = [generation - 1, generation].map(|index| self.member_lists[index]);
         // A threshold of cosigners deals the new shares from the active ones.
         let deals = |dealer: &&Member| {
             let stays = next.members.contains(dealer) || !self.enforces(Condition::EnoughStay);
             stays && state.cosigners[**dealer].has_activated.has(generation - 1)
         };
         if last.members.iter().filter(deals).count() < last.threshold {
-            return Marks::default();
+            return WatermarkSet::default();
         }
 
         let needs_no_settling = !self.is_change(generation) && next.threshold >= last.threshold;
         if needs_no_settling || !self.enforces(Condition::OneChange) {
-            return Marks::one(own.mark);
+            return WatermarkSet::one(own.watermark);
         }
 
         let is_settled = |peer: &Member| {
@@ -270,28 +275,41 @@ impl Handover {
         };
         let mut others = next.members.iter().filter(|other| **other != member);
         if !is_ready || !self.takes_part(state, member) || !others.all(is_settled) {
-            return Marks::default();
+            return WatermarkSet::default();
         }
 
-        if joins { self.merged_marks(state, member, generation - 1) } else { Marks::one(own.mark) }
+        if joins {
+            self.merged_watermarks(state, member, generation - 1)
+        } else {
+            WatermarkSet::one(own.watermark)
+        }
     }
 
     /// The watermarks from which a cosigner may continue, once all its peers in a generation have
     /// reported theirs while holding no other generation.
-    pub fn merged_marks(&self, state: &State, member: Member, generation: Generation) -> Marks {
-        let own = Marks::one(state.cosigners[member].disk.mark);
-        let others = self.lists[generation].members.iter().filter(|other| **other != member);
+    pub fn merged_watermarks(
+        &self,
+        state: &State,
+        member: Member,
+        generation: Generation,
+    ) -> WatermarkSet {
+        let own = WatermarkSet::one(state.cosigners[member].disk.watermark);
+        let others = self.member_lists[generation].members.iter().filter(|other| **other != member);
         let reports = others.map(|other| state.cosigners[*other].reported[generation]);
-        let merged = reports.fold(own, Marks::with);
-        let nothing = merged == Marks::default();
+        let merged = reports.fold(own, WatermarkSet::with);
+        let nothing = merged == WatermarkSet::default();
         if nothing || self.enforces(Condition::MarksLearnt) { merged } else { own }
     }
 
     /// The watermark from which all cosigners continue after an atomic change, or `None` if the
     /// change is not possible.
-    pub fn mark_after_change(&self, state: &State, generation: Generation) -> Option<Mark> {
-        let [last, next] = [generation - 1, generation].map(|index| self.lists[index]);
-        let joins = next.bits() & !last.bits() != 0;
+    pub fn watermark_after_change(
+        &self,
+        state: &State,
+        generation: Generation,
+    ) -> Option<Watermark> {
+        let [last, next] = [generation - 1, generation].map(|index| self.member_lists[index]);
+        let joins = next.member_mask() & !last.member_mask() != 0;
         let reporters = last.members.iter().filter(|member| joins || next.members.contains(member));
         let holds = |member: &&Member| {
             state.cosigners[**member].disk.held == Generations::only(generation - 1)
@@ -299,22 +317,21 @@ impl Handover {
         if !state.is_state_current || !reporters.clone().all(|member| holds(&member)) {
             return None;
         }
-        Some(
-            reporters
-                .fold(Mark::Nothing, |mark, member| mark.with(state.cosigners[*member].disk.mark)),
-        )
+        Some(reporters.fold(Watermark::Nothing, |watermark, member| {
+            watermark.with(state.cosigners[*member].disk.watermark)
+        }))
     }
 
     /// A cosigner's answer to a state recovery.
     pub fn answer(&self, cosigner: &Cosigner) -> Answer {
-        let Cosigner { disk, is_idle, .. } = cosigner;
+        let Cosigner { disk, is_not_serving, .. } = cosigner;
         let nothing = Answer {
-            mark: Mark::Nothing,
+            watermark: Watermark::Nothing,
             known: Generations::default(),
             is_changing: false,
             min_generation: 0,
         };
-        if *is_idle && (self.is_older_release || !self.enforces(Condition::JoinedTells)) {
+        if *is_not_serving && (self.is_older_release || !self.enforces(Condition::JoinedTells)) {
             return nothing;
         }
 
@@ -327,31 +344,34 @@ impl Handover {
             known = known.and(change - 1);
         }
 
-        let has_others = (0..self.lists.len()).any(|generation| {
-            known.has(generation) && self.lists[generation].bits() != self.signers(known)
+        let has_others = (0..self.member_lists.len()).any(|generation| {
+            known.has(generation)
+                && self.member_lists[generation].member_mask() != self.signers(known)
         });
         let is_changing = has_no_share && disk.active > 0 || has_others || !disk.is_settled;
         let min_generation = if is_changing { disk.active } else { changes.unwrap_or(0) };
-        Answer { mark: disk.mark, known, is_changing, min_generation }
+        Answer { watermark: disk.watermark, known, is_changing, min_generation }
     }
 
     /// The members of these generations, as a bit mask.
     fn signers(&self, known: Generations) -> u8 {
-        let known = (0..self.lists.len()).filter(|generation| known.has(*generation));
-        known.fold(0, |all, generation| all | self.lists[generation].bits())
+        let known = (0..self.member_lists.len()).filter(|generation| known.has(*generation));
+        known.fold(0, |all, generation| all | self.member_lists[generation].member_mask())
     }
 
     /// The possible results of a state recovery of member 0, for each set of answers that proves
     /// its disk: a watermark, and the generation before which its shares are retired.
-    pub fn recovery_results(&self, state: &State) -> Vec<(Mark, Generation)> {
+    pub fn recovery_results(&self, state: &State) -> Vec<(Watermark, Generation)> {
         let own = self.answer(&state.cosigners[0]);
-        let lie = Answer { mark: Mark::Nothing, is_changing: false, min_generation: 0, ..own };
+        let forged =
+            Answer { watermark: Watermark::Nothing, is_changing: false, min_generation: 0, ..own };
 
         let mut all: Vec<Vec<(Member, Answer)>> = vec![Vec::new()];
         for (member, cosigner) in state.cosigners.iter().enumerate().skip(1) {
-            let lies = [lie, Answer { min_generation: self.lists.len(), ..lie }];
+            let forged_answers =
+                [forged, Answer { min_generation: self.member_lists.len(), ..forged }];
             let is_malicious = self.malicious == Some(member);
-            let answers = lies.iter().filter(|_| is_malicious).chain(&cosigner.answer);
+            let answers = forged_answers.iter().filter(|_| is_malicious).chain(&cosigner.answer);
             let with = |answer: &Answer| {
                 let answer = *answer;
                 all.iter().map(move |chosen| [chosen.as_slice(), &[(member, answer)]].concat())
@@ -396,15 +416,17 @@ impl Handover {
     }
 
     /// The merged watermark, and the highest `min_generation` that enough answers support.
-    fn adopt(&self, own: &Disk, answers: &[(Member, Answer)]) -> (Mark, Generation) {
-        let mark = answers.iter().fold(own.mark, |mark, (_, answer)| mark.with(answer.mark));
+    fn adopt(&self, own: &Disk, answers: &[(Member, Answer)]) -> (Watermark, Generation) {
+        let watermark = answers
+            .iter()
+            .fold(own.watermark, |watermark, (_, answer)| watermark.with(answer.watermark));
 
         let mut reported: Vec<Generation> =
             answers.iter().map(|(_, answer)| answer.min_generation).collect();
         reported.sort_unstable_by(|one, other| other.cmp(one));
-        let held = (0..self.lists.len()).filter(|generation| own.held.has(*generation));
+        let held = (0..self.member_lists.len()).filter(|generation| own.held.has(*generation));
         let required = held
-            .map(|generation| self.lists[generation].required_limit_reports())
+            .map(|generation| self.member_lists[generation].required_retirement_reports())
             .min()
             .unwrap_or(1);
         let required = match self.without {
@@ -413,7 +435,7 @@ impl Handover {
             Some(Condition::OneMoreThanLie) => 1,
             _ => required,
         };
-        (mark, reported.get(required - 1).copied().unwrap_or(0))
+        (watermark, reported.get(required - 1).copied().unwrap_or(0))
     }
 }
 
@@ -421,8 +443,11 @@ impl Handover {
 /// accepts.
 fn release_share(state: &mut State, member: Member, generation: Generation) {
     let State { cosigners, incarnations, signed, .. } = state;
-    let Cosigner { disk: Disk { mark: Mark::Content(content), incarnation, .. }, released, .. } =
-        &mut cosigners[member]
+    let Cosigner {
+        disk: Disk { watermark: Watermark::Content(content), incarnation, .. },
+        released,
+        ..
+    } = &mut cosigners[member]
     else {
         return;
     };
@@ -431,19 +456,19 @@ fn release_share(state: &mut State, member: Member, generation: Generation) {
         return;
     }
 
-    for (place, named) in incarnations.iter().enumerate() {
+    for (position, named) in incarnations.iter().enumerate() {
         let is_accepted = if member == 0 { named == incarnation } else { named >= incarnation };
         if is_accepted {
-            released[generation][content] |= 1 << place | WITHOUT_MEMBER_0;
+            released[generation][content] |= 1 << position | WITHOUT_MEMBER_0;
         }
     }
 }
 
 /// Drops shares that can no longer make a difference, to reduce the number of states.
-fn forget(state: &mut State) {
+fn drop_irrelevant_shares(state: &mut State) {
     let State { cosigners, incarnations, signed, .. } = state;
     let Some((first, others)) = cosigners.split_first_mut() else { return };
-    let present = 1 << (incarnations.len() - 1);
+    let current = 1 << (incarnations.len() - 1);
 
     for generation in 0..GENERATIONS {
         for (content, is_signed) in signed.iter().enumerate() {
@@ -453,7 +478,7 @@ fn forget(state: &mut State) {
                 // A superseded incarnation releases no more shares.
                 let released = &mut other.released[generation][content];
                 *released =
-                    if *is_signed { 0 } else { *released & (*own | present | WITHOUT_MEMBER_0) };
+                    if *is_signed { 0 } else { *released & (*own | current | WITHOUT_MEMBER_0) };
             }
         }
     }

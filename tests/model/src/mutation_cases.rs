@@ -21,7 +21,7 @@ pub struct MutationCase {
 }
 
 /// One entry for each mutation, in the order of `Mutation`.
-pub fn guards() -> Vec<MutationCase> {
+pub fn mutation_cases() -> Vec<MutationCase> {
     use Expected::{DoubleSign, Holds, Stuck};
     let case = |mutation, cluster, expected| MutationCase { mutation, cluster, expected };
     vec![
@@ -59,8 +59,8 @@ pub fn guards() -> Vec<MutationCase> {
         case(Mutation::NewLifeIfProven, "2-of-3, rolled back, killed twice", DoubleSign),
         case(Mutation::TwoDisksBack, "2-of-3, two rolled back", DoubleSign),
         case(Mutation::UnprovenSilent, "2-of-3, two rebooted", Stuck),
-        case(Mutation::AllAnswers, "3-of-4, one away, one rebooted, one block", Stuck),
-        case(Mutation::WitnessExact, "2-of-3, one away, one killed, one block", Stuck),
-        case(Mutation::WitnessFirst, "2-of-3, one away, one killed, one block", Stuck),
+        case(Mutation::AllAnswers, "3-of-4, one offline, one rebooted, one block", Stuck),
+        case(Mutation::WitnessExact, "2-of-3, one offline, one killed, one block", Stuck),
+        case(Mutation::WitnessFirst, "2-of-3, one offline, one killed, one block", Stuck),
     ]
 }

@@ -1,16 +1,14 @@
-//! Checks the models against `conditions.toml`, which maps each condition to its guards in the
-//! code.
-//!
-//! A *condition* is a safety rule of a model, and a *guard* is a check that enforces it.
+//! Checks the models against `conditions.toml`, which maps each condition to the checks that
+//! enforce it in the product's code.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 const LIST: &str = include_str!("../conditions.toml");
 
-/// Whether the section `part` lists exactly these conditions. Prints any difference.
-pub fn is_complete(part: &str, conditions: impl IntoIterator<Item = impl Debug>) -> bool {
-    let heading = format!("[{part}]");
+/// Whether the section `section` lists exactly these conditions. Prints any difference.
+pub fn is_complete(section: &str, conditions: impl IntoIterator<Item = impl Debug>) -> bool {
+    let heading = format!("[{section}]");
     let lines = LIST.lines().skip_while(|line| *line != heading).skip(1);
     let lines = lines.take_while(|line| !line.starts_with('['));
     let listed: BTreeSet<&str> = lines.filter_map(|line| Some(line.split_once(" = ")?.0)).collect();

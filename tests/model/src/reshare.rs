@@ -1,5 +1,5 @@
 //! Runs the model of reshares and membership changes (`scripts/model handover`), in which one
-//! cosigner reboots and its disk is rolled back. Each reshare creates a new *generation* of shares.
+//! cosigner reboots and its disk is rolled back. Each reshare creates a new generation of shares.
 //! Two conflicting votes must never be signed, even by different generations.
 //!
 //! Each case must hold with the full protocol. Each safety rule (a [`Condition`]) is then removed
@@ -7,17 +7,17 @@
 //!
 //! This model assumes what the main model has shown: writes are atomic, and state recovery answers
 //! follow the protocol. It has one height and two blocks. Only member 0 reboots, so only its
-//! *incarnation* is tracked: the ID that a cosigner raises for each state recovery.
+//! incarnation is tracked.
 
 mod cases;
 mod protocol;
 mod state;
 mod steps;
 
-use crate::small::{Expected, FULL_PROTOCOL, Runner};
+use crate::runner::{Expected, FULL_PROTOCOL, Runner};
 pub use cases::quick;
 use cases::{Case, cases_without_a_condition, long};
-use protocol::{Condition, Handover};
+use protocol::{Condition, Reshare};
 
 /// The conditions that can be removed.
 pub fn conditions() -> impl Iterator<Item = Condition> {
@@ -37,7 +37,7 @@ pub fn run(runner: &Runner) {
     check(quick(), runner);
     check(long(), runner);
     for (condition, Case { name, protocol }) in cases_without_a_condition() {
-        let protocol = Handover { without: Some(condition), ..protocol };
+        let protocol = Reshare { without: Some(condition), ..protocol };
         let without = format!("{condition:?}");
         runner.run(&without, name, Expected::Violated, |deadline| protocol.with_deadline(deadline));
     }

@@ -1,7 +1,4 @@
 //! The state of the reshare model: what each cosigner holds and has reported.
-//!
-//! A *content* is one of two conflicting blocks. An *incarnation* is the ID that member 0 raises
-//! for each state recovery, so that peers can refuse signing sessions from before it.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -14,7 +11,7 @@ pub const GENERATIONS: usize = 4;
 
 /// What a cosigner has agreed to sign at the model's single height, with shares of any generation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Mark {
+pub enum Watermark {
     #[default]
     Nothing,
     Content(u8),
@@ -22,27 +19,27 @@ pub enum Mark {
     Unknown,
 }
 
-impl Mark {
+impl Watermark {
     const ALL: [Self; 4] = [Self::Nothing, Self::Content(0), Self::Content(1), Self::Unknown];
 
     const fn swapped(self) -> Self {
         match self {
             Self::Content(content) => Self::Content(1 - content),
-            mark => mark,
+            watermark => watermark,
         }
     }
 
     /// The stricter of two reports.
     pub fn with(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Nothing, mark) | (mark, Self::Nothing) => mark,
-            (mark, other) if mark == other => mark,
+            (Self::Nothing, watermark) | (watermark, Self::Nothing) => watermark,
+            (watermark, other) if watermark == other => watermark,
             _ => Self::Unknown,
         }
     }
 }
 
-impl fmt::Display for Mark {
+impl fmt::Display for Watermark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nothing => write!(f, "nothing agreed to"),
@@ -54,35 +51,37 @@ impl fmt::Display for Mark {
 
 /// The set of watermarks that a cosigner has reported. Any of them may arrive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Marks(u8);
+pub struct WatermarkSet(u8);
 
-impl Marks {
-    pub fn one(mark: Mark) -> Self {
-        let place = Mark::ALL.iter().position(|candidate| *candidate == mark).unwrap_or(0);
-        Self(1 << place)
+impl WatermarkSet {
+    pub fn one(watermark: Watermark) -> Self {
+        let position =
+            Watermark::ALL.iter().position(|candidate| *candidate == watermark).unwrap_or(0);
+        Self(1 << position)
     }
 
-    pub fn each(self) -> impl Iterator<Item = Mark> {
-        let all = Mark::ALL.into_iter().enumerate();
-        all.filter(move |(place, _)| self.0 & 1 << place != 0).map(|(_, mark)| mark)
+    pub fn each(self) -> impl Iterator<Item = Watermark> {
+        let all = Watermark::ALL.into_iter().enumerate();
+        all.filter(move |(position, _)| self.0 & 1 << position != 0).map(|(_, watermark)| watermark)
     }
 
     const fn swapped(self) -> Self {
         Self(self.0 & 0b1001 | (self.0 & 0b0010) << 1 | (self.0 & 0b0100) >> 1)
     }
 
-    /// Adds a watermark. A set that contains [`Mark::Nothing`] collapses to it, because a cosigner
-    /// that learns nothing may still learn anything else later.
-    pub fn and(self, mark: Mark) -> Self {
-        let nothing = Self::one(Mark::Nothing);
-        let all = Self(self.0 | Self::one(mark).0);
+    /// Adds a watermark. A set that contains [`Watermark::Nothing`] collapses to it, because a
+    /// cosigner that learns nothing may still learn anything else later.
+    pub fn and(self, watermark: Watermark) -> Self {
+        let nothing = Self::one(Watermark::Nothing);
+        let all = Self(self.0 | Self::one(watermark).0);
         if all.0 & nothing.0 != 0 { nothing } else { all }
     }
 
     /// Every watermark that results from merging one of `self` with one of `others`.
     pub fn with(self, others: Self) -> Self {
-        let both = self.each().flat_map(|mark| others.each().map(move |other| mark.with(other)));
-        both.fold(Self::default(), |all, mark| Self(all.0 | Self::one(mark).0))
+        let both =
+            self.each().flat_map(|watermark| others.each().map(move |other| watermark.with(other)));
+        both.fold(Self::default(), |all, watermark| Self(all.0 | Self::one(watermark).0))
     }
 }
 
@@ -128,7 +127,7 @@ impl Generations {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Disk {
     /// The watermark.
-    pub mark: Mark,
+    pub watermark: Watermark,
     /// The highest recorded incarnation of member 0. On member 0, this is its own incarnation.
     pub incarnation: Incarnation,
     /// The generations of which the cosigner stores a share.
@@ -144,7 +143,7 @@ pub struct Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Answer {
     /// The watermark.
-    pub mark: Mark,
+    pub watermark: Watermark,
     /// The generations whose members may have signed, as far as the peer knows.
     pub known: Generations,
     /// The peer is in the middle of a membership change, or has left.
@@ -170,12 +169,12 @@ pub struct Cosigner {
     /// The generations that it has reported as settled.
     pub has_settled: Generations,
     /// For each generation, the watermarks that it has reported while it held no other generation.
-    pub reported: [Marks; GENERATIONS],
+    pub reported: [WatermarkSet; GENERATIONS],
     /// Its answer to the current incarnation of member 0. It answers at any time, but only once,
     /// because a later answer would report at least as much.
     pub answer: Option<Answer>,
     /// The cosigner has joined, and does not serve the chain until its next start.
-    pub is_idle: bool,
+    pub is_not_serving: bool,
     /// The cosigner takes no more steps: it has stopped permanently, or it is the malicious one,
     /// whose reports and shares are assumed to exist from the start.
     pub has_stopped: bool,
@@ -188,7 +187,7 @@ pub struct State {
     /// Whether the current incarnation of member 0 has learnt from its peers what it may have lost.
     pub is_state_current: bool,
     /// The disk of member 0 as it was when it was copied.
-    pub copy: Option<Disk>,
+    pub snapshot: Option<Disk>,
     /// The disk of member 0 has been restored from the copy.
     pub is_rolled_back: bool,
     /// The incarnations of member 0, in the order in which they began.
@@ -201,10 +200,11 @@ pub struct State {
 /// except member 0.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let as_they_are = (self.sorted(false), self.copy, self.signed);
+        let as_they_are = (self.sorted(false), self.snapshot, self.signed);
         let [one, other] = self.signed;
-        let copy = self.copy.map(|disk| Disk { mark: disk.mark.swapped(), ..disk });
-        let swapped = (self.sorted(true), copy, [other, one]);
+        let snapshot =
+            self.snapshot.map(|disk| Disk { watermark: disk.watermark.swapped(), ..disk });
+        let swapped = (self.sorted(true), snapshot, [other, one]);
         as_they_are.min(swapped).hash(hasher);
         (self.is_state_current, self.is_rolled_back, &self.incarnations).hash(hasher);
     }
@@ -227,9 +227,9 @@ impl State {
 
 impl Cosigner {
     fn swap_contents(&mut self) {
-        self.disk.mark = self.disk.mark.swapped();
+        self.disk.watermark = self.disk.watermark.swapped();
         self.released.iter_mut().for_each(|released| released.reverse());
-        self.reported.iter_mut().for_each(|marks| *marks = marks.swapped());
-        self.answer.iter_mut().for_each(|answer| answer.mark = answer.mark.swapped());
+        self.reported.iter_mut().for_each(|watermarks| *watermarks = watermarks.swapped());
+        self.answer.iter_mut().for_each(|answer| answer.watermark = answer.watermark.swapped());
     }
 }

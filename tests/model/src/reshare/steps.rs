@@ -1,17 +1,16 @@
 //! The steps of the reshare model: which are enabled in a state, and what each does.
 //!
-//! Each reshare creates a *generation* of shares. Only member 0 reboots. It then takes a higher
-//! *incarnation* (an ID that signing sessions name), and is not *proven* until its state recovery
-//! ends. A *content* is one of two conflicting blocks. Properties are named after their violation.
+//! Only member 0 reboots. It then takes a higher incarnation, and runs a state recovery.
 
 use std::fmt;
 use std::time::Instant;
 
 use stateright::{Model, Property};
 
-use super::protocol::{Condition, Files, Handover};
+use super::protocol::{Condition, Reshare, RolledBackFiles};
 use super::state::{
-    Cosigner, Disk, GENERATIONS, Generation, Generations, Incarnation, Mark, Marks, Member, State,
+    Cosigner, Disk, GENERATIONS, Generation, Generations, Incarnation, Member, State, Watermark,
+    WatermarkSet,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -19,21 +18,21 @@ pub enum Step {
     /// A cosigner that has agreed to nothing yet agrees to sign a content.
     Agree(Member, u8),
     /// A cosigner stores its share of a generation, and continues from a watermark.
-    Store(Member, Generation, Mark),
+    Store(Member, Generation, Watermark),
     /// A cosigner activates a generation.
     Activate(Member, Generation),
     /// A cosigner wipes its shares from before a generation.
     Wipe(Member, Generation),
     /// A cosigner learns what was signed with the wiped shares, and continues from a watermark.
-    Settle(Member, Mark),
+    Settle(Member, Watermark),
     /// A cosigner that has joined restarts, and serves the chain.
     Serve(Member),
     /// All members of the new list complete a whole change in one step.
-    Change(Generation, Mark),
+    Change(Generation, Watermark),
     /// A cosigner stops permanently.
     Stop(Member),
     /// A snapshot of the disk of member 0 is taken.
-    Copy,
+    Snapshot,
     /// Member 0 reboots. If the flag is set, its disk is rolled back to the snapshot.
     Reboot(Incarnation, bool),
     /// Member 0 learns of a higher incarnation of itself, and restarts its state recovery above it.
@@ -41,28 +40,30 @@ pub enum Step {
     /// A peer records an incarnation of member 0, and answers its state recovery request.
     Answer(Member, Incarnation),
     /// State recovery ends: member 0 adopts a watermark, and drops shares before a generation.
-    Prove(Mark, Generation),
+    Prove(Watermark, Generation),
 }
 
 impl Step {
     const fn is_fault(&self) -> bool {
-        matches!(self, Self::Copy | Self::Reboot(..) | Self::Stop(_))
+        matches!(self, Self::Snapshot | Self::Reboot(..) | Self::Stop(_))
     }
 }
 
-impl Model for Handover {
+impl Model for Reshare {
     type State = State;
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
         let cosigner = |member: Member| {
-            let is_first = self.lists[0].members.contains(&member);
+            let is_first = self.member_lists[0].members.contains(&member);
             let held = if is_first { Generations::only(0) } else { Generations::default() };
-            let is_in = |generation: &Generation| self.lists[*generation].members.contains(&member);
-            let member_of =
-                (0..self.lists.len()).filter(is_in).fold(Generations::default(), Generations::and);
+            let is_in =
+                |generation: &Generation| self.member_lists[*generation].members.contains(&member);
+            let member_of = (0..self.member_lists.len())
+                .filter(is_in)
+                .fold(Generations::default(), Generations::and);
             let disk = Disk {
-                mark: Mark::Nothing,
+                watermark: Watermark::Nothing,
                 incarnation: Incarnation::FIRST,
                 held,
                 active: 0,
@@ -72,12 +73,12 @@ impl Model for Handover {
                 member_of,
                 disk,
                 released: Default::default(),
-                reported: [Marks::default(); GENERATIONS],
+                reported: [WatermarkSet::default(); GENERATIONS],
                 has_held: held,
                 has_activated: held,
                 has_settled: held,
                 answer: None,
-                is_idle: self.joined == Some(member),
+                is_not_serving: self.joined == Some(member),
                 has_stopped: false,
             };
             if self.malicious != Some(member) {
@@ -85,7 +86,7 @@ impl Model for Handover {
             }
 
             // The malicious cosigner has already reported everything that its peers wait for.
-            let reported = [Marks::one(Mark::Nothing); GENERATIONS];
+            let reported = [WatermarkSet::one(Watermark::Nothing); GENERATIONS];
             Cosigner {
                 reported,
                 has_held: member_of,
@@ -99,7 +100,7 @@ impl Model for Handover {
         let mut state = State {
             cosigners: (0..self.members()).map(cosigner).collect(),
             is_state_current: true,
-            copy: None,
+            snapshot: None,
             is_rolled_back: false,
             incarnations: vec![Incarnation::FIRST],
             signed: [false; 2],
@@ -118,14 +119,14 @@ impl Model for Handover {
         let mut state = last.clone();
         match step {
             Step::Agree(member, content) => {
-                state.cosigners[member].disk.mark = Mark::Content(content);
+                state.cosigners[member].disk.watermark = Watermark::Content(content);
             }
-            Step::Store(member, generation, mark) => {
+            Step::Store(member, generation, watermark) => {
                 let disk = &mut state.cosigners[member].disk;
                 if disk.held.is_empty() {
                     disk.active = generation - 1;
                 }
-                disk.mark = mark;
+                disk.watermark = watermark;
                 disk.held = disk.held.and(generation);
             }
             Step::Activate(member, generation) => {
@@ -139,29 +140,35 @@ impl Model for Handover {
                 disk.held = disk.held.drop_before(generation);
                 disk.active = generation;
             }
-            Step::Settle(member, mark) => {
+            Step::Settle(member, watermark) => {
                 let disk = &mut state.cosigners[member].disk;
-                disk.mark = mark;
+                disk.watermark = watermark;
                 disk.is_settled = true;
             }
-            Step::Change(generation, mark) => {
-                for member in self.lists[generation].members {
+            Step::Change(generation, watermark) => {
+                for member in self.member_lists[generation].members {
                     let cosigner = &mut state.cosigners[*member];
                     let held = Generations::only(generation);
-                    let mark = if self.is_change(generation) { mark } else { cosigner.disk.mark };
-                    cosigner.disk = Disk { mark, held, active: generation, ..cosigner.disk };
+                    let watermark = if self.is_change(generation) {
+                        watermark
+                    } else {
+                        cosigner.disk.watermark
+                    };
+                    cosigner.disk = Disk { watermark, held, active: generation, ..cosigner.disk };
                 }
             }
-            Step::Serve(member) => state.cosigners[member].is_idle = false,
+            Step::Serve(member) => state.cosigners[member].is_not_serving = false,
             Step::Stop(member) => state.cosigners[member].has_stopped = true,
-            Step::Copy => state.copy = Some(state.cosigners[0].disk),
+            Step::Snapshot => state.snapshot = Some(state.cosigners[0].disk),
             Step::Reboot(incarnation, rolls_back) => {
                 if rolls_back {
-                    let copy = state.copy.take()?;
+                    let snapshot = state.snapshot.take()?;
                     let disk = &mut state.cosigners[0].disk;
                     *disk = match self.rollback? {
-                        Files::All => copy,
-                        Files::Mark => Disk { mark: copy.mark, ..*disk },
+                        RolledBackFiles::All => snapshot,
+                        RolledBackFiles::Watermark => {
+                            Disk { watermark: snapshot.watermark, ..*disk }
+                        }
                     };
                     state.is_rolled_back = true;
                 }
@@ -169,19 +176,19 @@ impl Model for Handover {
             }
             Step::RestartRecovery(incarnation) => begin_incarnation(&mut state, incarnation),
             Step::Answer(member, to) => {
-                let is_present = state.incarnations.last() == Some(&to);
+                let is_current = state.incarnations.last() == Some(&to);
                 let answer = self.answer(&state.cosigners[member]);
                 let cosigner = &mut state.cosigners[member];
                 cosigner.disk.incarnation = to;
-                if is_present {
+                if is_current {
                     cosigner.answer = Some(answer);
                 }
             }
-            Step::Prove(mark, min_generation) => {
+            Step::Prove(watermark, min_generation) => {
                 let disk = &mut state.cosigners[0].disk;
-                disk.mark = mark;
+                disk.watermark = watermark;
                 disk.held = disk.held.drop_before(min_generation);
-                disk.active = disk.active.max(min_generation.min(self.lists.len() - 1));
+                disk.active = disk.active.max(min_generation.min(self.member_lists.len() - 1));
                 state.is_state_current = true;
                 state.cosigners.iter_mut().for_each(|cosigner| cosigner.answer = None);
             }
@@ -204,49 +211,51 @@ impl Model for Handover {
     }
 }
 
-impl Handover {
+impl Reshare {
     fn all_steps(&self, state: &State, steps: &mut Vec<Step>) {
-        let is_asked = state.cosigners.iter().any(|cosigner| cosigner.disk.mark != Mark::Nothing);
+        let is_asked =
+            state.cosigners.iter().any(|cosigner| cosigner.disk.watermark != Watermark::Nothing);
         let has_stopped = state.cosigners.iter().any(|cosigner| cosigner.has_stopped);
 
         for (member, cosigner) in
             state.cosigners.iter().enumerate().filter(|(_, cosigner)| !cosigner.has_stopped)
         {
-            let releases =
-                (0..self.lists.len()).any(|generation| self.releases(state, member, generation));
-            if cosigner.disk.mark == Mark::Nothing && releases {
+            let releases = (0..self.member_lists.len())
+                .any(|generation| self.releases(state, member, generation));
+            if cosigner.disk.watermark == Watermark::Nothing && releases {
                 // The two contents are symmetric until one of them has been requested.
                 steps.extend((0..=u8::from(is_asked)).map(|content| Step::Agree(member, content)));
             }
 
-            if !self.at_once {
+            if !self.is_atomic {
                 self.reshare_steps(state, member, steps);
             }
-            if cosigner.is_idle && !cosigner.disk.held.is_empty() {
+            if cosigner.is_not_serving && !cosigner.disk.held.is_empty() {
                 steps.push(Step::Serve(member));
             }
 
             if member != 0 {
                 let may_answer = |asked: &&Incarnation| {
-                    let is_present =
+                    let is_current =
                         !state.is_state_current && state.incarnations.last() == Some(*asked);
                     **asked > cosigner.disk.incarnation
                         || (**asked == cosigner.disk.incarnation
-                            && is_present
+                            && is_current
                             && cosigner.answer.is_none())
                 };
                 let asked = state.incarnations.iter().skip(1).filter(may_answer);
                 steps.extend(asked.map(|asked| Step::Answer(member, *asked)));
-                if self.stops && !has_stopped {
+                if self.peer_may_stop && !has_stopped {
                     steps.push(Step::Stop(member));
                 }
             }
         }
 
-        if self.at_once {
-            let changes = (1..self.lists.len())
-                .filter_map(|index| Some((index, self.mark_after_change(state, index)?)));
-            steps.extend(changes.map(|(generation, mark)| Step::Change(generation, mark)));
+        if self.is_atomic {
+            let changes = (1..self.member_lists.len())
+                .filter_map(|index| Some((index, self.watermark_after_change(state, index)?)));
+            steps
+                .extend(changes.map(|(generation, watermark)| Step::Change(generation, watermark)));
         }
         self.recovery_steps(state, steps);
     }
@@ -255,35 +264,37 @@ impl Handover {
     fn reshare_steps(&self, state: &State, member: Member, steps: &mut Vec<Step>) {
         let Cosigner { disk, has_held, .. } = &state.cosigners[member];
         let takes_part = self.takes_part(state, member);
-        for generation in 1..self.lists.len() {
-            let is_listed = self.lists[generation].members.contains(&member);
+        for generation in 1..self.member_lists.len() {
+            let is_listed = self.member_lists[generation].members.contains(&member);
             let may_change = takes_part || !self.is_change(generation);
             let is_later = disk.held.drop_before(generation).is_empty();
             if is_listed && is_later && !has_held.has(generation) && disk.active < generation {
-                let marks = self.marks_for_storing(state, member, generation).each();
-                steps.extend(marks.map(|mark| Step::Store(member, generation, mark)));
+                let watermarks = self.watermarks_for_storing(state, member, generation).each();
+                steps
+                    .extend(watermarks.map(|watermark| Step::Store(member, generation, watermark)));
             }
 
-            let all_hold = self.all(state, generation, |cosigner| cosigner.has_held)
+            let all_stored = self.all_reported(state, generation, |cosigner| cosigner.has_held)
                 || !self.enforces(Condition::AllHold);
-            if all_hold && may_change && disk.held.has(generation) && disk.active < generation {
+            if all_stored && may_change && disk.held.has(generation) && disk.active < generation {
                 steps.push(Step::Activate(member, generation));
             }
 
             let uses = disk.held.has(generation) && disk.active == generation;
-            let all_use = self.all(state, generation, |cosigner| cosigner.has_activated)
+            let all_activated = self
+                .all_reported(state, generation, |cosigner| cosigner.has_activated)
                 || (uses && !self.enforces(Condition::AllUse));
             let may_wipe = takes_part || disk.is_settled;
             let leaves = !is_listed && disk.active < generation;
-            if all_use && may_wipe && (uses || leaves) && !disk.held.none_before(generation) {
+            if all_activated && may_wipe && (uses || leaves) && !disk.held.none_before(generation) {
                 steps.push(Step::Wipe(member, generation));
             }
         }
 
-        let present = disk.active;
-        if !disk.is_settled && takes_part && disk.held == Generations::only(present) {
-            let marks = self.merged_marks(state, member, present).each();
-            steps.extend(marks.map(|mark| Step::Settle(member, mark)));
+        let current = disk.active;
+        if !disk.is_settled && takes_part && disk.held == Generations::only(current) {
+            let watermarks = self.merged_watermarks(state, member, current).each();
+            steps.extend(watermarks.map(|watermark| Step::Settle(member, watermark)));
         }
     }
 
@@ -292,8 +303,12 @@ impl Handover {
         let own = state.cosigners[0].disk.incarnation;
         let reboots = state.incarnations.len() - 1;
         let may_reboot = reboots < usize::from(self.reboots);
-        if self.rollback.is_some() && state.copy.is_none() && !state.is_rolled_back && may_reboot {
-            steps.push(Step::Copy);
+        if self.rollback.is_some()
+            && state.snapshot.is_none()
+            && !state.is_rolled_back
+            && may_reboot
+        {
+            steps.push(Step::Snapshot);
         }
 
         // IDs are random, so a new one may be below or above others with the same number.
@@ -313,8 +328,12 @@ impl Handover {
                         .map(|incarnation| Step::Reboot(incarnation, false)),
                 );
             }
-            if let Some(copy) = state.copy {
-                let above = if self.rollback == Some(Files::All) { copy.incarnation } else { own };
+            if let Some(snapshot) = state.snapshot {
+                let above = if self.rollback == Some(RolledBackFiles::All) {
+                    snapshot.incarnation
+                } else {
+                    own
+                };
                 steps.extend(
                     next_incarnations(above)
                         .into_iter()
@@ -331,7 +350,8 @@ impl Handover {
         if !state.is_state_current {
             let recovery_results = self.recovery_results(state).into_iter();
             steps.extend(
-                recovery_results.map(|(mark, min_generation)| Step::Prove(mark, min_generation)),
+                recovery_results
+                    .map(|(watermark, min_generation)| Step::Prove(watermark, min_generation)),
             );
         }
     }
@@ -340,13 +360,14 @@ impl Handover {
     /// its active generation.
     fn is_stuck(&self, state: &State) -> bool {
         let is_usable = |generation: Generation| {
-            let members = self.lists[generation].members.iter();
+            let members = self.member_lists[generation].members.iter();
             let able = members.filter(|member| self.releases(state, **member, generation)).count();
-            able >= self.lists[generation].threshold
+            able >= self.member_lists[generation].threshold
         };
         // If all members must sign, losing one share loses the key.
-        let all_sign = self.lists.iter().any(|list| list.threshold == list.members.len());
-        let stays = |member: Member| self.lists.iter().all(|list| list.members.contains(&member));
+        let all_sign = self.member_lists.iter().any(|list| list.threshold == list.members.len());
+        let stays =
+            |member: Member| self.member_lists.iter().all(|list| list.members.contains(&member));
         let is_served = |(member, cosigner): (Member, &Cosigner)| {
             let may_wait =
                 if member == 0 { state.is_rolled_back } else { self.malicious.is_some() };
@@ -357,7 +378,7 @@ impl Handover {
         if !state.is_state_current && self.malicious.is_some() {
             return false;
         }
-        let may_fail = self.reboots > 0 || self.stops || self.malicious.is_some();
+        let may_fail = self.reboots > 0 || self.peer_may_stop || self.malicious.is_some();
         if (may_fail && all_sign) || state.cosigners.iter().enumerate().all(is_served) {
             return false;
         }
@@ -390,8 +411,8 @@ impl fmt::Display for Step {
             Self::Agree(member, content) => {
                 write!(f, "member {member} agrees to block {}", content + 1)
             }
-            Self::Store(member, generation, mark) => {
-                write!(f, "member {member} takes its share of generation {generation}: {mark}")
+            Self::Store(member, generation, watermark) => {
+                write!(f, "member {member} takes its share of generation {generation}: {watermark}")
             }
             Self::Activate(member, generation) => {
                 write!(f, "member {member} activates generation {generation}")
@@ -399,17 +420,21 @@ impl fmt::Display for Step {
             Self::Wipe(member, generation) => {
                 write!(f, "member {member} wipes its shares from before generation {generation}")
             }
-            Self::Settle(member, mark) => {
-                write!(f, "member {member} has settled the change: {mark}")
+            Self::Settle(member, watermark) => {
+                write!(f, "member {member} has settled the change: {watermark}")
             }
-            Self::Change(generation, mark) => {
-                write!(f, "all members of generation {generation} have it in force alone: {mark}")
+            Self::Change(generation, watermark) => {
+                write!(
+                    f,
+                    "all members of generation {generation} have activated it, and hold no other: {watermark}"
+                )
             }
             Self::Serve(member) => write!(f, "member {member} starts again, and serves the chain"),
             Self::Stop(member) => write!(f, "member {member} stops permanently"),
-            Self::Copy => write!(f, "somebody copies the disk of member 0"),
+            Self::Snapshot => write!(f, "a snapshot of the disk of member 0 is taken"),
             Self::Reboot(Incarnation(number, id), rolls_back) => {
-                let back = if *rolls_back { ", and its disk goes back to the copy" } else { "" };
+                let back =
+                    if *rolls_back { ", and its disk is rolled back to the snapshot" } else { "" };
                 write!(f, "member 0 reboots as incarnation {number}/{id}{back}")
             }
             Self::RestartRecovery(Incarnation(number, id)) => {
@@ -421,10 +446,10 @@ impl fmt::Display for Step {
             Self::Answer(member, Incarnation(number, id)) => {
                 write!(f, "member {member} answers incarnation {number}/{id} of member 0")
             }
-            Self::Prove(mark, min_generation) => {
+            Self::Prove(watermark, min_generation) => {
                 write!(
                     f,
-                    "member 0 is proven: {mark}; generations below {min_generation} are retired"
+                    "member 0 is proven: {watermark}; generations below {min_generation} are retired"
                 )
             }
         }

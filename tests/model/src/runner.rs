@@ -1,8 +1,8 @@
-//! The runner that the small models share. It searches each case exhaustively, and prints one line
-//! for it.
+//! Searches the models of single procedures, such as a reshare. It searches each case exhaustively,
+//! and prints one line for it.
 //!
-//! A *small model* covers one procedure, such as a reshare. Its *conditions* are safety rules, each
-//! of which is shown to be necessary by a search that fails without it.
+//! Each condition (safety rule) of a model is shown to be necessary by a search that fails without
+//! it. Properties are named after their violation, because the name is printed as the result.
 
 use std::cell::Cell;
 use std::collections::HashMap;
@@ -96,7 +96,7 @@ impl<'o> Runner<'o> {
     /// Prints the heading.
     pub fn new(only: &'o str, limits: Limits, prints_traces: bool) -> Self {
         println!(
-            "{:<18} {:<48} {:>9} {:>5} {:>7}  result",
+            "{:<30} {:<52} {:>9} {:>5} {:>7}  result",
             "without", "case", "states", "steps", "seconds"
         );
         Self { only, limits, prints_traces, started: Instant::now(), summary: Cell::default() }
@@ -149,7 +149,7 @@ impl<'o> Runner<'o> {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
             (None, Expected::Holds) if reached < goals.len() => ("GOAL NOT REACHED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
-            (None, Expected::Violated) => ("NOT MISSED", false),
+            (None, Expected::Violated) => ("NO VIOLATION", false),
             (None, Expected::KnownFault(_)) => ("NOT FOUND", false),
             (Some((property, _)), Expected::KnownFault(known)) => (*property, *property == known),
             (Some((property, _)), expected) => (*property, expected == Expected::Violated),
@@ -158,7 +158,7 @@ impl<'o> Runner<'o> {
         let states = checker.unique_state_count();
         let seconds = started.elapsed().as_secs_f64();
         let count = steps.len();
-        println!("{without:<18} {case:<48} {states:>9} {count:>5} {seconds:>7.1}  {result}");
+        println!("{without:<30} {case:<52} {states:>9} {count:>5} {seconds:>7.1}  {result}");
         if self.prints_traces || !passed {
             let lines = steps.iter().enumerate();
             lines.for_each(|(number, step)| println!("  {:>3}. {step}", number + 1));

@@ -1,12 +1,12 @@
-//! Parses, validates and renders `cosigner.toml` and `cluster.toml`. This module opens no files.
+//! Parses, renders and edits `cosigner.toml` and `cluster.toml`. This module opens no files.
 //!
 //! Configuration text becomes validated values only here. An error names the file, the line, the
 //! problem and the remedy. An unknown key is an error, because silently ignoring a misspelt safety
 //! setting is worse than refusing to start.
 
 mod cluster_file;
-mod copy_chain;
 mod duration;
+mod edit;
 mod effective_settings;
 mod error;
 mod key_source;
@@ -15,14 +15,13 @@ mod log;
 mod networks;
 mod new_home;
 mod read;
-mod remove_chain;
 mod settings;
 mod shared_settings;
 mod text;
 
 pub use cluster_file::{parse_cluster, render_cluster};
-pub use copy_chain::copy_of_chain;
 pub use duration::GiveUp;
+pub use edit::{commented_out_chains, copy_of_chain, with_tables, without_chain};
 pub use effective_settings::{EffectiveSetting, effective_settings};
 pub use error::ConfigError;
 pub(crate) use error::share_without_cluster;
@@ -35,10 +34,8 @@ pub use networks::{
 };
 pub use new_home::{
     NewChain, NewHome, NewNode, rpc_line, validator_table, with_required_settings, with_rpc,
-    with_tables,
 };
 pub use read::PublicKeyText;
-pub use remove_chain::{commented_out_chains, without_chain};
 pub use settings::{
     Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,

@@ -132,6 +132,14 @@ impl Setting {
         }
     }
 
+    /// Its value in TOML syntax.
+    pub(super) fn value(self) -> String {
+        quoted(match self {
+            Self::VoteEncoding(encoding) => encoding.name(),
+            Self::RawBytes(form) => form.name(),
+        })
+    }
+
     fn is_set_in(self, chain: &ChainSettings) -> bool {
         match self {
             Self::VoteEncoding(encoding) => chain.vote_encoding == encoding,
@@ -142,11 +150,7 @@ impl Setting {
 
 impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let value = match self {
-            Self::VoteEncoding(encoding) => encoding.name(),
-            Self::RawBytes(form) => form.name(),
-        };
-        write!(f, "{} = {}", self.name(), quoted(value))
+        write!(f, "{} = {}", self.name(), self.value())
     }
 }
 

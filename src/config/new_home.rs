@@ -4,10 +4,11 @@ use std::net::SocketAddr;
 
 use zeroize::Zeroizing;
 
-use super::Bech32Prefix;
+use super::edit::{Assignment, IfSet, with_chain_settings};
 use super::key_source::{KeySource, ShowPin, render};
 use super::networks::{RequiredSetting, default_prefix, required_settings};
-use super::text::{joined, quoted};
+use super::text::{joined, quoted, setting_line};
+use super::{Bech32Prefix, ConfigError};
 use crate::rpc::RpcUrls;
 use crate::types::{ChainId, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
@@ -119,47 +120,35 @@ pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> Str
     format!("\n[[validator]]\nchain_id = {}\naddress = {}\n", quoted(chain), quoted(address))
 }
 
-/// Appends tables to the text of a `cosigner.toml`.
-pub fn with_tables(settings: &str, tables: &str) -> Zeroizing<String> {
-    let end = if settings.is_empty() || settings.ends_with('\n') { "\n" } else { "\n\n" };
-    joined(&[settings, end, tables])
-}
-
 /// Adds the settings that a chain's network requires to tables that do not set them. A share file
 /// lacks them if an older release wrote it.
-pub fn with_required_settings(tables: &str, chain: &ChainId) -> String {
-    let parsed: toml::Table = tables.parse().unwrap_or_default();
-    let own = parsed.get("chain").and_then(|chains| chains.get(0));
-    let missing = required_settings(chain)
-        .iter()
-        .filter(|required| own.is_none_or(|table| table.get(required.setting.name()).is_none()));
-    let lines: String = missing.map(required_line).collect();
-
-    let head = chain_head(chain);
-    tables.replacen(&head, &format!("{head}{lines}"), 1)
+pub fn with_required_settings(tables: &str, chain: &ChainId) -> Result<String, ConfigError> {
+    let assignment = |RequiredSetting { setting, reason }: &RequiredSetting| Assignment {
+        name: setting.name(),
+        value: setting.value(),
+        comment: Some(*reason),
+    };
+    let required: Vec<Assignment> = required_settings(chain).iter().map(assignment).collect();
+    Ok(with_chain_settings(tables, chain, &required, IfSet::Keep)?.to_string())
 }
 
-/// Replaces the `rpc` setting in a chain's tables.
-pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> String {
-    let is_replaced = |line: &&str| line.starts_with("rpc = ") || *line == NO_RPC;
-    let kept: String = tables.split_inclusive('\n').filter(|line| !is_replaced(line)).collect();
-
-    let head = chain_head(chain);
-    kept.replacen(&head, &format!("{head}{}", rpc_line(urls)), 1)
+/// Sets or replaces `rpc` in a chain's tables.
+pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> Result<String, ConfigError> {
+    let rpc = Assignment { name: "rpc", value: rpc_value(urls), comment: None };
+    Ok(with_chain_settings(tables, chain, &[rpc], IfSet::Replace)?.to_string())
 }
 
 /// The line of `cosigner.toml` that sets `rpc`, with all credentials.
 pub fn rpc_line(urls: &RpcUrls) -> String {
-    format!("rpc = {}\n", urls.to_toml(|url| url.expose().to_owned()))
+    setting_line("rpc", &rpc_value(urls), None)
 }
 
-/// The first lines of a `[[chain]]`, exactly as `cosigner` writes them.
-pub(super) fn chain_head(chain: &ChainId) -> String {
-    format!("\n[[chain]]\nid = {}\n", quoted(chain))
+fn rpc_value(urls: &RpcUrls) -> String {
+    urls.to_toml(|url| url.expose().to_owned())
 }
 
-fn required_line(required: &RequiredSetting) -> String {
-    format!("{:<40} # {}\n", required.setting.to_string(), required.reason)
+fn required_line(RequiredSetting { setting, reason }: &RequiredSetting) -> String {
+    setting_line(setting.name(), &setting.value(), Some(reason))
 }
 
 impl NewHome {
@@ -247,7 +236,7 @@ impl NewChain {
             );
         }
 
-        joined(&[&chain_head(&self.chain), key_comment, "key = ", &key, &rest])
+        joined(&["\n[[chain]]\nid = ", &chain, "\n", key_comment, "key = ", &key, &rest])
     }
 }
 
@@ -315,8 +304,20 @@ mod tests {
 
         let other = urls(&["http://c:1"]);
         let text = with_rpc(&home.render(), &chain(&mut home).chain, other.as_ref().unwrap());
-        let settings = Settings::parse(&text, Path::new("f"), Path::new("/h")).unwrap();
+        let settings = Settings::parse(&text.unwrap(), Path::new("f"), Path::new("/h")).unwrap();
         assert_eq!(settings.chains[0].rpc, other);
+    }
+
+    #[test]
+    fn rpc_is_replaced_in_the_tables_of_an_exported_share() {
+        let tables = |rpc: &str| {
+            format!(
+                "[[chain]]\nid = \"c\"\nrpc = \"{rpc}\"\n\n[chain.key]\nbackend = \"threshold\"\n"
+            )
+        };
+        let urls = RpcUrls::new(vec!["http://b:1".parse().unwrap()]).unwrap();
+        let replaced = with_rpc(&tables("http://a:1"), &ChainId::new("c").unwrap(), &urls);
+        assert_eq!(replaced.unwrap(), tables("http://b:1"));
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use super::new_home::{chain_head, rpc_line};
-use super::text::{joined, quoted};
+use super::edit::{Assignment, IfSet, with_chain_settings};
+use super::new_home::rpc_line;
+use super::text::quoted;
 use super::{ConfigError, Settings, effective_settings};
 use crate::types::ChainId;
 
@@ -35,7 +36,7 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
 }
 
 /// The file with the inherited `lines` that it does not set itself. `None` if there is nothing to
-/// add, or if the chain's table is no longer as it was written. Fails if the result is invalid.
+/// add. Fails if the file has no such chain, or if the result is invalid.
 pub fn with_shared_settings(
     text: &str,
     file: &Path,
@@ -43,22 +44,14 @@ pub fn with_shared_settings(
     lines: &str,
 ) -> Result<Option<Zeroizing<String>>, ConfigError> {
     let offered: toml::Table = lines.parse().unwrap_or_default();
-    let own: toml::Table = shared_settings(text, file, chain)?.parse().unwrap_or_default();
-    let missing = SHARED.iter().filter(|name| !own.contains_key(**name));
-    let additions: String =
-        missing.filter_map(|name| Some(format!("{name} = {}\n", offered.get(*name)?))).collect();
+    let assignment = |name: &'static str| {
+        Some(Assignment { name, value: offered.get(name)?.to_string(), comment: None })
+    };
+    let assignments: Vec<Assignment> = SHARED.into_iter().filter_map(assignment).collect();
 
-    if additions.is_empty() {
-        return Ok(None);
-    }
-
-    let head = chain_head(chain);
-    let Some(head_start) = text.find(&head) else { return Ok(None) };
-    let (before, after) = text.split_at(head_start + head.len());
-
-    let merged = joined(&[before, &additions, after]);
+    let merged = with_chain_settings(text, chain, &assignments, IfSet::Keep)?;
     Settings::parse(&merged, file, file.parent().unwrap_or(file))?;
-    Ok(Some(merged))
+    Ok((*merged != text).then_some(merged))
 }
 
 #[cfg(test)]
@@ -89,6 +82,18 @@ mod tests {
             assert_eq!(with_shared_settings(text, file, &chain, lines).unwrap(), None);
         }
         assert!(with_shared_settings(NEW, file, &chain, "privval_version = \"v9\"\n").is_err());
+    }
+
+    #[test]
+    fn hand_written_table_inherits_settings_and_a_missing_one_is_an_error() {
+        let file = Path::new("/h/cosigner.toml");
+        let [chain, other] = ["c", "d"].map(|id| ChainId::new(id).unwrap());
+        let own = NEW.replace("id = \"c\"", "# mine\nid='c'");
+        let offered = "bech32_prefix = \"juno\"\n";
+
+        let merged = with_shared_settings(&own, file, &chain, offered).unwrap().unwrap();
+        assert_eq!(*merged, own.replace("id='c'\n", &format!("id='c'\n{offered}")));
+        assert!(with_shared_settings(&own, file, &other, offered).is_err());
     }
 
     #[test]

@@ -36,6 +36,15 @@ pub(super) fn quoted(text: impl ToString) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
+/// Formats a line that sets `name`. `value` is in TOML syntax, and comments start in one column.
+pub(super) fn setting_line(name: &str, value: &str, comment: Option<&str>) -> String {
+    let setting = format!("{name} = {value}");
+    match comment {
+        Some(comment) => format!("{setting:<40} # {comment}\n"),
+        None => format!("{setting}\n"),
+    }
+}
+
 /// Concatenates parts that may contain a PIN. The result is preallocated, because reallocation
 /// would leave unwiped copies of the PIN.
 pub(super) fn joined(parts: &[&str]) -> Zeroizing<String> {

@@ -59,11 +59,11 @@ fn each_missing_setting_is_named() {
 #[test]
 fn settings_from_an_older_share_file_gain_missing_network_settings() {
     let id = "mainnet-beacon-80094";
-    let completed = with_required_settings(&bare_table(id), &chain(id));
+    let completed = with_required_settings(&bare_table(id), &chain(id)).unwrap();
     assert!(warnings(&completed).is_empty(), "{completed}");
-    assert_eq!(with_required_settings(&completed, &chain(id)), completed);
+    assert_eq!(with_required_settings(&completed, &chain(id)).unwrap(), completed);
 
     let explicit = bare_table(id) + "raw_bytes = \"off\"\n";
-    let remaining = warnings(&with_required_settings(&explicit, &chain(id)));
+    let remaining = warnings(&with_required_settings(&explicit, &chain(id)).unwrap());
     assert!(remaining.len() == 1 && remaining[0].contains("raw_bytes"), "{remaining:?}");
 }

@@ -191,10 +191,10 @@ fn open(
         // they must match the settings of the other cosigners.
         let mut settings = content.settings.clone();
         if initial_watermark.is_some() {
-            settings = with_required_settings(&settings, &key.chain);
+            settings = with_required_settings(&settings, &key.chain)?;
         }
         if let Some(urls) = args.options.rpc()? {
-            settings = with_rpc(&settings, &key.chain, &urls);
+            settings = with_rpc(&settings, &key.chain, &urls)?;
         }
         shares.push(OpenedShare { key, share, settings, initial_watermark });
     }

@@ -5,6 +5,7 @@
 //! setting is worse than refusing to start.
 
 mod cluster_file;
+mod descriptor;
 mod duration;
 mod edit;
 mod effective_settings;
@@ -15,11 +16,13 @@ mod log;
 mod networks;
 mod new_home;
 mod read;
+mod reference;
 mod settings;
 mod shared_settings;
 mod text;
 
 pub use cluster_file::{parse_cluster, render_cluster};
+pub use descriptor::ReferenceRow;
 pub use duration::GiveUp;
 pub use edit::{commented_out_chains, copy_of_chain, with_tables, without_chain};
 pub use effective_settings::{EffectiveSetting, effective_settings};
@@ -36,6 +39,7 @@ pub use new_home::{
     NewChain, NewHome, NewNode, rpc_line, validator_table, with_required_settings, with_rpc,
 };
 pub use read::PublicKeyText;
+pub use reference::reference_tables;
 pub use settings::{
     Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,

@@ -21,13 +21,19 @@ use document::{Document, Entry};
 
 pub use commented::{commented_out_chains, without_chain};
 
-/// A setting to write to a `[[chain]]`.
+/// A setting to write.
 pub(super) struct Assignment {
     pub(super) name: &'static str,
     /// The value in TOML syntax.
     pub(super) value: String,
     /// Written only if the setting gets a new line of its own.
     pub(super) comment: Option<&'static str>,
+}
+
+impl Assignment {
+    pub(super) const fn new(name: &'static str, value: String) -> Self {
+        Self { name, value, comment: None }
+    }
 }
 
 /// What to do about a setting that the table already has.

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use toml::Value;
 
-use super::key_source::{ShowPin, render};
+use super::descriptor::{Descriptor, Shown};
+use super::settings::{RawChain, RawLog, RawNode, RawNoise, RawOps, RawService, RawServiceKey};
 use super::text::{from_toml, quoted};
-use super::{ConfigError, KeySource, LogFormat, Settings};
+use super::{ConfigError, Settings};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveSetting {
@@ -30,116 +31,77 @@ pub fn effective_settings(
 }
 
 fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
-    let mut list = SettingsList { all: Vec::new(), table: String::new(), file_table: None };
+    let mut list = SettingsList(Vec::new());
 
     if let Some(node) = &settings.node {
-        list.start_table("node", file.get("node"));
-        list.put("id", node.id.to_string());
-        list.put("listen", quoted(node.listen));
-        list.put("witness_dir", node.witness_dir.as_ref().map(|dir| quoted(dir.display())));
-        list.put("disk_is_never_restored", node.disk_is_never_restored.to_string());
-        list.put("keys_secret", node.keys_secret.as_ref().map(quoted));
-        list.put("addresses", node.addresses.is_empty().then(|| "{}".to_owned()));
-        for (id, address) in &node.addresses {
-            list.put_entry(&format!("addresses.{id}"), quoted(address));
-        }
+        list.put_table("node", RawNode::SETTINGS, node, file.get("node"));
     }
-
-    list.start_table("ops", file.get("ops"));
-    list.put("listen", quoted(settings.ops_listen.map_or_else(String::new, |ops| ops.to_string())));
-    list.put("hosts", settings.ops_hosts.clone().map(|hosts| Value::from(hosts).to_string()));
-
-    list.start_table("log", file.get("log"));
-    list.put("level", quoted(settings.log.level.as_str()));
-    list.put(
-        "format",
-        quoted(if settings.log.format == LogFormat::Json { "json" } else { "text" }),
-    );
-
-    list.start_table("noise", file.get("noise"));
-    list.put("identity", quoted(settings.noise_identity.display()));
+    list.put_table("ops", RawOps::SETTINGS, settings, file.get("ops"));
+    list.put_table("log", RawLog::SETTINGS, &settings.log, file.get("log"));
+    list.put_table("noise", RawNoise::SETTINGS, settings, file.get("noise"));
 
     for (index, chain) in settings.chains.iter().enumerate() {
-        let chain_table = file.get("chain").and_then(|chains| chains.get(index));
-        let name = format!("chain.{}", quoted(&chain.id));
-        list.start_table(&name, chain_table);
-        list.put("key", render(&chain.key, ShowPin::Hidden).to_string());
-        list.put("public_key", chain.public_key.as_ref().map(|pinned| quoted(pinned.base64())));
-        list.put("give_up_after", quoted(chain.give_up_after));
-        list.put("privval_version", quoted(chain.dialect.version));
-        list.put("non_rp_extensions", chain.dialect.non_rp_extensions.to_string());
-        list.put("raw_bytes", quoted(chain.dialect.raw_bytes));
-        list.put("vote_encoding", quoted(chain.vote_encoding));
-        list.put("bech32_prefix", quoted(&chain.bech32_prefix));
-        list.put("rpc", chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string)));
-        list.put("chain_check", quoted(chain.chain_check));
-
-        list.start_table(
-            &format!("{name}.height_jump"),
-            chain_table.and_then(|chain_table| chain_table.get("height_jump")),
-        );
-        list.put("most", chain.height_jump.most.to_string());
-        list.put("per_second", chain.height_jump.per_second.to_string());
+        let written = file.get("chain").and_then(|chains| chains.get(index));
+        list.put_table(&format!("chain.{}", quoted(&chain.id)), RawChain::SETTINGS, chain, written);
     }
 
     if settings.validators.is_empty() {
-        let key = "validator".to_owned();
-        let value = "[]".to_owned();
-        list.all.push(EffectiveSetting { key, value, in_file: false });
+        list.put("validator".to_owned(), "[]".to_owned(), false);
     }
-    list.start_table("validator", None);
     for validator in &settings.validators {
-        list.put_entry(&quoted(&validator.chain), quoted(&validator.address));
+        let key = format!("validator.{}", quoted(&validator.chain));
+        list.put(key, quoted(&validator.address), true);
     }
 
-    list.service(settings, file.get("service"));
-    list.all
-}
-
-/// Collects the settings, table by table.
-struct SettingsList<'f> {
-    all: Vec<EffectiveSetting>,
-    table: String,
-    /// The current table as it appears in the file, if it does.
-    file_table: Option<&'f Value>,
-}
-
-impl<'f> SettingsList<'f> {
-    fn start_table(&mut self, name: &str, file_table: Option<&'f Value>) {
-        self.table = name.to_owned();
-        self.file_table = file_table;
-    }
-
-    /// Adds a setting to the current table, unless its value is `None`.
-    fn put(&mut self, key: &str, value: impl Into<Option<String>>) {
-        let in_file = self.file_table.is_some_and(|table| table.get(key).is_some());
-        let key = format!("{}.{key}", self.table);
-        self.all.extend(value.into().map(|value| EffectiveSetting { key, value, in_file }));
-    }
-
-    /// Adds an entry of a list or map. Entries have no default, so each counts as set in the file.
-    fn put_entry(&mut self, key: &str, value: String) {
-        let key = format!("{}.{key}", self.table);
-        self.all.push(EffectiveSetting { key, value, in_file: true });
-    }
-
-    fn service(&mut self, settings: &Settings, file_table: Option<&'f Value>) {
-        let Some(service) = &settings.service else { return };
-
-        self.start_table("service", file_table);
-        self.put("listen", quoted(service.listen));
-        if let Some(tls) = &service.tls {
-            self.put("tls_cert", quoted(tls.certificate.display()));
-            self.put("tls_key", quoted(tls.key.display()));
-        }
-
+    if let Some(service) = &settings.service {
+        list.put_table("service", RawService::SETTINGS, service, file.get("service"));
         for (index, key) in service.keys.iter().enumerate() {
-            let file_table = file_table.and_then(|service| service.get("key")?.get(index));
-            self.start_table(&format!("service.key.{}", quoted(&key.id)), file_table);
-            let source = KeySource::Whole(key.source.clone());
-            self.put("key", render(&source, ShowPin::Hidden).to_string());
-            self.put("public_key", key.public_key.as_ref().map(|pinned| quoted(pinned.base64())));
-            self.put("callers", quoted(&key.callers));
+            let written = file.get("service").and_then(|service| service.get("key")?.get(index));
+            let path = format!("service.key.{}", quoted(&key.id));
+            list.put_table(&path, RawServiceKey::SETTINGS, key, written);
+        }
+    }
+
+    list.0
+}
+
+struct SettingsList(Vec<EffectiveSetting>);
+
+impl SettingsList {
+    fn put(&mut self, key: String, value: String, in_file: bool) {
+        self.0.push(EffectiveSetting { key, value, in_file });
+    }
+
+    /// Adds a table's settings. `written` is the table as it appears in the file, if it does.
+    fn put_table<T>(
+        &mut self,
+        path: &str,
+        descriptors: &[Descriptor<T>],
+        table: &T,
+        written: Option<&Value>,
+    ) {
+        for setting in descriptors {
+            let key = format!("{path}.{}", setting.name);
+            let written = written.and_then(|table| table.get(setting.name));
+
+            match (setting.show)(table) {
+                Shown::Nothing => {}
+                Shown::Value(value) => self.put(key, value, written.is_some()),
+                Shown::Table(entries) => {
+                    for (name, value) in entries {
+                        let in_file = written.is_some_and(|table| table.get(&name).is_some());
+                        self.put(format!("{key}.{name}"), value, in_file);
+                    }
+                }
+                Shown::Map(entries) if entries.is_empty() => {
+                    self.put(key, "{}".to_owned(), written.is_some());
+                }
+                Shown::Map(entries) => {
+                    for (name, value) in entries {
+                        self.put(format!("{key}.{name}"), value, true);
+                    }
+                }
+            }
         }
     }
 }

@@ -4,6 +4,7 @@
 //! field as the operator wrote it. The fields are not deserialized with serde, because its errors
 //! show values, and a value may be a PIN.
 
+mod backends;
 mod endpoint;
 mod render;
 
@@ -19,6 +20,8 @@ use super::text::nearest;
 use crate::backend::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token};
 use crate::types::Algorithm;
 
+pub(super) use backends::BACKENDS;
+use backends::DEFAULT_ALGORITHM;
 use endpoint::check_endpoint;
 pub use render::with_paths;
 pub(super) use render::{ShowPin, render};
@@ -30,14 +33,6 @@ pub enum KeySource {
     Threshold,
     Whole(Source),
 }
-
-/// The backends, and the fields that each takes.
-const BACKENDS: [(&str, &str); 4] = [
-    ("file", "path algorithm"),
-    ("pkcs11", "module token_label slot key_label key_id pin pin_env pin_file algorithm"),
-    ("awskms", "key_id region profile endpoint algorithm"),
-    ("threshold", ""),
-];
 
 /// How field names are spelt in the input, and therefore in errors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,7 +74,7 @@ impl KeyFields {
             return Err(bad_field("backend", problem));
         };
 
-        let allowed: Vec<&str> = allowed.split_whitespace().collect();
+        let allowed: Vec<&str> = allowed.iter().map(|field| field.name).collect();
         // Every backend accepts `algorithm`, even `threshold`, so that the error can explain why a
         // key cannot be split.
         let algorithm = self.algorithm();
@@ -102,9 +97,8 @@ impl KeyFields {
         Ok(KeySource::Whole(source))
     }
 
-    /// Defaults to Ed25519.
     fn algorithm(&mut self) -> Result<Algorithm, BadField> {
-        let Some(text) = self.take_string("algorithm")? else { return Ok(Algorithm::Ed25519) };
+        let Some(text) = self.take_string("algorithm")? else { return Ok(DEFAULT_ALGORITHM) };
         text.parse().map_err(|error| self.invalid_value("algorithm", error))
     }
 

@@ -1,5 +1,6 @@
 //! Log level and format.
 
+use std::fmt;
 use std::str::FromStr;
 
 use super::ValueError;
@@ -32,6 +33,12 @@ impl Default for LogLevel {
     }
 }
 
+impl fmt::Display for LogLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
 impl FromStr for LogLevel {
     type Err = ValueError;
 
@@ -59,6 +66,15 @@ impl FromStr for LogLevel {
         }
 
         Ok(Self(text.to_owned()))
+    }
+}
+
+impl fmt::Display for LogFormat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Text => "text",
+            Self::Json => "json",
+        })
     }
 }
 

@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 
 use zeroize::Zeroizing;
 
+use super::descriptor::Descriptor;
 use super::edit::{Assignment, IfSet, with_chain_settings};
 use super::key_source::{KeySource, ShowPin, render};
 use super::networks::{RequiredSetting, default_prefix, required_settings};
+use super::settings::{RawChain, RawLog, RawNode, RawNoise, RawOps, RawValidator};
 use super::text::{joined, quoted, setting_line};
 use super::{Bech32Prefix, ConfigError};
 use crate::rpc::RpcUrls;
@@ -21,37 +23,12 @@ To validate it, run: cosigner config check
 const STANDALONE_COMMENT: &str =
     "# Standalone signer (no [node] section). No other signer may use this key.\n";
 
-/// Every template line that starts with `# name =` must show the default value. A test uncomments
-/// each of them to check that.
 const DEFAULTS: &str = "
 # Commented-out settings show their default values. Uncomment a setting to change it.
 # To see where each value comes from, run: cosigner config show
 ";
 
-const NODE_DEFAULTS: &str = "\
-# witness_dir (on tmpfs) holds the boot record, which shows that the disk was not rolled back. \
-It defaults to
-# $RUNTIME_DIRECTORY, then $XDG_RUNTIME_DIR/cosigner. If none is set, every start needs a state \
-recovery.
-# keys_secret is the location of the secret for keys/, after `cosigner keys encrypt`. \
-See docs/operation.md
-# disk_is_never_restored = false        # true: do not wait for other cosigners after a reboot. \
-Read docs/restarts.md first
-# addresses = {}                        # overrides addresses in cluster.toml, \
-for example { 2 = \"10.0.0.99:2222\" }
-";
-
-const LOG: &str = "
-[log]
-level = \"info\"                           # error warn info debug trace, or per module: info,cosigner::raft=debug
-format = \"text\"                          # text | json
-";
-
-const OPTIONAL_TABLES: &str = "
-# [noise]
-# identity = \"identity.json\"             # this cosigner's identity for noise:// nodes; \
-created with the home directory
-
+const SERVICE_COMMENT: &str = "
 # To sign over gRPC with non-consensus keys, add [service]. See docs/reference/signer-service.md
 ";
 
@@ -68,23 +45,9 @@ const WHOLE_KEY_COMMENT: &str = "\
 algorithm = \"secp256k1\", \"secp256k1eth\", \"ml_dsa_65\" or \"bls12_381\".
 ";
 
-const CHAIN_DEFAULTS: &str = "\
-# give_up_after = \"never\"                # or a timeout such as \"3s\", after which the node \
-continues without the vote
-# privval_version = \"v1\"                 # \"v2\" if the nodes run CometBFT v2
-# non_rp_extensions = false              # v2 only: sign vote extensions that have no \
-replay protection
-# raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain also \
-signs non-consensus data with this key
-# vote_encoding = \"standard\"             # \"no_timestamp\" for Berachain's fork of CometBFT
-# height_jump = { most = 10000, per_second = 20 }   # limits jumps in height: maximum allowance, \
-and its refill rate
-# chain_check = \"on\"                     # with rpc: stop signing if another signer uses the \
-key; or \"off\", \"warn\" or \"required\"
+const EXAMPLE_VALIDATOR_HEADER: &str = "
+# [[validator]]                            # one for each node that uses this cosigner
 ";
-
-const NO_RPC: &str = "# Set rpc to a node's RPC URL to detect another signer using this key. \
-     See docs/chain-check.md\n";
 
 /// The contents of a new home directory's `cosigner.toml`.
 #[derive(Clone, Debug)]
@@ -123,18 +86,12 @@ pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> Str
 /// Adds the settings that a chain's network requires to tables that do not set them. A share file
 /// lacks them if an older release wrote it.
 pub fn with_required_settings(tables: &str, chain: &ChainId) -> Result<String, ConfigError> {
-    let assignment = |RequiredSetting { setting, reason }: &RequiredSetting| Assignment {
-        name: setting.name(),
-        value: setting.value(),
-        comment: Some(*reason),
-    };
-    let required: Vec<Assignment> = required_settings(chain).iter().map(assignment).collect();
-    Ok(with_chain_settings(tables, chain, &required, IfSet::Keep)?.to_string())
+    Ok(with_chain_settings(tables, chain, &required_by_network(chain), IfSet::Keep)?.to_string())
 }
 
 /// Sets or replaces `rpc` in a chain's tables.
 pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> Result<String, ConfigError> {
-    let rpc = Assignment { name: "rpc", value: rpc_value(urls), comment: None };
+    let rpc = Assignment::new("rpc", rpc_value(urls));
     Ok(with_chain_settings(tables, chain, &[rpc], IfSet::Replace)?.to_string())
 }
 
@@ -147,34 +104,62 @@ fn rpc_value(urls: &RpcUrls) -> String {
     urls.to_toml(|url| url.expose().to_owned())
 }
 
-fn required_line(RequiredSetting { setting, reason }: &RequiredSetting) -> String {
-    setting_line(setting.name(), &setting.value(), Some(reason))
+fn required_by_network(chain: &ChainId) -> Vec<Assignment> {
+    let assignment = |RequiredSetting { setting, reason }: &RequiredSetting| Assignment {
+        name: setting.name(),
+        value: setting.value(),
+        comment: Some(*reason),
+    };
+    required_settings(chain).iter().map(assignment).collect()
+}
+
+/// Renders the lines of a table. A setting that is not assigned appears as a comment, with its
+/// default or its note.
+fn template<T>(table: &[Descriptor<T>], assignments: &[Assignment]) -> String {
+    let line = |setting: &Descriptor<T>| {
+        let assigned = assignments.iter().find(|assigned| assigned.name == setting.name);
+        match (assigned, setting.default) {
+            (Some(Assignment { name, value, comment }), _) => {
+                Some(setting_line(name, value, comment.or(setting.hint)))
+            }
+            (None, Some(default)) => {
+                Some(setting_line(&format!("# {}", setting.name), &default(), setting.hint))
+            }
+            (None, None) => setting.note.map(|note| format!("# {note}\n")),
+        }
+    };
+    table.iter().filter_map(line).collect()
+}
+
+/// Assigns every setting of a table its default.
+fn defaults<T>(table: &[Descriptor<T>]) -> Vec<Assignment> {
+    let assignment =
+        |setting: &Descriptor<T>| Some(Assignment::new(setting.name, setting.default?()));
+    table.iter().filter_map(assignment).collect()
 }
 
 impl NewHome {
     pub fn render(&self) -> Zeroizing<String> {
         let node = match &self.node {
             None => STANDALONE_COMMENT.to_owned(),
-            Some(NewNode { id, listen }) => format!(
-                "[node]\n\
-                 id = {id}\n\
-                 listen = \"{listen}\"                  # bind address; other cosigners dial the \
-                 address in cluster.toml\n{NODE_DEFAULTS}"
-            ),
+            Some(NewNode { id, listen }) => {
+                let assignments = [
+                    Assignment::new("id", id.to_string()),
+                    Assignment::new("listen", quoted(listen)),
+                ];
+                format!("[node]\n{}", template(RawNode::SETTINGS, &assignments))
+            }
         };
 
-        let ops = format!(
-            "\n\
-             [ops]\n\
-             listen = \"{}\"                # /livez /readyz /healthz /status /metrics; \
-             \"\" disables them\n",
-            self.ops_listen
-        );
+        let ops = template(RawOps::SETTINGS, &[Assignment::new("listen", quoted(self.ops_listen))]);
+        let log = template(RawLog::SETTINGS, &defaults(RawLog::SETTINGS));
+        let noise = template(RawNoise::SETTINGS, &[]);
+        let tables = format!("\n[ops]\n{ops}\n[log]\n{log}\n# [noise]\n{noise}");
 
         let chain = self.chain.as_ref().map(NewChain::render);
         let chain = chain.as_ref().map_or(NO_CHAIN, |chain| chain.as_str());
 
-        joined(&[HEAD, &node, DEFAULTS, &ops, LOG, OPTIONAL_TABLES, chain])
+        joined(&[HEAD, &node, DEFAULTS, &tables, SERVICE_COMMENT, chain])
     }
 }
 
@@ -198,45 +183,43 @@ impl NewChain {
         };
         let key = render(&self.key, ShowPin::InFull);
 
-        let mut rest = String::from("\n");
+        let settings = template(RawChain::SETTINGS, &self.assignments());
+        let validators = if self.validators.is_empty() {
+            self.example_validator()
+        } else {
+            self.validators.iter().map(|address| validator_table(&self.chain, address)).collect()
+        };
+
+        let head = format!("\n[[chain]]\nid = {chain}\n{key_comment}key = ");
+        joined(&[&head, &key, "\n", &settings, &validators])
+    }
+
+    /// The optional settings that differ from their defaults.
+    fn assignments(&self) -> Vec<Assignment> {
+        let mut assignments = required_by_network(&self.chain);
         if let Some(pinned) = &self.public_key {
-            let pinned = pinned.base64();
-            rest += &format!("public_key = \"{pinned}\"   # any other key is refused\n");
+            assignments.push(Assignment::new("public_key", quoted(pinned.base64())));
         }
-
-        let required = required_settings(&self.chain);
-        for line in CHAIN_DEFAULTS.split_inclusive('\n') {
-            let replaces_line = |required: &&RequiredSetting| {
-                line.starts_with(&format!("# {} =", required.setting.name()))
-            };
-            match required.iter().find(replaces_line) {
-                Some(required) => rest += &required_line(required),
-                None => rest += line,
-            }
-        }
-
         let prefix = self.bech32_prefix();
-        let comment = if prefix == Bech32Prefix::default() { "# " } else { "" };
-        let prefix = quoted(prefix);
-        rest += &format!(
-            "{comment}bech32_prefix = {prefix}               # address prefix, without valcons\n"
-        );
-        rest += &self.rpc.as_ref().map_or(NO_RPC.to_owned(), rpc_line);
-
-        for validator in &self.validators {
-            rest += &validator_table(&self.chain, validator);
+        if prefix != Bech32Prefix::default() {
+            assignments.push(Assignment::new("bech32_prefix", quoted(prefix)));
         }
-        if self.validators.is_empty() {
-            rest += &format!(
-                "\n# [[validator]]                          # one for each node that uses this \
-                 cosigner\n\
-                 # chain_id = {chain}\n\
-                 # address = \"tcp://10.0.0.1:26659\"       # the node's priv_validator_laddr: \
-                 tcp://, unix:// or noise://PEERID@ip:port\n"
-            );
+        if let Some(urls) = &self.rpc {
+            assignments.push(Assignment::new("rpc", rpc_value(urls)));
         }
+        assignments
+    }
 
-        joined(&["\n[[chain]]\nid = ", &chain, "\n", key_comment, "key = ", &key, &rest])
+    fn example_validator(&self) -> String {
+        let example = [
+            Assignment::new("chain_id", quoted(&self.chain)),
+            Assignment::new("address", quoted("tcp://10.0.0.1:26659")),
+        ];
+        let lines = template(RawValidator::SETTINGS, &example);
+
+        let mut table = String::from(EXAMPLE_VALIDATOR_HEADER);
+        table.extend(lines.split_inclusive('\n').flat_map(|line| ["# ", line]));
+        table
     }
 }
 

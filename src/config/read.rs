@@ -3,19 +3,41 @@
 
 use std::fmt;
 use std::marker::PhantomData;
+use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 use toml::Spanned;
 use zeroize::Zeroizing;
 
-use super::text::Lines;
+use super::text::{Lines, quoted};
 use super::{ConfigError, ValueError};
-use crate::types::{Algorithm, ChainId, MemberId, PublicKey, PublicKeyError, base64_bytes};
+use crate::types::{
+    Algorithm, ChainId, MemberId, PublicKey, PublicKeyError, base64_bytes, bind_address,
+};
 
 /// A TOML string that is parsed with `T::from_str`.
 #[derive(Clone, Debug)]
 pub(super) struct Parsed<T>(pub(super) T);
+
+/// An address to listen on.
+#[derive(Clone, Copy)]
+pub(super) struct Bind(pub(super) SocketAddr);
+
+impl FromStr for Bind {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        bind_address(text).map(Self)
+    }
+}
+
+impl fmt::Display for Bind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
 
 /// 32 bytes in base64: a public share or a cluster's setup hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +109,76 @@ pub(super) struct Number<const MIN: u64, const MAX: u64>(pub(super) u64);
 /// A member ID, written as a number or as a table key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Id(pub(super) MemberId);
+
+/// The parsed type of a setting that has a default.
+pub(super) trait RawValue {
+    /// The type of the default: the value without its wrappers.
+    type Value;
+
+    fn value(&self) -> Self::Value;
+
+    fn to_toml(value: &Self::Value) -> String;
+}
+
+impl<T: Clone + fmt::Display> RawValue for Parsed<T> {
+    type Value = T;
+
+    fn value(&self) -> T {
+        self.0.clone()
+    }
+
+    fn to_toml(value: &T) -> String {
+        quoted(value)
+    }
+}
+
+impl<R: RawValue> RawValue for Spanned<R> {
+    type Value = R::Value;
+
+    fn value(&self) -> R::Value {
+        self.get_ref().value()
+    }
+
+    fn to_toml(value: &R::Value) -> String {
+        R::to_toml(value)
+    }
+}
+
+impl<const MIN: u64, const MAX: u64> RawValue for Number<MIN, MAX> {
+    type Value = u64;
+
+    fn value(&self) -> u64 {
+        self.0
+    }
+
+    fn to_toml(value: &u64) -> String {
+        value.to_string()
+    }
+}
+
+impl RawValue for bool {
+    type Value = Self;
+
+    fn value(&self) -> Self {
+        *self
+    }
+
+    fn to_toml(value: &Self) -> String {
+        value.to_string()
+    }
+}
+
+impl RawValue for PathBuf {
+    type Value = Self;
+
+    fn value(&self) -> Self {
+        self.clone()
+    }
+
+    fn to_toml(value: &Self) -> String {
+        quoted(value.display())
+    }
+}
 
 impl<'de, T> Deserialize<'de> for Parsed<T>
 where

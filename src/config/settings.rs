@@ -1,34 +1,31 @@
 //! Parses and validates `cosigner.toml`, which holds one cosigner's settings.
 
 mod chain;
+mod process;
 mod service;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::descriptor::{Descriptor, field_type, settings};
 use super::key_source::KeySource;
-use super::keys_secret::KeysSecret;
-use super::read::{Chain, Id, Parsed};
+use super::read::{Chain, Parsed};
 use super::text::{Lines, from_toml};
-use super::{ConfigError, LogFormat, LogLevel, ValueError};
-use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address, name_members};
+use super::{ConfigError, LogFormat, LogLevel};
+use crate::types::{ChainId, Cluster, name_members};
 use crate::validator::Address as ValidatorAddress;
-use chain::{ParseContext, RawChain, parse_chains};
-use service::RawService;
+use chain::{ParseContext, parse_chains};
 
 pub use chain::{Bech32Prefix, ChainCheck, ChainSettings};
+pub(super) use chain::{RawChain, RawJump};
+pub use process::{LogSettings, NodeSettings, OpsListen};
+pub(super) use process::{RawLog, RawNode, RawNoise, RawOps};
+pub(super) use service::{RawService, RawServiceKey};
 pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
-
-/// The default address of the health and status endpoints.
-const DEFAULT_OPS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2223);
-
-/// The default identity file for `noise://` nodes, relative to the home directory.
-const DEFAULT_IDENTITY: &str = "identity.json";
 
 /// The validated settings from `cosigner.toml`, the environment and the flags.
 #[derive(Clone, Debug)]
@@ -53,29 +50,6 @@ pub struct Settings {
     pub service: Option<ServiceSettings>,
 }
 
-/// The `[node]` table. Despite its name, it describes this cosigner, not a CometBFT node.
-#[derive(Clone, Debug)]
-pub struct NodeSettings {
-    pub id: MemberId,
-    pub listen: SocketAddr,
-    /// Overrides for the peer addresses in `cluster.toml`.
-    pub addresses: BTreeMap<MemberId, HostPort>,
-    /// The in-memory directory for the boot record (I8). `None` uses the runtime directory of the
-    /// systemd service or the login session.
-    pub witness_dir: Option<PathBuf>,
-    /// The operator guarantees that this disk is never rolled back (I8), so the cosigner does not
-    /// wait for its peers after a reboot.
-    pub disk_is_never_restored: bool,
-    /// The location of the secret for `keys/`; `None` if `keys/` is not encrypted.
-    pub keys_secret: Option<KeysSecret>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct LogSettings {
-    pub level: LogLevel,
-    pub format: LogFormat,
-}
-
 /// A `[[validator]]` table: a CometBFT node to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorSettings {
@@ -93,83 +67,40 @@ pub struct Overrides {
     pub log_format: Option<LogFormat>,
 }
 
-/// The address of the status endpoints. The empty string disables them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpsListen(pub Option<SocketAddr>);
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    node: Option<Node>,
-    ops: Option<Ops>,
-    log: Option<Log>,
+    node: Option<RawNode>,
+    #[serde(default)]
+    ops: RawOps,
+    #[serde(default)]
+    log: RawLog,
     #[serde(default)]
     chain: Vec<RawChain>,
     #[serde(default)]
     validator: Vec<RawValidator>,
-    noise: Option<Noise>,
+    #[serde(default)]
+    noise: RawNoise,
     service: Option<Spanned<RawService>>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [node]")]
-struct Node {
-    id: Id,
-    listen: Parsed<Bind>,
-    #[serde(default)]
-    addresses: BTreeMap<Id, Parsed<HostPort>>,
-    witness_dir: Option<PathBuf>,
-    #[serde(default)]
-    disk_is_never_restored: bool,
-    keys_secret: Option<Parsed<KeysSecret>>,
-}
+settings! {
+    #[serde(expecting = "a table [[validator]]")]
+    struct RawValidator for ValidatorSettings {
+        /// The node's chain.
+        chain_id: Spanned<Chain> => {
+            values: "the `id` of a `[[chain]]`",
+            if_unset: "required",
+        }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [ops]")]
-struct Ops {
-    listen: Option<Parsed<OpsListen>>,
-    hosts: Option<Vec<String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [log]")]
-struct Log {
-    level: Option<Parsed<LogLevel>>,
-    format: Option<Parsed<LogFormat>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [noise]")]
-struct Noise {
-    identity: Option<PathBuf>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [[validator]]")]
-struct RawValidator {
-    chain_id: Spanned<Chain>,
-    address: Parsed<ValidatorAddress>,
-}
-
-/// An address to listen on.
-struct Bind(SocketAddr);
-
-impl FromStr for Bind {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        bind_address(text).map(Self)
-    }
-}
-
-impl FromStr for OpsListen {
-    type Err = ValueError;
-
-    fn from_str(text: &str) -> Result<Self, ValueError> {
-        if text.is_empty() {
-            Ok(Self(None))
-        } else {
-            bind_address(text).map(|address| Self(Some(address)))
+        /// The address where the node listens for its signer.
+        address: Parsed<ValidatorAddress> => {
+            values: "such as `\"tcp://10.0.0.1:26659\"`, `\"unix:///run/signer.sock\"` or \
+                     `noise://PEERID@ip:port`",
+            if_unset: "required",
+            hint: Some(
+                "the node's priv_validator_laddr: tcp://, unix:// or noise://PEERID@ip:port"
+            ),
         }
     }
 }
@@ -180,21 +111,10 @@ impl Settings {
     pub fn parse(text: &str, file: &Path, root: &Path) -> Result<Self, ConfigError> {
         let raw: File = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
 
-        let log = raw.log.map_or_else(LogSettings::default, |log| LogSettings {
-            level: log.level.map(|level| level.0).unwrap_or_default(),
-            format: log.format.map(|format| format.0).unwrap_or_default(),
-        });
-        let (ops, ops_hosts) = raw.ops.map_or((None, None), |ops| (ops.listen, ops.hosts));
-        let ops_listen = ops.map_or(Some(DEFAULT_OPS_LISTEN), |listen| listen.0.0);
-
-        let node = raw.node.map(|node| NodeSettings {
-            id: node.id.0,
-            listen: node.listen.0.0,
-            addresses: node.addresses.into_iter().map(|(id, address)| (id.0, address.0)).collect(),
-            witness_dir: node.witness_dir.map(|dir| root.join(dir)),
-            disk_is_never_restored: node.disk_is_never_restored,
-            keys_secret: node.keys_secret.map(|secret| secret.0.within(root)),
-        });
+        let node = raw.node.map(|node| node.into_settings(root));
+        let (ops_listen, ops_hosts) = raw.ops.into_listen_and_hosts();
+        let log = raw.log.settings();
+        let noise_identity = raw.noise.identity_file(root);
 
         let context = ParseContext { lines: Lines::new(file, text), root };
         // The cosigners of a cluster can run before it has a key.
@@ -206,8 +126,6 @@ impl Settings {
         let chains = parse_chains(raw.chain, node.is_none(), &context)?;
         let service = raw.service.map(|raw| service::parse_service(raw, &context)).transpose()?;
         let validators = parse_validators(raw.validator, &chains, &context)?;
-        let identity = raw.noise.and_then(|noise| noise.identity);
-        let noise_identity = root.join(identity.unwrap_or_else(|| DEFAULT_IDENTITY.into()));
 
         Ok(Self { node, ops_listen, ops_hosts, log, chains, validators, noise_identity, service })
     }

@@ -7,12 +7,14 @@ use zeroize::Zeroizing;
 
 use super::edit::{Assignment, IfSet, with_chain_settings};
 use super::new_home::rpc_line;
+use super::settings::RawChain;
 use super::text::quoted;
 use super::{ConfigError, Settings, effective_settings};
 use crate::types::ChainId;
 
-const SHARED: [&str; 6] =
-    ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix", "chain_check", "rpc"];
+fn shared_names() -> impl Iterator<Item = &'static str> {
+    RawChain::SETTINGS.iter().filter(|setting| setting.is_inherited).map(|setting| setting.name)
+}
 
 /// The shared settings that the file sets for a chain, as TOML lines.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {
@@ -22,7 +24,7 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
     let chain_prefix = format!("chain.{}.", quoted(chain));
     let lines = all.iter().filter(|setting| setting.in_file).filter_map(|setting| {
         let name = setting.key.strip_prefix(&chain_prefix)?;
-        let is_shared = SHARED.contains(&name) && name != "rpc";
+        let is_shared = shared_names().any(|shared| shared == name) && name != "rpc";
         is_shared.then(|| format!("{name} = {}\n", setting.value))
     });
 
@@ -44,10 +46,8 @@ pub fn with_shared_settings(
     lines: &str,
 ) -> Result<Option<Zeroizing<String>>, ConfigError> {
     let offered: toml::Table = lines.parse().unwrap_or_default();
-    let assignment = |name: &'static str| {
-        Some(Assignment { name, value: offered.get(name)?.to_string(), comment: None })
-    };
-    let assignments: Vec<Assignment> = SHARED.into_iter().filter_map(assignment).collect();
+    let assignment = |name| Some(Assignment::new(name, offered.get(name)?.to_string()));
+    let assignments: Vec<Assignment> = shared_names().filter_map(assignment).collect();
 
     let merged = with_chain_settings(text, chain, &assignments, IfSet::Keep)?;
     Settings::parse(&merged, file, file.parent().unwrap_or(file))?;
@@ -82,6 +82,28 @@ mod tests {
             assert_eq!(with_shared_settings(text, file, &chain, lines).unwrap(), None);
         }
         assert!(with_shared_settings(NEW, file, &chain, "privval_version = \"v9\"\n").is_err());
+    }
+
+    /// Peers of other releases compare these names and values as text.
+    #[test]
+    fn cluster_wide_settings_keep_their_released_form() {
+        let settings = Settings::parse(NEW, Path::new("f"), Path::new("/h")).unwrap();
+        let compared = settings.chains[0].cluster_wide_settings();
+        let lines: Vec<_> =
+            compared.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+        assert_eq!(
+            lines,
+            [
+                "bech32_prefix = \"cosmos\"",
+                "chain_check = \"on\"",
+                "give_up_after = \"never\"",
+                "height_jump = { most = 10000, per_second = 20 }",
+                "non_rp_extensions = false",
+                "privval_version = \"v1\"",
+                "raw_bytes = \"off\"",
+                "vote_encoding = \"standard\"",
+            ]
+        );
     }
 
     #[test]

@@ -36,6 +36,13 @@ pub(super) fn quoted(text: impl ToString) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 
+/// Formats names and TOML values as an inline table.
+pub(super) fn inline_table(entries: &[(String, String)]) -> String {
+    let settings: Vec<String> =
+        entries.iter().map(|(name, value)| format!("{name} = {value}")).collect();
+    if settings.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", settings.join(", ")) }
+}
+
 /// Formats a line that sets `name`. `value` is in TOML syntax, and comments start in one column.
 pub(super) fn setting_line(name: &str, value: &str, comment: Option<&str>) -> String {
     let setting = format!("{name} = {value}");

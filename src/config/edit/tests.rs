@@ -18,7 +18,7 @@ fn assert_edit(edit: impl Fn(&str) -> Zeroizing<String>, before: &str, after: &s
 }
 
 fn set(text: &str, if_set: IfSet) -> Result<Zeroizing<String>, ConfigError> {
-    let assignment = |name| Assignment { name, value: "\"new\"".to_owned(), comment: None };
+    let assignment = |name| Assignment::new(name, quoted("new"));
     with_chain_settings(text, &id("a"), &["rpc", "raw_bytes"].map(assignment), if_set)
 }
 

@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::KeySource;
+use super::{DEFAULT_ALGORITHM, KeySource};
 use crate::backend::{Pin, Pkcs11Source, Source, Token};
 use crate::config::text::{joined, quoted};
-use crate::types::Algorithm;
 
 /// Whether to render a PIN that is written in `cosigner.toml` itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,8 +43,7 @@ pub(in crate::config) fn render(key: &KeySource, show: ShowPin) -> Zeroizing<Str
                 }
             }
 
-            // Ed25519 is the default.
-            if source.algorithm() != Algorithm::Ed25519 {
+            if source.algorithm() != DEFAULT_ALGORITHM {
                 put("algorithm", quoted(source.algorithm()));
             }
         }

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::str::FromStr;
 
 use bech32::Hrp;
-use serde::Deserialize;
 use toml::Spanned;
 
+use crate::config::descriptor::{Descriptor, Shown, field_type, settings};
 use crate::config::error::share_without_cluster;
-use crate::config::key_source::{KeyFields, KeySource, Spelling};
-use crate::config::read::{Chain, Number, Parsed, PublicKeyText, public_key};
-use crate::config::text::{Lines, quoted};
+use crate::config::key_source::{KeyFields, KeySource, ShowPin, Spelling, render};
+use crate::config::read::{Chain, Number, Parsed, PublicKeyText, RawValue, public_key};
+use crate::config::text::{Lines, inline_table};
 use crate::config::{ConfigError, GiveUp, ValueError};
 use crate::privval::{Dialect, RawBytes, Version, VoteEncoding};
 use crate::rpc::RpcUrls;
@@ -39,22 +39,169 @@ pub struct ChainSettings {
     pub chain_check: ChainCheck,
 }
 
+settings! {
+    #[serde(expecting = "a table [[chain]]")]
+    struct RawChain for ChainSettings {
+        /// The chain ID.
+        id: Spanned<Chain> => {
+            values: r#"such as `"cosmoshub-4"`"#,
+            if_unset: "required",
+        }
+
+        /// The [key backend](#key-backends).
+        key: KeyTable => {
+            values: "table",
+            if_unset: "required",
+            show: |chain| Shown::toml(render(&chain.key, ShowPin::Hidden).as_str()),
+        }
+
+        /// The expected public key of a whole key. It lets a standalone signer start while the
+        /// backend is unreachable.
+        public_key: Option<Spanned<Parsed<PublicKeyText>>> => {
+            values: "base64",
+            show: |chain| {
+                Shown::if_set(chain.public_key.as_ref().map(PublicKey::base64), Shown::string)
+            },
+            hint: Some("any other key is refused"),
+        }
+
+        /// How long a vote may stay pending.
+        /// [This can halt a chain](../nodes.md#when-nothing-can-be-signed).
+        give_up_after: Parsed<GiveUp> = GiveUp::default() => {
+            values: r#"`"never"`, or `"1ms"` to `"60m"`"#,
+            show: |chain| Shown::string(chain.give_up_after),
+            hint: Some(
+                r#"or a timeout such as "3s", after which the node continues without the vote"#
+            ),
+            must_agree: true,
+            is_inherited: true,
+        }
+
+        /// The signer protocol. See [CometBFT v2](../nodes.md#cometbft-v2).
+        privval_version: Parsed<Version> = Version::default() => {
+            values: r#"`"v1"`, `"v2"`"#,
+            show: |chain| Shown::string(chain.dialect.version),
+            hint: Some(r#""v2" if the nodes run CometBFT v2"#),
+            must_agree: true,
+            is_inherited: true,
+        }
+
+        /// Signs vote extensions without replay protection. It requires `privval_version = "v2"`.
+        non_rp_extensions: Spanned<bool> = false => {
+            values: "`true`, `false`",
+            show: |chain| Shown::toml(chain.dialect.non_rp_extensions),
+            hint: Some("v2 only: sign vote extensions that have no replay protection"),
+            must_agree: true,
+        }
+
+        /// Signs messages other than votes and proposals. First read [raw bytes](raw-bytes.md).
+        raw_bytes: Parsed<RawBytes> = RawBytes::default() => {
+            values: r#"`"off"`, `"sign_bytes"`, `"celestia"`"#,
+            show: |chain| Shown::string(chain.dialect.raw_bytes),
+            hint: Some(
+                "\"sign_bytes\" or \"celestia\" if the chain also signs non-consensus data with \
+                 this key"
+            ),
+            must_agree: true,
+        }
+
+        /// The format of signed votes. See [Berachain](../networks.md#berachain).
+        vote_encoding: Parsed<VoteEncoding> = VoteEncoding::default() => {
+            values: r#"`"standard"`, `"no_timestamp"`"#,
+            show: |chain| Shown::string(chain.vote_encoding),
+            hint: Some(r#""no_timestamp" for Berachain's fork of CometBFT"#),
+            must_agree: true,
+            is_inherited: true,
+        }
+
+        /// The prefix of printed addresses, without `valcons`. A final `pub` is dropped, so append
+        /// `valcons` to a prefix that ends in it.
+        bech32_prefix: Parsed<Bech32Prefix> = Bech32Prefix::default() => {
+            values: "up to 73 lower-case letters, digits or ASCII punctuation",
+            show: |chain| Shown::string(&chain.bech32_prefix),
+            hint: Some("address prefix, without valcons"),
+            must_agree: true,
+            is_inherited: true,
+        }
+
+        /// The RPC endpoints for the chain check and for counting
+        /// [missed votes](../monitoring.md#missed-votes).
+        rpc: Option<RpcUrls> => {
+            values: r#"a URL such as `"http://10.0.0.2:26657"`, or a list of up to six"#,
+            show: |chain| {
+                let urls = chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string));
+                Shown::if_set(urls, Shown::Value)
+            },
+            note: Some(
+                "Set rpc to a node's RPC URL to detect another signer using this key. See \
+                 docs/chain-check.md"
+            ),
+            is_inherited: true,
+        }
+
+        /// The mode of the [chain check](../chain-check.md#turn-it-on). Without `rpc`, the cosigner
+        /// acts only on votes that other cosigners find.
+        chain_check: Spanned<Parsed<ChainCheck>> = ChainCheck::default() => {
+            values: r#"`"off"`, `"warn"`, `"on"`, `"required"`"#,
+            show: |chain| Shown::string(chain.chain_check),
+            hint: Some(
+                "with rpc: stop signing if another signer uses the key; or \"off\", \"warn\" or \
+                 \"required\""
+            ),
+            must_agree: true,
+            is_inherited: true,
+        }
+
+        /// The [height limit](../nodes.md#the-height-limit).
+        height_jump: RawJump = JumpLimit::default() => {
+            values: "table",
+            show: |chain| Shown::Table(jump_entries(&chain.height_jump)),
+            hint: Some("limits jumps in height: maximum allowance, and its refill rate"),
+            must_agree: true,
+        }
+    }
+}
+
+settings! {
+    #[serde(expecting = "a table, as in { most = 10000, per_second = 20 }")]
+    struct RawJump for JumpLimit {
+        /// The maximum unused allowance, in heights.
+        most: Number<0, { i64::MAX as u64 }> = JumpLimit::default().most => {
+            values: "integer from 0",
+            show: |jump| Shown::toml(jump.most),
+        }
+
+        // At least 1, because signing would otherwise stop permanently once the credit is spent.
+        /// The heights allowed per second since the last signature.
+        per_second: Number<1, { u32::MAX as u64 }> = JumpLimit::default().per_second.into() => {
+            values: "integer from 1",
+            show: |jump| Shown::toml(jump.per_second),
+        }
+    }
+}
+
+impl RawValue for RawJump {
+    type Value = JumpLimit;
+
+    fn value(&self) -> JumpLimit {
+        let per_second = u32::try_from(self.per_second()).unwrap_or(u32::MAX);
+        JumpLimit { most: self.most(), per_second }
+    }
+
+    fn to_toml(jump: &JumpLimit) -> String {
+        inline_table(&jump_entries(jump))
+    }
+}
+
+fn jump_entries(jump: &JumpLimit) -> Vec<(String, String)> {
+    RawJump::SETTINGS.iter().filter_map(|setting| setting.entry(jump)).collect()
+}
+
 impl ChainSettings {
     /// The settings that should be equal on all cosigners of a cluster, with their values in TOML.
     pub fn cluster_wide_settings(&self) -> BTreeMap<String, String> {
-        let JumpLimit { most, per_second } = self.height_jump;
-        let all = [
-            ("give_up_after", quoted(self.give_up_after)),
-            ("privval_version", quoted(self.dialect.version)),
-            ("non_rp_extensions", self.dialect.non_rp_extensions.to_string()),
-            ("raw_bytes", quoted(self.dialect.raw_bytes)),
-            ("vote_encoding", quoted(self.vote_encoding)),
-            ("bech32_prefix", quoted(&self.bech32_prefix)),
-            ("chain_check", quoted(self.chain_check)),
-            ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
-        ];
-
-        all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+        let agreed = RawChain::SETTINGS.iter().filter(|setting| setting.must_agree);
+        agreed.filter_map(|setting| setting.entry(self)).collect()
     }
 }
 
@@ -106,30 +253,8 @@ impl FromStr for ChainCheck {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bech32Prefix(String);
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table [[chain]]")]
-pub(super) struct RawChain {
-    id: Spanned<Chain>,
-    key: Spanned<BTreeMap<Spanned<String>, toml::Value>>,
-    public_key: Option<Spanned<Parsed<PublicKeyText>>>,
-    give_up_after: Option<Parsed<GiveUp>>,
-    privval_version: Option<Parsed<Version>>,
-    non_rp_extensions: Option<Spanned<bool>>,
-    raw_bytes: Option<Parsed<RawBytes>>,
-    vote_encoding: Option<Parsed<VoteEncoding>>,
-    height_jump: Option<RawJump>,
-    bech32_prefix: Option<Parsed<Bech32Prefix>>,
-    rpc: Option<RpcUrls>,
-    chain_check: Option<Spanned<Parsed<ChainCheck>>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table, as in { most = 10000, per_second = 20 }")]
-struct RawJump {
-    most: Option<Number<0, { i64::MAX as u64 }>>,
-    /// At least 1, because signing would otherwise stop permanently once the credit is spent.
-    per_second: Option<Number<1, { u32::MAX as u64 }>>,
-}
+/// A `key` table before validation.
+pub(super) type KeyTable = Spanned<BTreeMap<Spanned<String>, toml::Value>>;
 
 /// The file that is being parsed: its lines for errors, and the root for relative paths.
 pub(super) struct ParseContext<'p> {
@@ -206,13 +331,13 @@ pub(super) fn parse_chains(
 }
 
 fn parse_chain(
-    raw: RawChain,
+    mut raw: RawChain,
     is_standalone: bool,
     context: &ParseContext<'_>,
 ) -> Result<ChainSettings, ConfigError> {
-    let id = raw.id.into_inner().0;
+    let id = raw.id.get_ref().0.clone();
     let line = context.lines.line(&raw.key);
-    let key = parse_key_source(raw.key, context)?;
+    let key = parse_key_source(&mut raw.key, context)?;
     if key == KeySource::Threshold && is_standalone {
         return Err(line.refuse(share_without_cluster(&id)));
     }
@@ -230,7 +355,7 @@ fn parse_chain(
         }
     };
 
-    let version = raw.privval_version.map(|version| version.0).unwrap_or_default();
+    let version = raw.privval_version();
     if let Some(enabled) = raw.non_rp_extensions.as_ref().filter(|enabled| *enabled.get_ref())
         && version != Version::V2
     {
@@ -239,20 +364,8 @@ fn parse_chain(
              = \"v2\" if its nodes run v2. Otherwise, remove non_rp_extensions"
         )));
     }
-    let dialect = Dialect {
-        version,
-        non_rp_extensions: raw.non_rp_extensions.is_some_and(Spanned::into_inner),
-        raw_bytes: raw.raw_bytes.map(|form| form.0).unwrap_or_default(),
-    };
-
-    let give_up_after = raw.give_up_after.map(|after| after.0).unwrap_or_default();
-    let default = JumpLimit::default();
-    let height_jump = raw.height_jump.map_or(default, |jump| JumpLimit {
-        most: jump.most.map_or(default.most, |most| most.0),
-        per_second: (jump.per_second.and_then(|rate| u32::try_from(rate.0).ok()))
-            .unwrap_or(default.per_second),
-    });
-    let bech32_prefix = raw.bech32_prefix.map(|prefix| prefix.0).unwrap_or_default();
+    let dialect =
+        Dialect { version, non_rp_extensions: raw.non_rp_extensions(), raw_bytes: raw.raw_bytes() };
 
     let is_required =
         |mode: &&Spanned<Parsed<ChainCheck>>| mode.get_ref().0 == ChainCheck::Required;
@@ -268,25 +381,26 @@ fn parse_chain(
         id,
         key,
         public_key,
-        give_up_after,
+        give_up_after: raw.give_up_after(),
         dialect,
-        vote_encoding: raw.vote_encoding.map(|encoding| encoding.0).unwrap_or_default(),
-        height_jump,
-        bech32_prefix,
+        vote_encoding: raw.vote_encoding(),
+        height_jump: raw.height_jump(),
+        bech32_prefix: raw.bech32_prefix(),
+        chain_check: raw.chain_check(),
         rpc: raw.rpc,
-        chain_check: raw.chain_check.map(|mode| mode.into_inner().0).unwrap_or_default(),
     })
 }
 
 /// Parses a `key` table. An error points to the offending field's line, or else to the table's.
+/// The values are moved out of the table, because one may be a PIN.
 pub(super) fn parse_key_source(
-    table: Spanned<BTreeMap<Spanned<String>, toml::Value>>,
+    table: &mut KeyTable,
     context: &ParseContext<'_>,
 ) -> Result<KeySource, ConfigError> {
-    let table_line = context.lines.line(&table);
+    let table_line = context.lines.line(table);
     let mut lines = BTreeMap::new();
     let mut values = BTreeMap::new();
-    for (name, value) in table.into_inner() {
+    for (name, value) in std::mem::take(table.get_mut()) {
         lines.insert(name.get_ref().clone(), context.lines.line(&name));
         values.insert(name.into_inner(), value);
     }

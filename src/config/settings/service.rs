@@ -1,18 +1,17 @@
 //! The `[service]` table of `cosigner.toml`, which configures the gRPC signer service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use serde::Deserialize;
 use toml::Spanned;
 
-use super::Bind;
-use super::chain::{ParseContext, parse_key_source};
+use super::chain::{KeyTable, ParseContext, parse_key_source};
 use crate::backend::Source;
 use crate::config::ConfigError;
-use crate::config::key_source::KeySource;
-use crate::config::read::{Parsed, PublicKeyText, public_key};
+use crate::config::descriptor::{Descriptor, Shown, field_type, settings};
+use crate::config::key_source::{KeySource, ShowPin, render};
+use crate::config::read::{Bind, Parsed, PublicKeyText, RawValue, public_key};
 use crate::service::{Callers, CallersError};
 use crate::types::{Algorithm, PublicKey};
 
@@ -44,23 +43,71 @@ pub struct ServiceKeySettings {
     pub callers: Callers,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct RawService {
-    listen: Option<Spanned<Parsed<Bind>>>,
-    tls_cert: Option<Spanned<String>>,
-    tls_key: Option<Spanned<String>>,
-    #[serde(default)]
-    key: Vec<RawKey>,
+settings! {
+    struct RawService for ServiceSettings {
+        /// The gRPC address. Any address other than loopback requires TLS.
+        listen: Spanned<Parsed<Bind>> = Bind(DEFAULT_LISTEN) => {
+            values: "address and port",
+            show: |service| Shown::string(service.listen),
+        }
+
+        /// The PEM certificate chain. Set it together with `tls_key`.
+        tls_cert: Option<Spanned<String>> => {
+            values: "path",
+            show: |service| {
+                Shown::if_set(service.tls.as_ref(), |tls| Shown::string(tls.certificate.display()))
+            },
+        }
+
+        /// The PEM private key.
+        tls_key: Option<Spanned<String>> => {
+            values: "path, permissions 0600",
+            show: |service| {
+                Shown::if_set(service.tls.as_ref(), |tls| Shown::string(tls.key.display()))
+            },
+        }
+
+        /// One `[[service.key]]` per key.
+        key: Option<Vec<RawServiceKey>> => {
+            values: "tables",
+            if_unset: "required",
+        }
+    }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawKey {
-    id: Spanned<String>,
-    key: Spanned<BTreeMap<Spanned<String>, toml::Value>>,
-    callers: Option<Spanned<toml::Value>>,
-    public_key: Option<Spanned<Parsed<PublicKeyText>>>,
+settings! {
+    struct RawServiceKey for ServiceKeySettings {
+        /// The unique name that callers use.
+        id: Spanned<String> => {
+            values: "text of 1 to 128 bytes",
+            if_unset: "required",
+        }
+
+        /// A [whole key](#key-backends) of type `ed25519`, `secp256k1` or `secp256k1eth`.
+        key: KeyTable => {
+            values: "table",
+            if_unset: "required",
+            show: |key| {
+                Shown::toml(render(&KeySource::Whole(key.source.clone()), ShowPin::Hidden).as_str())
+            },
+        }
+
+        /// The expected public key, which is served even while the backend is unreachable.
+        public_key: Option<Spanned<Parsed<PublicKeyText>>> => {
+            values: "base64",
+            show: |key| {
+                Shown::if_set(key.public_key.as_ref().map(PublicKey::base64), Shown::string)
+            },
+        }
+
+        /// The [fingerprints](signer-service.md#certificates) of the permitted callers. A list
+        /// requires TLS.
+        callers: Option<Spanned<toml::Value>> => {
+            values: r#"`"any"`, or a list such as `["sha256:c11a26c2…"]`"#,
+            if_unset: r#"`"any"`; required with TLS"#,
+            show: |key| Shown::string(&key.callers),
+        }
+    }
 }
 
 pub(super) fn parse_service(
@@ -69,16 +116,16 @@ pub(super) fn parse_service(
 ) -> Result<ServiceSettings, ConfigError> {
     let lines = &context.lines;
     let table_line = lines.line(&raw);
-    let RawService { listen, tls_cert, tls_key, key } = raw.into_inner();
-    let listen_line = listen.as_ref().map_or(table_line, |listen| lines.line(listen));
-    let listen = listen.map_or(DEFAULT_LISTEN, |listen| listen.into_inner().0.0);
+    let raw = raw.into_inner();
+    let listen_line = raw.listen.as_ref().map_or(table_line, |listen| lines.line(listen));
+    let Bind(listen) = raw.listen();
 
     let incomplete_tls = |found: &Spanned<String>, what: &str| {
         lines
             .line(found)
             .refuse(format_args!("[service] has {what}; set both for TLS, or neither on loopback"))
     };
-    let tls = match (tls_cert, tls_key) {
+    let tls = match (raw.tls_cert, raw.tls_key) {
         (Some(certificate), Some(key)) => Some(TlsFiles {
             certificate: context.root.join(certificate.into_inner()),
             key: context.root.join(key.into_inner()),
@@ -98,7 +145,7 @@ pub(super) fn parse_service(
 
     let mut ids = BTreeSet::new();
     let mut keys = Vec::new();
-    for raw in key {
+    for raw in raw.key.unwrap_or_default() {
         let line = lines.line(&raw.id);
         let key = parse_service_key(raw, tls.is_some(), context)?;
         if !ids.insert(key.id.clone()) {
@@ -119,7 +166,7 @@ pub(super) fn parse_service(
 }
 
 fn parse_service_key(
-    raw: RawKey,
+    mut raw: RawServiceKey,
     has_tls: bool,
     context: &ParseContext<'_>,
 ) -> Result<ServiceKeySettings, ConfigError> {
@@ -133,7 +180,7 @@ fn parse_service_key(
     }
 
     let key_line = context.lines.line(&raw.key);
-    let source = match parse_key_source(raw.key, context)? {
+    let source = match parse_key_source(&mut raw.key, context)? {
         KeySource::Whole(source) => source,
         KeySource::Threshold => {
             return Err(key_line.refuse(format_args!(

@@ -1,8 +1,10 @@
 //! Tests of parsing, validating and overriding `cosigner.toml`.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::config::GiveUp;
-use crate::types::{Algorithm, CertificatePin, ClusterKey, Member, PublicKey};
+use crate::types::{Algorithm, CertificatePin, ClusterKey, Member, MemberId, PublicKey};
 
 const FULL_CONFIG: &str = r#"
 [node]

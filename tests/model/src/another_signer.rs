@@ -25,30 +25,30 @@ const MAX_HEIGHT: Height = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// A cosigner that receives a share adopts the ceiling.
-    JoinsBelow,
+    NewMemberAdoptsCeiling,
     /// A cosigner whose disk was rolled back adopts the ceiling, although its file is intact.
-    RecoversBelow,
+    RolledBackDiskAdoptsCeiling,
     /// A cosigner whose state was lost and recreated (`state rejoin`, `state init`) adopts the
     /// ceiling.
-    BeginsBelow,
+    LostStateAdoptsCeiling,
     /// The peers that report a limit must outnumber the tolerated malicious ones.
-    OneMoreThanLie,
+    ReportsOutnumberMalicious,
     /// No more reports are required than can arrive while the tolerated number of cosigners is
     /// offline.
-    NoMoreThanStop,
+    ReportQuorumIsReachable,
     /// `state trust-disk` counts for one start.
-    TrustOnce,
+    TrustDiskForOneStart,
     /// `state export` needs a proven disk.
-    ProvenExport,
+    NoExportDuringRecovery,
     /// If the threshold tolerates a malicious cosigner or a stale disk, the state is exported from
     /// all cosigners.
-    AllExported,
+    ExportFromAll,
     /// An export marks the key as handed over, and the cosigner then signs nothing.
-    ExportMarks,
+    ExportSetsHandedOver,
     /// The handover counts regardless of the heights that other cosigners have signed.
-    MarkStays,
+    HandoverIgnoresPeerHeights,
     /// `state raise` lifts the handover, above everything that the other signer has signed.
-    RaisedAbove,
+    RaiseAboveOtherSigner,
 }
 
 /// The members that hold shares, and their threshold.
@@ -106,7 +106,7 @@ impl AnotherSigner {
     /// The number of cosigners whose state must be exported: all of them if the threshold tolerates
     /// a malicious one, and otherwise enough that the rest cannot sign.
     fn required_exports(&self, list: MemberList) -> usize {
-        let needs_all = list.max_malicious() > 0 && self.enforces(Condition::AllExported);
+        let needs_all = list.max_malicious() > 0 && self.enforces(Condition::ExportFromAll);
         if needs_all { list.members.len() } else { list.max_offline() + 1 }
     }
 
@@ -136,13 +136,15 @@ impl AnotherSigner {
 
         let drops_limits = match self.without {
             // Each report is repeated, so that a single peer is believed.
-            Some(Condition::OneMoreThanLie) => {
+            Some(Condition::ReportsOutnumberMalicious) => {
                 return keys.repeat(list.max_malicious() + 1);
             }
             // Limits are ignored unless the reports outnumber the tolerated malicious peers.
-            Some(Condition::NoMoreThanStop) => keys.len() <= list.max_malicious(),
+            Some(Condition::ReportQuorumIsReachable) => keys.len() <= list.max_malicious(),
             // A handover is ignored if an active peer has a higher watermark.
-            Some(Condition::MarkStays) => highest_watermark(true) > highest_watermark(false),
+            Some(Condition::HandoverIgnoresPeerHeights) => {
+                highest_watermark(true) > highest_watermark(false)
+            }
             _ => !keeps_limits,
         };
         keys.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()

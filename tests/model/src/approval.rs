@@ -21,24 +21,24 @@ const HONEST: usize = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// A cosigner deals only for the change that its own operator has approved.
-    OwnApproval,
+    DealsOnlyIfApproved,
     /// The operator reads the verification code from the new machine's screen, not from the
     /// proposal.
-    OwnNumber,
+    CodeFromNewMachine,
     /// A cosigner stores an approval for only one change at a time.
-    OnePlace,
+    OneApprovalAtATime,
     /// A disk that is not proven has no approval.
-    ProvenDisk,
+    RestoreClearsApproval,
     /// An approval is valid only for the members and keys that it was given for.
-    SameList,
+    ApprovalBoundToMemberList,
 }
 
 const CONDITIONS: [Condition; 5] = [
-    Condition::OwnApproval,
-    Condition::OwnNumber,
-    Condition::OnePlace,
-    Condition::ProvenDisk,
-    Condition::SameList,
+    Condition::DealsOnlyIfApproved,
+    Condition::CodeFromNewMachine,
+    Condition::OneApprovalAtATime,
+    Condition::RestoreClearsApproval,
+    Condition::ApprovalBoundToMemberList,
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -131,16 +131,18 @@ impl Model for Approval {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         for (index, member) in state.members.iter().enumerate() {
             let is_free = member.approvals == ApprovedChanges::default()
-                || !self.enforces(Condition::OnePlace);
+                || !self.enforces(Condition::OneApprovalAtATime);
             for change in CHANGES {
                 let has_code =
-                    change != Change::AddAttacker || !self.enforces(Condition::OwnNumber);
+                    change != Change::AddAttacker || !self.enforces(Condition::CodeFromNewMachine);
                 if is_free && has_code && !state.has_changed {
                     steps.push(Step::Approve(index, change));
                 }
 
                 // The malicious cosigner claims that every change is approved.
-                if member.approvals[change as usize] || !self.enforces(Condition::OwnApproval) {
+                if member.approvals[change as usize]
+                    || !self.enforces(Condition::DealsOnlyIfApproved)
+                {
                     steps.push(Step::Deal(index, change));
                 }
             }
@@ -164,7 +166,7 @@ impl Model for Approval {
                 (state.members[index].wanted, state.members[index].approvals) = Default::default()
             }
             Step::BackUp(index) => state.members[index].backup = state.members[index].approvals,
-            Step::Restore(index) if self.enforces(Condition::ProvenDisk) => {
+            Step::Restore(index) if self.enforces(Condition::RestoreClearsApproval) => {
                 state.members[index].approvals = ApprovedChanges::default()
             }
             Step::Restore(index) => state.members[index].approvals = state.members[index].backup,
@@ -175,7 +177,7 @@ impl Model for Approval {
                 state.has_changed = true;
                 for member in &mut state.members {
                     member.wanted = None;
-                    if self.enforces(Condition::SameList) {
+                    if self.enforces(Condition::ApprovalBoundToMemberList) {
                         member.approvals = ApprovedChanges::default();
                     }
                 }

@@ -28,22 +28,22 @@ const CONTESTED_HEIGHT: Height = 2;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// A cosigner activates the key only at the state that its own operator has approved.
-    OwnOperator,
+    OwnOperatorApproves,
     /// A threshold of cosigners, including this cosigner, must have approved the same state or be
     /// signing already.
-    EnoughMembers,
+    ThresholdApproves,
     /// A cosigner adopts the highest watermark of the signing peers that it counts.
-    MarksOfSigners,
+    AdoptsActivePeerWatermarks,
     /// One write both raises the watermark and activates the key.
-    OneWrite,
+    AtomicActivation,
     /// Without an approval, a cosigner follows only a threshold of signing peers.
-    FollowsEnough,
+    FollowingNeedsThreshold,
     /// A cosigner that has lost its state keeps the key staged if a peer does.
-    LostWaits,
+    LostStateStaysStaged,
     /// A cosigner that receives a share of a staged key keeps it staged.
-    JoinsWaiting,
+    NewShareStaysStaged,
     /// A new machine takes over the holders' inactive state, in its state recovery and its reshare.
-    NewcomerWaits,
+    NewMachineStaysStaged,
 }
 
 /// A fault that happens once, to one cosigner.

@@ -27,7 +27,7 @@ impl Protocol {
         let others = (0..=self.members).filter(|other| *other != slot);
         let on_machine = others.filter(|other| self.machine(*other) == self.machine(slot));
         let holds_lock = |other: Slot| state.process(other).is_some_and(|process| process.has_lock);
-        !self.has_mutation(Mutation::NoLock) && on_machine.into_iter().any(holds_lock)
+        !self.has_mutation(Mutation::BootRecordNotLocked) && on_machine.into_iter().any(holds_lock)
     }
 
     pub fn boot_record_proves(&self, state: &State, slot: Slot) -> bool {
@@ -39,14 +39,14 @@ impl Protocol {
             return false;
         };
 
-        let tag = self.has_mutation(Mutation::NoTag) || disk.tag == Some(record.tag);
+        let tag = self.has_mutation(Mutation::TagNotChecked) || disk.tag == Some(record.tag);
         tag && match self.mutation {
-            Some(Mutation::NoSequence) => true,
-            Some(Mutation::OneSequence) => {
+            Some(Mutation::SequenceNotChecked) => true,
+            Some(Mutation::SharedSequenceNumber) => {
                 disk.watermark_seq + disk.incarnations_seq
                     >= record.watermark_seq + record.incarnations_seq
             }
-            Some(Mutation::WitnessExact) => {
+            Some(Mutation::SequenceMustMatchExactly) => {
                 (disk.watermark_seq, disk.incarnations_seq)
                     == (record.watermark_seq, record.incarnations_seq)
             }
@@ -118,7 +118,7 @@ impl Protocol {
         let write = *target.progress(process);
 
         // The disk is normally written first.
-        let on_disk = if self.has_mutation(Mutation::WitnessFirst) && has_record {
+        let on_disk = if self.has_mutation(Mutation::BootRecordWrittenFirst) && has_record {
             write == Write::Halfway
         } else {
             write == Write::Started

@@ -21,17 +21,17 @@ pub enum Condition {
     /// t cosigners must deny a vote. Without this, n − t + 1 are enough.
     ThresholdDenies,
     /// The cosigners are asked after the vote was seen.
-    AskedAfterwards,
+    AsksAfterVoteIsSeen,
     /// A repetition with another timestamp is remembered, too.
-    EveryTimestamp,
+    RemembersEveryTimestamp,
     /// A process denies nothing at or below the watermark with which it started.
-    ForgetsAtStart,
+    NoDenialBelowStartWatermark,
     /// A process denies nothing at or below a watermark that it has learnt from its peers.
-    ForgetsOnLearning,
+    NoDenialBelowAdoptedWatermark,
     /// A cosigner whose disk is not proven denies nothing.
-    OnlyProven,
+    NoDenialDuringRecovery,
     /// Votes from before a reset are not denied.
-    KnowsReset,
+    NoDenialOfVotesBeforeReset,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -110,13 +110,13 @@ impl Cases for ChainCheck {
         vec![
             (Condition::ThresholdDenies, CHANGES),
             (Condition::ThresholdDenies, MALICIOUS),
-            (Condition::AskedAfterwards, FAULTS),
-            (Condition::EveryTimestamp, FAULTS),
-            (Condition::ForgetsAtStart, FAULTS),
-            (Condition::ForgetsOnLearning, FAULTS),
-            (Condition::ForgetsOnLearning, CHANGES),
-            (Condition::OnlyProven, FAULTS),
-            (Condition::KnowsReset, RESET),
+            (Condition::AsksAfterVoteIsSeen, FAULTS),
+            (Condition::RemembersEveryTimestamp, FAULTS),
+            (Condition::NoDenialBelowStartWatermark, FAULTS),
+            (Condition::NoDenialBelowAdoptedWatermark, FAULTS),
+            (Condition::NoDenialBelowAdoptedWatermark, CHANGES),
+            (Condition::NoDenialDuringRecovery, FAULTS),
+            (Condition::NoDenialOfVotesBeforeReset, RESET),
         ]
     }
 

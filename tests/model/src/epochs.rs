@@ -21,19 +21,19 @@ pub enum Limit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Limits have epochs.
-    HasEpochs,
+    LimitsHaveEpochs,
     /// Only a later lifting supersedes a limit. Without this, any threshold without the limit does.
-    LiftedLater,
+    OnlyLaterLiftSupersedes,
     /// A threshold must have lifted it. Without this, the highest epoch wins.
     LiftedByThreshold,
     /// Setting a limit again gives it a new epoch.
-    RepeatRenews,
+    RepeatRenewsEpoch,
     /// A limit without an epoch is never superseded.
-    UnversionedStays,
+    LimitWithoutEpochStays,
     /// A recovery waits for the peers that could show a limit to be superseded.
-    WaitsForLifters,
+    WaitsIfLimitIsUnconfirmed,
     /// With wrong clocks, the other signer starts only when all cosigners have the limit.
-    AllLimited,
+    LimitSetOnAll,
 }
 
 #[derive(Clone, Copy, Debug)]

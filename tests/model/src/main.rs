@@ -78,7 +78,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   rename        Adding a new chain ID while cosigners are offline or restored
 
 Options:
-  --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'NoTag'
+  --only TEXT   Run only cases whose name contains TEXT, such as '3-of-4' or 'TagNotChecked'
   --seconds N   Time limit per search (default: none for `check`, 60 for `mutations`,
                 120 for `deep`, otherwise 240)
   --threads N   Number of threads (default: 1)
@@ -109,7 +109,7 @@ Additional properties:
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
 a condition does not have the expected result. conditions.toml maps each condition to the code.
 
-Example: scripts/model mutations --only NoTag --story
+Example: scripts/model mutations --only TagNotChecked --story
 ";
 
 struct Arguments {

@@ -6,73 +6,73 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
     /// I1: a cosigner releases a share for any request.
-    NoRule,
+    NoDoubleSignRule,
     /// I2: a process starts without a watermark, instead of reading it from its disk.
-    BeginsAtZero,
+    StartsWithoutWatermark,
     /// I3: shares are released before the watermark write has returned.
-    NoWait,
+    ReleasesBeforeWrite,
     /// I6: a threshold with 2t = n is accepted.
-    HalfIsEnough,
+    ThresholdIsHalf,
     /// I7: approvals of different sessions add up.
-    ApprovalsAddUp,
+    CombinesApprovalSessions,
     /// I8: an unproven cosigner releases shares.
-    NoProof,
+    SignsDuringRecovery,
     /// I8: a cosigner does not check which of its own incarnations a session names.
-    NoOwnIncarnation,
+    IgnoresOwnIncarnation,
     /// I8: a cosigner does not check the incarnations of the other signers.
-    NoOtherIncarnations,
+    IgnoresPeerIncarnations,
     /// I8: answering a state recovery and signing are not one critical section. The answer reports
     /// the watermark on disk, while a share for a higher one is waiting for its write.
-    AnswersFromDisk,
+    AnswerOmitsPendingWrite,
     /// I8: n − t answers are enough for a state recovery.
-    OneAnswerFewer,
+    RecoveryQuorumTooSmall,
     /// I8: a peer records the latest incarnation that asks, even if it is lower.
-    LatestCounts,
+    AcceptsLowerIncarnation,
     /// I8: a state recovery reuses the previous incarnation.
-    SameIncarnation,
+    ReusesIncarnation,
     /// I8: a peer answers before the caller's incarnation is on its disk.
-    VolatileRecord,
+    AnswersBeforeIncarnationWrite,
     /// I8: a peer answers before its own watermark is on disk.
-    AnswersBeforeWrites,
+    AnswersBeforeWatermarkWrite,
     /// I8: an answer from a superseded process that is still running counts.
-    SupersededCounts,
+    CountsSupersededAnswer,
     /// I8: the first answer at the highest height wins.
     FirstAnswerWins,
     /// I8: the answers override the local watermark only if their height is above it.
-    OwnDiskWins,
+    LocalWatermarkWinsTies,
     /// I8: a state recovery does not adopt the incarnations that peers have recorded.
-    LivesNotAdopted,
+    IncarnationsNotAdopted,
     /// I8: a cosigner is proven before the adopted state is on disk.
-    ProvenBeforeWrites,
+    RecoveryEndsBeforeWrite,
     /// I8: shares are released before the boot record counts the write.
-    NoWitnessWait,
+    ReleasesBeforeBootRecordWrite,
     /// I8: an unproven start writes the boot record.
-    UnprovenWitness,
+    BootRecordDuringRecovery,
     /// I8: an unproven start leaves the tag on the disk.
-    TagStays,
+    TagNotCleared,
     /// I8: a start that the boot record has proven draws no new tag.
     TagNotRenewed,
     /// I8: the tag is not checked.
-    NoTag,
+    TagNotChecked,
     /// I8: a second process on the same machine also uses the boot record.
-    NoLock,
+    BootRecordNotLocked,
     /// I8: all files share one sequence number.
-    OneSequence,
+    SharedSequenceNumber,
     /// I8: the boot record proves the disk regardless of the sequence numbers.
-    NoSequence,
+    SequenceNotChecked,
     /// I8: a start that the boot record has proven begins a new incarnation.
-    NewLifeIfProven,
+    NewIncarnationWithoutRecovery,
     /// No condition is missing, but the faults exceed what the protocol tolerates: a second disk is
     /// rolled back before the first one's state recovery has finished.
-    TwoDisksBack,
+    OverlappingRollbacks,
     /// Liveness: unproven cosigners do not answer.
-    UnprovenSilent,
+    NoAnswerDuringRecovery,
     /// Liveness: all peers have to answer.
-    AllAnswers,
+    RecoveryNeedsAllPeers,
     /// Liveness: the boot record proves a disk only if the sequence numbers match exactly.
-    WitnessExact,
+    SequenceMustMatchExactly,
     /// Liveness: the boot record is written before the disk.
-    WitnessFirst,
+    BootRecordWrittenFirst,
 }
 
 impl Mutation {
@@ -81,14 +81,14 @@ impl Mutation {
     pub const fn is_about_writes(self) -> bool {
         matches!(
             self,
-            Self::NoWait
-                | Self::AnswersFromDisk
-                | Self::VolatileRecord
-                | Self::AnswersBeforeWrites
-                | Self::ProvenBeforeWrites
-                | Self::NoWitnessWait
-                | Self::WitnessFirst
-                | Self::WitnessExact
+            Self::ReleasesBeforeWrite
+                | Self::AnswerOmitsPendingWrite
+                | Self::AnswersBeforeIncarnationWrite
+                | Self::AnswersBeforeWatermarkWrite
+                | Self::RecoveryEndsBeforeWrite
+                | Self::ReleasesBeforeBootRecordWrite
+                | Self::BootRecordWrittenFirst
+                | Self::SequenceMustMatchExactly
         )
     }
 }

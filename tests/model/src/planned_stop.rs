@@ -16,31 +16,31 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// After a stop record, the boot record alone no longer proves the disk.
-    EndsIncarnation,
+    StopEndsIncarnation,
     /// Only a cosigner whose disk is proven writes a stop record.
-    ProvenStops,
+    NoStopRecordDuringRecovery,
     /// The stop record names the peers that must confirm it.
     NamesConfirmers,
     /// It names half of the peers.
-    HalfOfPeers,
+    HalfOfPeersConfirm,
     /// After a reboot, it applies only to the watermarks with which it was written.
-    SameWatermarks,
+    WatermarksUnchanged,
     /// A peer confirms it only for the first incarnation that follows it.
-    FirstSuccessor,
+    OnlyNextIncarnation,
     /// After a reboot, a peer confirms it only if it has been running since before the stop.
-    RunningSince,
+    ConfirmerRunningSinceStop,
     /// A peer confirms it only if its own disk is current.
-    CurrentConfirmer,
+    ConfirmerDiskIsCurrent,
     /// The resuming cosigner adopts the watermarks of the confirmers.
     AdoptsWatermarks,
     /// After a reboot, it does not resume if they report a limit that its disk lacks.
-    NoNewLimit,
+    NoResumeWithNewLimit,
     /// If a `state` command sets a limit, each cosigner gets that limit or is stopped.
-    AllStopForLimit,
+    AllLimitedOrStopped,
     /// After `state trust-disk`, the peers restart or reconnect before a disk is restored.
-    RestartAfterTrust,
+    PeersRestartAfterTrustDisk,
     /// Liveness: a peer that runs an earlier release is never named.
-    NamesOnlyAble,
+    EarlierReleaseNeverNamed,
 }
 
 /// A cluster, and what may happen to it.

@@ -203,7 +203,7 @@ impl Protocol {
     /// The double-sign rule. Returns the new watermark, or `None` for a denial.
     pub fn rule(&self, watermark: Option<Watermark>, request: Watermark) -> Option<Watermark> {
         match watermark {
-            _ if self.has_mutation(Mutation::NoRule) => Some(request),
+            _ if self.has_mutation(Mutation::NoDoubleSignRule) => Some(request),
             None => Some(request),
             Some(watermark) if request.height > watermark.height => Some(request),
             Some(watermark) if watermark == request => Some(request),
@@ -237,17 +237,19 @@ impl Protocol {
         own: Incarnation,
         session: &Session,
     ) -> bool {
-        if process.phase != RecoveryPhase::Proven && !self.has_mutation(Mutation::NoProof) {
+        if process.phase != RecoveryPhase::Proven
+            && !self.has_mutation(Mutation::SignsDuringRecovery)
+        {
             return false;
         }
 
         session.signers.iter().enumerate().all(|(signer, incarnation)| match incarnation {
             None => true,
             Some(named) if signer == member => {
-                self.has_mutation(Mutation::NoOwnIncarnation) || *named == own
+                self.has_mutation(Mutation::IgnoresOwnIncarnation) || *named == own
             }
             Some(named) => {
-                self.has_mutation(Mutation::NoOtherIncarnations)
+                self.has_mutation(Mutation::IgnoresPeerIncarnations)
                     || *named >= process.incarnations[signer]
             }
         })
@@ -285,8 +287,8 @@ impl Protocol {
         let member = self.member(slot);
         let Some(process) = &mut state.slot_states[slot].process else { return };
         let may_release = process.watermark_write == Write::Done
-            || self.has_mutation(Mutation::NoWait)
-            || (self.has_mutation(Mutation::NoWitnessWait)
+            || self.has_mutation(Mutation::ReleasesBeforeWrite)
+            || (self.has_mutation(Mutation::ReleasesBeforeBootRecordWrite)
                 && process.watermark_write == Write::Halfway);
         if !may_release {
             return;
@@ -323,7 +325,7 @@ impl Protocol {
                 alike.fold(0, |all, (_, contributors)| all | contributors)
             };
             if enough(*contributors)
-                || (self.has_mutation(Mutation::ApprovalsAddUp) && enough(added()))
+                || (self.has_mutation(Mutation::CombinesApprovalSessions) && enough(added()))
             {
                 complete.push(subject);
             }

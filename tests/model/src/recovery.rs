@@ -16,8 +16,8 @@ impl Protocol {
     /// How many peers have to answer.
     fn required_answers(&self) -> usize {
         match self.mutation {
-            Some(Mutation::OneAnswerFewer) => self.members - self.threshold,
-            Some(Mutation::AllAnswers) => self.members - 1,
+            Some(Mutation::RecoveryQuorumTooSmall) => self.members - self.threshold,
+            Some(Mutation::RecoveryNeedsAllPeers) => self.members - 1,
             _ => self.members - self.threshold + 1,
         }
     }
@@ -73,7 +73,7 @@ impl Protocol {
         slot_state.process = Some(Process {
             phase: RecoveryPhase::Asking,
             has_lock,
-            watermark: if self.has_mutation(Mutation::BeginsAtZero) {
+            watermark: if self.has_mutation(Mutation::StartsWithoutWatermark) {
                 None
             } else {
                 disk.watermark
@@ -87,7 +87,7 @@ impl Protocol {
 
         let number = disk.own_incarnation.number;
         if proven {
-            if self.has_mutation(Mutation::NewLifeIfProven) {
+            if self.has_mutation(Mutation::NewIncarnationWithoutRecovery) {
                 disk.own_incarnation = Incarnation { number: number + 1, id };
             }
             self.prove(state, slot);
@@ -99,16 +99,16 @@ impl Protocol {
     /// Begins a new incarnation, which is on disk before any peer is asked.
     pub fn begin_incarnation(&self, state: &mut State, slot: Slot, above: u8, id: u8) {
         let Some(disk) = &mut state.slot_states[slot].disk else { return };
-        if !self.has_mutation(Mutation::SameIncarnation) {
+        if !self.has_mutation(Mutation::ReusesIncarnation) {
             disk.own_incarnation = Incarnation { number: above + 1, id };
         }
         disk.incarnations_seq += 1;
-        if !self.has_mutation(Mutation::TagStays) {
+        if !self.has_mutation(Mutation::TagNotCleared) {
             disk.tag = None;
         }
 
         let own = disk.own_incarnation;
-        if self.has_mutation(Mutation::UnprovenWitness) {
+        if self.has_mutation(Mutation::BootRecordDuringRecovery) {
             self.write_boot_record(state, slot, true);
         }
         state.recovery_requests.insert((self.member(slot), own));
@@ -130,7 +130,9 @@ impl Protocol {
         let (Some(process), Some(disk)) = (&mut slot_state.process, &mut slot_state.disk) else {
             return;
         };
-        if process.phase != RecoveryPhase::Proven && self.has_mutation(Mutation::UnprovenSilent) {
+        if process.phase != RecoveryPhase::Proven
+            && self.has_mutation(Mutation::NoAnswerDuringRecovery)
+        {
             return;
         }
 
@@ -144,7 +146,7 @@ impl Protocol {
             return;
         }
 
-        if known > asked && !self.has_mutation(Mutation::LatestCounts) {
+        if known > asked && !self.has_mutation(Mutation::AcceptsLowerIncarnation) {
             state.answers.insert(Answer { to: caller, asked, from, body: Err(known) });
             return;
         }
@@ -159,7 +161,7 @@ impl Protocol {
             }
         }
 
-        let watermark = if self.has_mutation(Mutation::AnswersFromDisk) {
+        let watermark = if self.has_mutation(Mutation::AnswerOmitsPendingWrite) {
             disk.watermark
         } else {
             process.watermark
@@ -177,10 +179,10 @@ impl Protocol {
         let from = self.member(slot);
         let Some(process) = &mut state.slot_states[slot].process else { return };
         let recorded = process.incarnations_write == Write::Done
-            || self.has_mutation(Mutation::VolatileRecord);
+            || self.has_mutation(Mutation::AnswersBeforeIncarnationWrite);
         let is_watermark_durable = process.watermark_write == Write::Done
-            || self.has_mutation(Mutation::AnswersBeforeWrites)
-            || self.has_mutation(Mutation::AnswersFromDisk);
+            || self.has_mutation(Mutation::AnswersBeforeWatermarkWrite)
+            || self.has_mutation(Mutation::AnswerOmitsPendingWrite);
 
         if recorded && is_watermark_durable {
             for (to, asked, watermark) in std::mem::take(&mut process.pending_answers) {
@@ -245,7 +247,7 @@ impl Protocol {
             let incarnations =
                 answers.iter().filter_map(report_of).map(|other| other.incarnations[answer.from]);
             let highest = incarnations.chain([process.incarnations[answer.from]]).max();
-            self.has_mutation(Mutation::SupersededCounts)
+            self.has_mutation(Mutation::CountsSupersededAnswer)
                 || highest <= report_of(answer).map(|report| report.own_incarnation)
         };
         answers.iter().filter(counts).filter_map(report_of).collect()
@@ -263,7 +265,7 @@ impl Protocol {
 
         let own = process.watermark;
         let watermarks = self.counted(process, answers).into_iter().map(|report| report.watermark);
-        let watermark = if self.has_mutation(Mutation::OwnDiskWins) {
+        let watermark = if self.has_mutation(Mutation::LocalWatermarkWinsTies) {
             self.adopt(watermarks)
                 .filter(|reported| Some(reported.height) > own.map(|own| own.height))
                 .or(own)
@@ -272,7 +274,7 @@ impl Protocol {
         };
 
         let others = (0..self.members).filter(|other| *other != member);
-        for other in others.filter(|_| !self.has_mutation(Mutation::LivesNotAdopted)) {
+        for other in others.filter(|_| !self.has_mutation(Mutation::IncarnationsNotAdopted)) {
             let reported =
                 answers.iter().filter_map(|answer| Some(answer.body.ok()?.incarnations[other]));
             process.incarnations[other] =
@@ -314,6 +316,6 @@ impl Protocol {
         let written =
             process.watermark_write == Write::Done && process.incarnations_write == Write::Done;
         process.phase == RecoveryPhase::Adopting
-            && (written || self.has_mutation(Mutation::ProvenBeforeWrites))
+            && (written || self.has_mutation(Mutation::RecoveryEndsBeforeWrite))
     }
 }

@@ -16,7 +16,7 @@ use crate::state::{
 
 impl Protocol {
     pub fn reduce(&self, state: &mut State) {
-        if !self.has_mutation(Mutation::SameIncarnation) {
+        if !self.has_mutation(Mutation::ReusesIncarnation) {
             self.drop_unread_answers(state);
         }
         if self.mutation.is_none() {

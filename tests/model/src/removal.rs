@@ -17,17 +17,17 @@ use crate::key::Height;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// A start without the chain records that the chain is unconfigured.
-    StartMarks,
+    StartRecordsRemoval,
     /// A state recovery adopts the removal of the chain from the peers.
-    RecoveryMarks,
+    RecoveryAdoptsRemoval,
     /// The other signer starts only when the chain is removed from all cosigners, not merely from
     /// enough to block signing.
-    AllTakenOut,
+    RemovedFromAll,
     /// An upgrade always triggers state recovery: an older release's boot record cannot skip it.
-    ProofOfThisRelease,
+    UpgradeForcesRecovery,
     /// The operator upgrades a machine that came back with 0.2.0 before restoring another one.
     /// That release recovers only watermarks, so it neither adopts nor reports a removal.
-    UpgradedFirst,
+    UpgradeBeforeNextRestore,
 }
 
 #[derive(Clone, Copy, Debug)]

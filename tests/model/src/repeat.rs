@@ -33,31 +33,31 @@ const STOPPED_AT: Height = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// `begin` needs a state strictly above the watermark of a handed-over or left-out key.
-    AboveHandover,
+    BeginAboveWatermark,
     /// An equal state needs a threshold of peers that were activated after the handover, not one.
-    EqualByThreshold,
+    EqualHandedOverNeedsThreshold,
     /// On a left-out key, an equal state needs a threshold of active peers, not one.
-    EqualBesideThreshold,
+    EqualLeftOutNeedsThreshold,
     /// A peer supports the activation of a handed-over key only if the state is above its own
     /// watermark, or if it was activated after that handover.
     NoStaleSupporter,
     /// `resume --height` removes a ceiling only above the watermarks of the answering holders.
-    AboveWatermark,
+    ResumeAboveWatermark,
     /// `resume --height` lifts only a suspension below that height.
-    AboveSuspension,
+    ResumeAboveSuspension,
     /// A command without a state acts only on the stop for which it was first used.
-    SameStop,
+    BoundToFirstStop,
     /// That includes its first use on any answering peer.
-    PeersRemember,
+    PeersRememberFirstUse,
     /// With `--stopped-at`, it acts only on a stop at that height.
-    NamedStop,
+    MatchesStoppedAt,
     /// It identifies the stop from the answers of a threshold of holders.
-    ThresholdAnswers,
+    ThresholdIdentifiesStop,
     /// The height of a handover is the highest watermark of the answering holders, except those
     /// that were activated after it.
-    HandoverOfAll,
+    HandoverHeightFromAllHolders,
     /// It refuses if the answers show different ceilings, or both a handover and a suspension.
-    OneStop,
+    RefusesAmbiguousStop,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

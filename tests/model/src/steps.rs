@@ -181,7 +181,9 @@ impl Protocol {
         if self.offline == Some(slot) {
             return;
         }
-        if self.boot_record_proves(state, slot) && !self.has_mutation(Mutation::NewLifeIfProven) {
+        if self.boot_record_proves(state, slot)
+            && !self.has_mutation(Mutation::NewIncarnationWithoutRecovery)
+        {
             return steps.push(Step::Start(slot, 0));
         }
 
@@ -230,7 +232,9 @@ impl Protocol {
     }
 
     fn agree_steps(&self, state: &State, slot: Slot, process: &Process, steps: &mut Vec<Step>) {
-        if process.phase != RecoveryPhase::Proven && !self.has_mutation(Mutation::NoProof) {
+        if process.phase != RecoveryPhase::Proven
+            && !self.has_mutation(Mutation::SignsDuringRecovery)
+        {
             return;
         }
 

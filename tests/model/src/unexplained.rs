@@ -23,19 +23,19 @@ use crate::runner::{Case, Cases};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// An unexplained vote withholds signatures.
-    Withholds,
+    WithholdsSignatures,
     /// The votes that were seen survive a restart.
-    Stored,
+    SeenVotesSurviveRestart,
     /// An answer clears only the vote that it is about.
-    OneByOne,
+    AnswerClearsOneVote,
     /// A cosigner that expects the vote from another signer does not count as an answer.
-    ExpectedIsNoAnswer,
+    ExpectedVoteIsNoAnswer,
     /// Nothing is signed at or below a vote that the cosigners cannot tell about.
-    SignsAbove,
+    SignsOnlyAboveSeenVote,
     /// A cosigner whose watermark covers the vote counts as an answer.
-    CoveredAnswers,
+    CoveringWatermarkCounts,
     /// A running cosigner on an older release counts as one that cannot tell.
-    OlderAnswers,
+    OlderReleaseCounts,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ impl Unexplained {
 
     fn testimony(&self, state: &State, at: usize, vote: &SeenVote) -> Testimony {
         if at == self.members - 1 && self.last_member == LastMember::OlderRelease {
-            let counts = self.enforces(Condition::OlderAnswers);
+            let counts = self.enforces(Condition::OlderReleaseCounts);
             return if counts { Testimony::Covered } else { Testimony::Unknown };
         }
 
@@ -124,10 +124,12 @@ impl Unexplained {
 
     fn statement(&self, state: &State, at: usize, vote: &SeenVote) -> Statement {
         let testimony = match self.testimony(state, at, vote) {
-            Testimony::Expected if !self.enforces(Condition::ExpectedIsNoAnswer) => {
+            Testimony::Expected if !self.enforces(Condition::ExpectedVoteIsNoAnswer) => {
                 Testimony::Covered
             }
-            Testimony::Covered if !self.enforces(Condition::CoveredAnswers) => Testimony::Unknown,
+            Testimony::Covered if !self.enforces(Condition::CoveringWatermarkCounts) => {
+                Testimony::Unknown
+            }
             testimony => testimony,
         };
         Statement {
@@ -147,7 +149,7 @@ impl Unexplained {
         let member = &mut state.members[at];
         member.seen.record(vote, own.testimony, verdict);
         member.is_suspended |= verdict == Provenance::Foreign && own.testimony == Testimony::Denied;
-        if verdict == Provenance::Explained && !self.enforces(Condition::OneByOne) {
+        if verdict == Provenance::Explained && !self.enforces(Condition::AnswerClearsOneVote) {
             member.seen = SeenVotes::default();
         }
     }
@@ -157,8 +159,8 @@ impl Unexplained {
         let unexplained = member.seen.unexplained().last().map(|vote| height(vote.0));
         let highest_seen = member.seen.highest().map(|vote| vote.1.hrs());
         let hold = Hold {
-            unexplained: unexplained.filter(|_| self.enforces(Condition::Withholds)),
-            highest_seen: highest_seen.filter(|_| self.enforces(Condition::SignsAbove)),
+            unexplained: unexplained.filter(|_| self.enforces(Condition::WithholdsSignatures)),
+            highest_seen: highest_seen.filter(|_| self.enforces(Condition::SignsOnlyAboveSeenVote)),
             ..Hold::default()
         };
 
@@ -247,7 +249,7 @@ impl Model for Unexplained {
             Step::Restart(at) => {
                 let member = &mut state.members[at];
                 member.agreements = Agreements::above(member.key.record().hrs());
-                if !self.enforces(Condition::Stored) {
+                if !self.enforces(Condition::SeenVotesSurviveRestart) {
                     member.seen = SeenVotes::default();
                 }
                 state.restarts += 1;
@@ -324,13 +326,13 @@ impl Cases for Unexplained {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
         vec![
-            (Condition::Withholds, RESTARTS),
-            (Condition::Stored, RESTARTS),
-            (Condition::OneByOne, RESTARTS),
-            (Condition::ExpectedIsNoAnswer, INACTIVE),
-            (Condition::SignsAbove, RESTARTS),
-            (Condition::CoveredAnswers, RESTARTS),
-            (Condition::OlderAnswers, OLDER_RELEASE),
+            (Condition::WithholdsSignatures, RESTARTS),
+            (Condition::SeenVotesSurviveRestart, RESTARTS),
+            (Condition::AnswerClearsOneVote, RESTARTS),
+            (Condition::ExpectedVoteIsNoAnswer, INACTIVE),
+            (Condition::SignsOnlyAboveSeenVote, RESTARTS),
+            (Condition::CoveringWatermarkCounts, RESTARTS),
+            (Condition::OlderReleaseCounts, OLDER_RELEASE),
         ]
     }
 

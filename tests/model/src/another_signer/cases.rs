@@ -71,8 +71,10 @@ impl Cases for AnotherSigner {
     /// Each condition, with the smallest case that fails without it.
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         use Condition::{
-            AllExported, BeginsBelow, ExportMarks, JoinsBelow, MarkStays, NoMoreThanStop,
-            OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
+            ExportFromAll, ExportSetsHandedOver, HandoverIgnoresPeerHeights,
+            LostStateAdoptsCeiling, NewMemberAdoptsCeiling, NoExportDuringRecovery,
+            RaiseAboveOtherSigner, ReportQuorumIsReachable, ReportsOutnumberMalicious,
+            RolledBackDiskAdoptsCeiling, TrustDiskForOneStart,
         };
         let without = |condition, name, protocol| (condition, Case { name, protocol });
         let ceiling_case = "2-of-3, a ceiling";
@@ -80,17 +82,21 @@ impl Cases for AnotherSigner {
         let with_malicious = one_malicious(with_ceiling(THREE_OF_FOUR, 3));
 
         vec![
-            without(JoinsBelow, "2-of-3, a ceiling, two replaced", with_ceiling(TWO_REPLACED, 0)),
-            without(RecoversBelow, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
-            without(BeginsBelow, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
-            without(OneMoreThanLie, "3-of-4, a ceiling, one malicious", with_malicious),
-            without(NoMoreThanStop, "2-of-2, a ceiling", with_ceiling(TWO_OF_TWO, 2)),
-            without(TrustOnce, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
-            without(ProvenExport, export_case, with_exports(TWO_OF_THREE, 1)),
-            without(AllExported, "3-of-4, exported", with_exports(THREE_OF_FOUR, 2)),
-            without(ExportMarks, export_case, with_exports(TWO_OF_THREE, 0)),
-            without(MarkStays, export_case, with_exports(TWO_OF_THREE, 1)),
-            without(RaisedAbove, export_case, with_exports(TWO_OF_THREE, 0)),
+            without(
+                NewMemberAdoptsCeiling,
+                "2-of-3, a ceiling, two replaced",
+                with_ceiling(TWO_REPLACED, 0),
+            ),
+            without(RolledBackDiskAdoptsCeiling, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(LostStateAdoptsCeiling, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(ReportsOutnumberMalicious, "3-of-4, a ceiling, one malicious", with_malicious),
+            without(ReportQuorumIsReachable, "2-of-2, a ceiling", with_ceiling(TWO_OF_TWO, 2)),
+            without(TrustDiskForOneStart, ceiling_case, with_ceiling(TWO_OF_THREE, 2)),
+            without(NoExportDuringRecovery, export_case, with_exports(TWO_OF_THREE, 1)),
+            without(ExportFromAll, "3-of-4, exported", with_exports(THREE_OF_FOUR, 2)),
+            without(ExportSetsHandedOver, export_case, with_exports(TWO_OF_THREE, 0)),
+            without(HandoverIgnoresPeerHeights, export_case, with_exports(TWO_OF_THREE, 1)),
+            without(RaiseAboveOtherSigner, export_case, with_exports(TWO_OF_THREE, 0)),
         ]
     }
 

@@ -118,7 +118,7 @@ impl Model for AnotherSigner {
         if self.method == HandoverMethod::Exports && !state.has_resumed {
             let may_export = |member: &Member| {
                 let is_state_current =
-                    !is_recovering(*member) || !self.enforces(Condition::ProvenExport);
+                    !is_recovering(*member) || !self.enforces(Condition::NoExportDuringRecovery);
                 is_state_current && state.exported & 1 << member == 0
             };
             steps.extend(honest().filter(may_export).map(Step::Export));
@@ -163,14 +163,14 @@ impl Model for AnotherSigner {
             Step::Export(member) => {
                 state.exported |= 1 << member;
                 state.highest_export = state.highest_export.max(state.disks[member].watermark);
-                if self.enforces(Condition::ExportMarks) {
+                if self.enforces(Condition::ExportSetsHandedOver) {
                     state.disks[member] = state.disks[member].after(Event::HandOver)?;
                 }
             }
             Step::ResumeCluster => state.has_resumed = true,
             Step::Raise(member) => {
                 let own = state.disks[member];
-                let to = if self.enforces(Condition::RaisedAbove) {
+                let to = if self.enforces(Condition::RaiseAboveOtherSigner) {
                     MAX_HEIGHT
                 } else {
                     own.watermark.max(1)
@@ -282,7 +282,8 @@ impl AnotherSigner {
     ) -> Key {
         let others = list.members.iter().filter(|other| **other != member);
         let keys: Vec<Key> = others.map(|other| state.disks[*other]).collect();
-        let keys = self.reports_for_product(&keys, list, self.enforces(Condition::JoinsBelow));
+        let keys =
+            self.reports_for_product(&keys, list, self.enforces(Condition::NewMemberAdoptsCeiling));
         let records: Vec<_> = keys.into_iter().map(Key::record).collect();
         let threshold = list.threshold();
         let has_share = own.is_some();
@@ -298,7 +299,7 @@ impl AnotherSigner {
         let list = self.member_lists[state.list_index];
         // The operator knows that this disk is current. At a second start it could be stale.
         if loss == DiskLoss::Nothing
-            || (loss == DiskLoss::RolledBack && !self.enforces(Condition::TrustOnce))
+            || (loss == DiskLoss::RolledBack && !self.enforces(Condition::TrustDiskForOneStart))
         {
             steps.push(Step::TrustDisk(member));
         }
@@ -309,8 +310,10 @@ impl AnotherSigner {
         let others: Vec<Member> = others.collect();
         let needed = list.members.len() - list.members.len() / 2;
         let keeps_limits = match loss {
-            DiskLoss::Nothing | DiskLoss::RolledBack => self.enforces(Condition::RecoversBelow),
-            DiskLoss::WholeState => self.enforces(Condition::BeginsBelow),
+            DiskLoss::Nothing | DiskLoss::RolledBack => {
+                self.enforces(Condition::RolledBackDiskAdoptsCeiling)
+            }
+            DiskLoss::WholeState => self.enforces(Condition::LostStateAdoptsCeiling),
         };
         let own = (loss != DiskLoss::WholeState).then_some(state.disks[member]);
 

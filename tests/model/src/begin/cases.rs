@@ -87,14 +87,14 @@ impl Cases for Begin {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
-            (Condition::OwnOperator, RESTARTS),
-            (Condition::EnoughMembers, MALICIOUS_AND_STATE_LOST),
-            (Condition::MarksOfSigners, MALICIOUS_AND_STATE_LOST),
-            (Condition::OneWrite, RESTARTS),
-            (Condition::FollowsEnough, MALICIOUS),
-            (Condition::LostWaits, STATE_LOST),
-            (Condition::JoinsWaiting, MEMBER_REPLACED),
-            (Condition::NewcomerWaits, REPLACED_IN_STEPS),
+            (Condition::OwnOperatorApproves, RESTARTS),
+            (Condition::ThresholdApproves, MALICIOUS_AND_STATE_LOST),
+            (Condition::AdoptsActivePeerWatermarks, MALICIOUS_AND_STATE_LOST),
+            (Condition::AtomicActivation, RESTARTS),
+            (Condition::FollowingNeedsThreshold, MALICIOUS),
+            (Condition::LostStateStaysStaged, STATE_LOST),
+            (Condition::NewShareStaysStaged, MEMBER_REPLACED),
+            (Condition::NewMachineStaysStaged, REPLACED_IN_STEPS),
         ]
     }
 

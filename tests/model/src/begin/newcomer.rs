@@ -41,7 +41,7 @@ impl Begin {
         }
 
         if let Some(key) = merged(member.record, state.members.iter().collect(), false) {
-            let stays_staged = self.enforces(Condition::NewcomerWaits);
+            let stays_staged = self.enforces(Condition::NewMachineStaysStaged);
             steps.push(Step::NewcomerGetsShare(if stays_staged {
                 key
             } else {

@@ -22,7 +22,7 @@ pub enum Step {
     Import(usize),
     /// The cosigner activates the key at the height that its operator has approved.
     Activate(usize, Key),
-    /// The first of two writes, without [`Condition::OneWrite`].
+    /// The first of two writes, without [`Condition::AtomicActivation`].
     ActivateWithoutWatermark(usize),
     /// A cosigner without an approval activates the key because enough peers are signing.
     Follow(usize, Key),
@@ -169,27 +169,28 @@ impl Begin {
             let event = Event::Activate { last: last.mark()?, active: &peer_reports_of(active) };
             apply(state.members[index].record, event).map(|key| Step::Activate(index, key))
         };
-        if !self.enforces(Condition::OwnOperator) {
+        if !self.enforces(Condition::OwnOperatorApproves) {
             steps.extend(state.others(index).filter_map(|other| begin(other.approved?, &[])));
         }
 
         let Some(height) = state.members[index].approved else { return };
         let agrees = |other: &&Member| other.approved == Some(height) || other.signs();
         let agreeing: Vec<&Member> = state.others(index).filter(agrees).collect();
-        let needed = if self.enforces(Condition::EnoughMembers) { state.threshold } else { 1 };
+        let needed = if self.enforces(Condition::ThresholdApproves) { state.threshold } else { 1 };
         // The malicious cosigner always claims to have approved the same state.
         for responders in subsets(&agreeing)
             .filter(|responders| 1 + responders.len() + self.malicious_count() >= needed)
         {
-            let adopts_watermark =
-                |other: &&Member| other.signs() && self.enforces(Condition::MarksOfSigners);
+            let adopts_watermark = |other: &&Member| {
+                other.signs() && self.enforces(Condition::AdoptsActivePeerWatermarks)
+            };
             let active: Vec<Key> = responders
                 .into_iter()
                 .filter(adopts_watermark)
                 .filter_map(|other| other.record)
                 .collect();
 
-            if !self.enforces(Condition::OneWrite) {
+            if !self.enforces(Condition::AtomicActivation) {
                 push_unique(steps, Step::ActivateWithoutWatermark(index));
             } else if let Some(step) = begin(height, &active) {
                 push_unique(steps, step);
@@ -200,7 +201,8 @@ impl Begin {
     fn follow_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let Member { record, approved: None, .. } = state.members[index] else { return };
         // Without the condition, each report counts as a whole threshold.
-        let weight = if self.enforces(Condition::FollowsEnough) { 1 } else { state.threshold };
+        let weight =
+            if self.enforces(Condition::FollowingNeedsThreshold) { 1 } else { state.threshold };
         for keys in self.possible_reports(state.others(index).filter(|other| other.signs()), 1) {
             let keys = peer_reports_of(&keys.repeat(weight));
             if let Some(key) =
@@ -212,7 +214,8 @@ impl Begin {
     }
 
     fn recovery_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
-        let recreated = (!self.enforces(Condition::LostWaits)).then_some(Key::above(STAGED_HEIGHT));
+        let recreated =
+            (!self.enforces(Condition::LostStateStaysStaged)).then_some(Key::above(STAGED_HEIGHT));
         let own = state.members[index].record.or(recreated);
         for keys in
             self.possible_reports(state.others(index), Threshold::in_every_set(self.size(state)))
@@ -267,8 +270,11 @@ impl Begin {
                 has_share: false,
             };
             let key = apply(None, event).unwrap();
-            let key =
-                if self.enforces(Condition::JoinsWaiting) { key } else { key.without_limits() };
+            let key = if self.enforces(Condition::NewShareStaysStaged) {
+                key
+            } else {
+                key.without_limits()
+            };
             push_unique(steps, Step::Join(index, key));
         }
     }

@@ -123,13 +123,13 @@ impl ChainCheck {
         if self.has_malicious && at == 0 {
             return Testimony::Denied;
         }
-        if !member.is_state_current && self.enforces(Condition::OnlyProven) {
+        if !member.is_state_current && self.enforces(Condition::NoDenialDuringRecovery) {
             return Testimony::Unknown;
         }
 
         // A testimony about a vote reads only the state of the key and the time of its reset.
         let mut record = Record::never_signed(UnixMillis(0));
-        if member.is_reset && self.enforces(Condition::KnowsReset) {
+        if member.is_reset && self.enforces(Condition::NoDenialOfVotesBeforeReset) {
             record = transition(Some(&record), Event::Reset, RESET_AT).unwrap().record().clone();
         }
         member.agreements.testify(&record, &Claim::Vote(vote.fields(), VoteEncoding::Standard))
@@ -167,13 +167,14 @@ impl ChainCheck {
 
     fn adopt_watermark(&self, member: &mut Member, watermark: Height) {
         member.watermark = member.watermark.max(watermark);
-        if self.enforces(Condition::ForgetsOnLearning) {
+        if self.enforces(Condition::NoDenialBelowAdoptedWatermark) {
             member.agreements.forget_through(hrs(member.watermark));
         }
     }
 
     fn restart(&self, member: &mut Member) {
-        let known = hrs(member.watermark).filter(|_| self.enforces(Condition::ForgetsAtStart));
+        let known =
+            hrs(member.watermark).filter(|_| self.enforces(Condition::NoDenialBelowStartWatermark));
         member.agreements = Agreements::above(known);
     }
 
@@ -259,7 +260,7 @@ impl Model for ChainCheck {
                     holders.iter().filter(|at| !denials.contains_key(at)).map(|at| Step::Ask(*at)),
                 );
             }
-            None if self.enforces(Condition::AskedAfterwards) => {
+            None if self.enforces(Condition::AsksAfterVoteIsSeen) => {
                 steps.extend(state.signed.iter().copied().map(Step::Examine));
             }
             None => steps.extend(votes.map(Step::Examine)),
@@ -277,7 +278,9 @@ impl Model for ChainCheck {
             Step::Sign(vote, set) => {
                 for at in set {
                     let member = &mut state.members[at];
-                    if member.watermark < vote.0 || self.enforces(Condition::EveryTimestamp) {
+                    if member.watermark < vote.0
+                        || self.enforces(Condition::RemembersEveryTimestamp)
+                    {
                         member.agreements.add(&vote.fields());
                     }
                     member.watermark = vote.0;

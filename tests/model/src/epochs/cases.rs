@@ -77,13 +77,13 @@ impl Cases for LimitEpochs {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
-            (Condition::HasEpochs, HANDOVER),
-            (Condition::LiftedLater, HANDOVER),
+            (Condition::LimitsHaveEpochs, HANDOVER),
+            (Condition::OnlyLaterLiftSupersedes, HANDOVER),
             (Condition::LiftedByThreshold, HANDOVER),
-            (Condition::RepeatRenews, HANDOVER),
-            (Condition::UnversionedStays, MIXED_RELEASES),
-            (Condition::WaitsForLifters, POWER_CUTS),
-            (Condition::AllLimited, WRONG_CLOCKS),
+            (Condition::RepeatRenewsEpoch, HANDOVER),
+            (Condition::LimitWithoutEpochStays, MIXED_RELEASES),
+            (Condition::WaitsIfLimitIsUnconfirmed, POWER_CUTS),
+            (Condition::LimitSetOnAll, WRONG_CLOCKS),
         ]
     }
 

@@ -181,7 +181,7 @@ impl Model for LimitEpochs {
         self.apply_step(&mut state, &step)?;
 
         for member in &mut state.members {
-            if member.is_previous_release || !self.enforces(Condition::HasEpochs) {
+            if member.is_previous_release || !self.enforces(Condition::LimitsHaveEpochs) {
                 member.own.epoch = 0;
             }
             if state.faults == self.faults {
@@ -228,7 +228,7 @@ impl LimitEpochs {
     /// only enough cosigners to block the threshold.
     fn limits_needed(&self) -> usize {
         let needs_all = 2 * self.threshold > self.members + 1
-            || (self.has_wrong_clocks && self.enforces(Condition::AllLimited));
+            || (self.has_wrong_clocks && self.enforces(Condition::LimitSetOnAll));
         if needs_all { self.honest().count() } else { self.members - self.threshold + 1 }
     }
 
@@ -306,7 +306,7 @@ impl LimitEpochs {
             Step::Set(index, time) => {
                 (state.commands, state.must_sign) = (state.commands + 1, false);
                 let member = &mut state.members[index];
-                if member.own.is_unlimited() || self.enforces(Condition::RepeatRenews) {
+                if member.own.is_unlimited() || self.enforces(Condition::RepeatRenewsEpoch) {
                     member.own = self.apply(Some(member.own), set, time)?;
                 }
                 member.is_limited_by_operator = true;
@@ -397,7 +397,7 @@ impl LimitEpochs {
     fn recover(&self, own: KeyWithEpoch, answers: &[PeerReport]) -> Option<KeyWithEpoch> {
         let distorted_key = self.distort(own, answers.iter().map(|answer| answer.record.epochs()));
         let waits = answers.len() + 1 < self.members
-            && self.enforces(Condition::WaitsForLifters)
+            && self.enforces(Condition::WaitsIfLimitIsUnconfirmed)
             && has_unconfirmed_limit(
                 Some(&distorted_key.record()),
                 answers,
@@ -449,9 +449,9 @@ impl LimitEpochs {
         let highest =
             others.map(|epochs| epochs.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
         let epoch = match self.without {
-            Some(Condition::LiftedLater) if own.is_unlimited() => NOW,
+            Some(Condition::OnlyLaterLiftSupersedes) if own.is_unlimited() => NOW,
             Some(Condition::LiftedByThreshold) if own.is_unlimited() => highest,
-            Some(Condition::UnversionedStays) if !own.is_unlimited() => own.epoch.max(1),
+            Some(Condition::LimitWithoutEpochStays) if !own.is_unlimited() => own.epoch.max(1),
             _ => own.epoch,
         };
         KeyWithEpoch { epoch, ..own }

@@ -76,19 +76,19 @@ impl Cases for PlannedStop {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
         vec![
-            (Condition::EndsIncarnation, RESTORED),
-            (Condition::ProvenStops, RESTORED),
+            (Condition::StopEndsIncarnation, RESTORED),
+            (Condition::NoStopRecordDuringRecovery, RESTORED),
             (Condition::NamesConfirmers, RESTORED),
-            (Condition::HalfOfPeers, RESTORED_FIVE),
-            (Condition::SameWatermarks, RESTORED),
-            (Condition::FirstSuccessor, RESTORED),
-            (Condition::RunningSince, LIMIT),
-            (Condition::CurrentConfirmer, PEER_RESTORED),
+            (Condition::HalfOfPeersConfirm, RESTORED_FIVE),
+            (Condition::WatermarksUnchanged, RESTORED),
+            (Condition::OnlyNextIncarnation, RESTORED),
+            (Condition::ConfirmerRunningSinceStop, LIMIT),
+            (Condition::ConfirmerDiskIsCurrent, PEER_RESTORED),
             (Condition::AdoptsWatermarks, PEER_RESTORED),
-            (Condition::NoNewLimit, LIMIT),
-            (Condition::AllStopForLimit, LIMIT),
-            (Condition::RestartAfterTrust, TRUSTED),
-            (Condition::NamesOnlyAble, MIXED_RELEASES),
+            (Condition::NoResumeWithNewLimit, LIMIT),
+            (Condition::AllLimitedOrStopped, LIMIT),
+            (Condition::PeersRestartAfterTrustDisk, TRUSTED),
+            (Condition::EarlierReleaseNeverNamed, MIXED_RELEASES),
         ]
     }
 

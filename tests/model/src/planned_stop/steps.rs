@@ -88,12 +88,15 @@ impl PlannedStop {
     }
 
     fn confirmers_needed(&self, peers: Peers) -> usize {
-        if self.enforces(Condition::HalfOfPeers) { size(peers).div_ceil(2) } else { 1 }
+        if self.enforces(Condition::HalfOfPeersConfirm) { size(peers).div_ceil(2) } else { 1 }
     }
 
     fn is_confirmed(&self, disk: Disk, recovery: Recovery) -> bool {
         let is_new_limit = recovery.reported.is_limited && !disk.watermark.is_limited;
-        if is_new_limit && !recovery.has_boot_record && self.enforces(Condition::NoNewLimit) {
+        if is_new_limit
+            && !recovery.has_boot_record
+            && self.enforces(Condition::NoResumeWithNewLimit)
+        {
             return false;
         }
 
@@ -112,7 +115,7 @@ impl PlannedStop {
             let is_earlier = self.is_affected_peer(peer, Disturbance::EarlierRelease);
             state.peers[peer].is_proven
                 && state.peers[peer].recorded <= disk.incarnation
-                && !(is_earlier && self.enforces(Condition::NamesOnlyAble))
+                && !(is_earlier && self.enforces(Condition::EarlierReleaseNeverNamed))
         };
         // With an even number of members, any peers that can sign are also enough for a recovery.
         if size(disk.peers).is_multiple_of(2) {
@@ -143,7 +146,7 @@ impl PlannedStop {
                 steps.extend([Step::Crash(at), Step::Prove(at)]);
                 let unanswered = members(disk.peers & !recovery.answered);
                 steps.extend(unanswered.map(|peer| Step::Answer(at, peer)));
-                if !self.enforces(Condition::ProvenStops) {
+                if !self.enforces(Condition::NoStopRecordDuringRecovery) {
                     self.stop_steps(state, at, disk, steps);
                 }
             }
@@ -177,7 +180,7 @@ impl PlannedStop {
 
     fn start(&self, state: &mut State, machine: &mut Machine, number: u8) -> Option<()> {
         let Machine { disk, has_boot_record, .. } = *machine;
-        let has_ended = disk.stop.is_some() && self.enforces(Condition::EndsIncarnation);
+        let has_ended = disk.stop.is_some() && self.enforces(Condition::StopEndsIncarnation);
         if has_boot_record && !has_ended {
             machine.disk.stop = None;
             machine.process = Process::Signing;
@@ -190,7 +193,7 @@ impl PlannedStop {
         let applies = |stop: &StopRecord| {
             stop.watermark == disk.watermark
                 || has_boot_record
-                || !self.enforces(Condition::SameWatermarks)
+                || !self.enforces(Condition::WatermarksUnchanged)
         };
         let stop = disk.stop.filter(applies);
         state.incarnations |= 1 << number;
@@ -213,9 +216,9 @@ impl PlannedStop {
         let confirms = recovery.stop.is_some_and(|stop| {
             let is_next = peer.recorded == stop.incarnation;
             let was_running = peer.seen_running == stop.incarnation || recovery.has_boot_record;
-            (is_next || !self.enforces(Condition::FirstSuccessor))
-                && (was_running || !self.enforces(Condition::RunningSince))
-                && (peer.is_proven || !self.enforces(Condition::CurrentConfirmer))
+            (is_next || !self.enforces(Condition::OnlyNextIncarnation))
+                && (was_running || !self.enforces(Condition::ConfirmerRunningSinceStop))
+                && (peer.is_proven || !self.enforces(Condition::ConfirmerDiskIsCurrent))
                 && !self.is_affected_peer(from, Disturbance::EarlierRelease)
         });
         let confirms = confirms || self.is_affected_peer(from, Disturbance::Malicious);
@@ -305,7 +308,8 @@ impl PlannedStop {
             }
             Step::Limit(_, limited) => {
                 machine.disk.watermark.is_limited = true;
-                if machine.process != Process::Signing && self.enforces(Condition::AllStopForLimit)
+                if machine.process != Process::Signing
+                    && self.enforces(Condition::AllLimitedOrStopped)
                 {
                     state.restart(self.all() & !limited);
                 }
@@ -324,7 +328,7 @@ impl PlannedStop {
             Step::Start(_, number) => self.start(state, machine, number)?,
             Step::TrustDisk(_, incarnation) => {
                 state.incarnations |= 1 << incarnation;
-                if self.enforces(Condition::RestartAfterTrust) {
+                if self.enforces(Condition::PeersRestartAfterTrustDisk) {
                     state.restart(self.all());
                 }
                 let disk = Disk { incarnation, stop: None, ..machine.disk };

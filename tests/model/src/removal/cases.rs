@@ -59,11 +59,11 @@ impl Cases for Removal {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
-            (Condition::StartMarks, RESTORED),
-            (Condition::RecoveryMarks, RESTORED),
-            (Condition::AllTakenOut, RESTORED),
-            (Condition::ProofOfThisRelease, LEGACY),
-            (Condition::UpgradedFirst, LEGACY),
+            (Condition::StartRecordsRemoval, RESTORED),
+            (Condition::RecoveryAdoptsRemoval, RESTORED),
+            (Condition::RemovedFromAll, RESTORED),
+            (Condition::UpgradeForcesRecovery, LEGACY),
+            (Condition::UpgradeBeforeNextRestore, LEGACY),
         ]
     }
 

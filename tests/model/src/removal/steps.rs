@@ -127,9 +127,11 @@ impl Model for Removal {
         }
 
         let handed_over_members = state.select(|_, member| {
-            !member.serves && (!member.key.is_active() || !self.enforces(Condition::StartMarks))
+            !member.serves
+                && (!member.key.is_active() || !self.enforces(Condition::StartRecordsRemoval))
         });
-        let unchecked = if self.enforces(Condition::AllTakenOut) { 0 } else { self.threshold - 1 };
+        let unchecked =
+            if self.enforces(Condition::RemovedFromAll) { 0 } else { self.threshold - 1 };
         if !state.has_other_signer && handed_over_members.len() + unchecked >= self.members {
             steps.push(Step::OtherSignerStarts);
         }
@@ -195,7 +197,8 @@ impl Removal {
     /// cosigner may have had.
     fn restore_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let is_pending = |member: &Member| {
-            member.is_restored || (member.is_legacy && self.enforces(Condition::UpgradedFirst))
+            member.is_restored
+                || (member.is_legacy && self.enforces(Condition::UpgradeBeforeNextRestore))
         };
         if state.restores >= self.restores || state.members.iter().any(is_pending) {
             return;
@@ -229,7 +232,7 @@ impl Removal {
             Step::RemoveChain(index) => {
                 state.edits += 1;
                 members[index].serves = false;
-                if self.enforces(Condition::StartMarks) {
+                if self.enforces(Condition::StartRecordsRemoval) {
                     members[index].key = members[index].key.after(Event::LeaveOut)?;
                 }
             }
@@ -255,7 +258,7 @@ impl Removal {
             }
             Step::Upgrade(index) => {
                 members[index].is_legacy = false;
-                if self.enforces(Condition::ProofOfThisRelease) {
+                if self.enforces(Condition::UpgradeForcesRecovery) {
                     (members[index].is_state_current, members[index].is_restored) = (false, true);
                 }
             }
@@ -263,7 +266,7 @@ impl Removal {
                 let own = members[index];
                 let report = |other: &usize| {
                     let other = members[*other];
-                    if own.is_legacy || !self.enforces(Condition::RecoveryMarks) {
+                    if own.is_legacy || !self.enforces(Condition::RecoveryAdoptsRemoval) {
                         return other.key.without_limits().record().into();
                     }
                     other.report()

@@ -42,18 +42,18 @@ impl Cases for Repeat {
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {
         vec![
-            (Condition::AboveHandover, BEGIN_STATE),
-            (Condition::EqualByThreshold, BEGIN_STATE),
-            (Condition::EqualBesideThreshold, BEGIN_STATE),
+            (Condition::BeginAboveWatermark, BEGIN_STATE),
+            (Condition::EqualHandedOverNeedsThreshold, BEGIN_STATE),
+            (Condition::EqualLeftOutNeedsThreshold, BEGIN_STATE),
             (Condition::NoStaleSupporter, BEGIN_STATE),
-            (Condition::AboveWatermark, RESUME_STATE),
-            (Condition::AboveSuspension, RESUME_STATE),
-            (Condition::SameStop, BEGIN),
-            (Condition::PeersRemember, RESUME),
-            (Condition::NamedStop, RESUME_STOPPED_AT),
-            (Condition::ThresholdAnswers, RESUME_STOPPED_AT),
-            (Condition::HandoverOfAll, BEGIN_STOPPED_AT),
-            (Condition::OneStop, NO_OTHER_SIGNER_STOPPED_AT),
+            (Condition::ResumeAboveWatermark, RESUME_STATE),
+            (Condition::ResumeAboveSuspension, RESUME_STATE),
+            (Condition::BoundToFirstStop, BEGIN),
+            (Condition::PeersRememberFirstUse, RESUME),
+            (Condition::MatchesStoppedAt, RESUME_STOPPED_AT),
+            (Condition::ThresholdIdentifiesStop, RESUME_STOPPED_AT),
+            (Condition::HandoverHeightFromAllHolders, BEGIN_STOPPED_AT),
+            (Condition::RefusesAmbiguousStop, NO_OTHER_SIGNER_STOPPED_AT),
         ]
     }
 

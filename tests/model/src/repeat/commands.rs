@@ -25,7 +25,7 @@ impl Repeat {
 
     /// The stop that the command would lift, or `None` if the answers do not identify one.
     pub(super) fn shown_stop(&self, state: &State, index: usize, online: &[usize]) -> Option<Stop> {
-        if online.len() < THRESHOLD && self.enforces(Condition::ThresholdAnswers) {
+        if online.len() < THRESHOLD && self.enforces(Condition::ThresholdIdentifiesStop) {
             return None;
         }
 
@@ -40,12 +40,13 @@ impl Repeat {
             let lowest = pauses.clone().min();
             (suspension.or(lowest), suspension.is_none() && pauses.max() != lowest)
         };
-        (!is_ambiguous || !self.enforces(Condition::OneStop)).then(|| stop.unwrap_or(Stop::None))
+        (!is_ambiguous || !self.enforces(Condition::RefusesAmbiguousStop))
+            .then(|| stop.unwrap_or(Stop::None))
     }
 
     fn shown_handover(&self, state: &State, index: usize, online: &[usize]) -> Option<Stop> {
         let own = &state.members[index];
-        if !self.enforces(Condition::HandoverOfAll) {
+        if !self.enforces(Condition::HandoverHeightFromAllHolders) {
             return own.is_handed_over().then(|| own.stop());
         }
 
@@ -67,16 +68,16 @@ impl Repeat {
         let is_at =
             |named| stop.height().is_some_and(|at| at == named || (at < named && is_partly_lifted));
         if let StopBinding::StoppedAt(named) = self.binding {
-            return is_at(named) || !self.enforces(Condition::NamedStop);
+            return is_at(named) || !self.enforces(Condition::MatchesStoppedAt);
         }
 
         let is_other = |first: Stop| match (first, stop) {
             (Stop::HandedOver(named), Stop::HandedOver(_)) => !is_at(named),
             _ => first != stop,
         };
-        let asked = if self.enforces(Condition::PeersRemember) { online } else { &[index] };
+        let asked = if self.enforces(Condition::PeersRememberFirstUse) { online } else { &[index] };
         let is_used = state.select(asked).filter_map(|member| member.first_use).any(is_other);
-        if is_used && stop != Stop::None && self.enforces(Condition::SameStop) {
+        if is_used && stop != Stop::None && self.enforces(Condition::BoundToFirstStop) {
             return false;
         }
 
@@ -102,12 +103,13 @@ impl Repeat {
 
         let needed = |condition| if self.enforces(condition) { THRESHOLD } else { 1 };
         let may_be_equal = match own.stop() {
-            _ if !self.enforces(Condition::AboveHandover) => true,
+            _ if !self.enforces(Condition::BeginAboveWatermark) => true,
             Stop::HandedOver(_) => {
                 let is_later = |peer: &&Member| peer.is_activated_after(own.handover_epoch);
-                state.select(online).filter(is_later).count() >= needed(Condition::EqualByThreshold)
+                state.select(online).filter(is_later).count()
+                    >= needed(Condition::EqualHandedOverNeedsThreshold)
             }
-            Stop::Inactive => active >= needed(Condition::EqualBesideThreshold),
+            Stop::Inactive => active >= needed(Condition::EqualLeftOutNeedsThreshold),
             _ => true,
         };
 
@@ -153,7 +155,7 @@ impl Repeat {
 
         // One cosigner's request lifts a suspension on all that answer.
         if let Some(suspended_at) = suspension.and_then(Stop::height) {
-            let is_above = above > suspended_at || !self.enforces(Condition::AboveSuspension);
+            let is_above = above > suspended_at || !self.enforces(Condition::ResumeAboveSuspension);
             for &peer in online.iter().filter(|_| is_above && self.verb == Verb::Resume) {
                 let peer = &mut state.members[peer];
                 peer.has_taken_effect |= peer.apply(Event::Resume(height(above)));
@@ -164,7 +166,7 @@ impl Repeat {
         let is_covered = state.select(online).any(|member| member.covers(above));
         if !is_paused
             || online.len() < THRESHOLD
-            || (is_covered && self.enforces(Condition::AboveWatermark))
+            || (is_covered && self.enforces(Condition::ResumeAboveWatermark))
         {
             return;
         }

@@ -149,9 +149,11 @@ pub fn long() -> Vec<Case> {
 /// Each condition, with the smallest case that fails without it.
 pub fn cases_without_a_condition() -> Vec<(Condition, Case)> {
     use Condition::{
-        AllAnswer, AllHold, AllUse, EmptyDisagrees, EnoughAnswers, EnoughStay, FormerAsked,
-        FormerOver, JoinedTells, MarksLearnt, Neighbours, NoMoreThanNeeded, OneChange,
-        OneMoreThanLie, ProvenTakesPart, ProvenTellsMark,
+        ActivateAfterAllStore, AdoptsHighestWatermark, AllAnswerDuringChange, AsksPreviousMembers,
+        DiscardsRetiredShares, EmptyAnswerNotCounted, NewMemberReportsCurrentState,
+        NoChangeDuringRecovery, NoReportDuringRecovery, OneChangeAtATime, QuorumsOverlap,
+        RecoveryQuorum, ReportQuorumIsReachable, ReportsOutnumberMalicious,
+        ThresholdOfMembersStays, WipeAfterAllActivate,
     };
     let without = |condition, name, protocol| (condition, Case { name, protocol });
     let reshared = "2-of-3 reshared";
@@ -160,21 +162,33 @@ pub fn cases_without_a_condition() -> Vec<(Condition, Case)> {
     let older_release = Reshare { is_older_release: true, ..one_joined(TWO_OFFLINE) };
 
     vec![
-        without(Neighbours, "2-of-3, one replaced in one change", no_faults(QUORUMS_DISJOINT)),
-        without(EnoughStay, "2-of-2, one replaced in one change", disk_rolled_back(TOO_FEW_STAY)),
-        without(OneChange, offline, disk_rolled_back(OFFLINE_REPLACED)),
-        without(MarksLearnt, offline, disk_rolled_back(OFFLINE_REPLACED)),
-        without(ProvenTakesPart, offline, disk_rolled_back(OFFLINE_REPLACED)),
-        without(ProvenTellsMark, watermark_only, watermark_rolled_back(OFFLINE_REPLACED)),
-        without(AllHold, "3-of-4 to 2-of-3", disk_rolled_back(SHRINKS_IN_ONE_CHANGE)),
-        without(AllUse, reshared, one_stops(RESHARED)),
-        without(EnoughAnswers, reshared, disk_rolled_back(RESHARED)),
-        without(AllAnswer, "one joins", disk_rolled_back(ONE_JOINS)),
-        without(FormerAsked, watermark_only, watermark_rolled_back(OFFLINE_REPLACED)),
-        without(EmptyDisagrees, "one joined with an earlier release, two offline", older_release),
-        without(JoinedTells, "one joined, one offline", one_joined(JOINED_STAYS)),
-        without(FormerOver, offline, disk_rolled_back(OFFLINE_REPLACED)),
-        without(NoMoreThanNeeded, offline, disk_rolled_back(OFFLINE_REPLACED)),
-        without(OneMoreThanLie, "one joins, one malicious", one_malicious(JOINS_WITH_MALICIOUS)),
+        without(QuorumsOverlap, "2-of-3, one replaced in one change", no_faults(QUORUMS_DISJOINT)),
+        without(
+            ThresholdOfMembersStays,
+            "2-of-2, one replaced in one change",
+            disk_rolled_back(TOO_FEW_STAY),
+        ),
+        without(OneChangeAtATime, offline, disk_rolled_back(OFFLINE_REPLACED)),
+        without(AdoptsHighestWatermark, offline, disk_rolled_back(OFFLINE_REPLACED)),
+        without(NoChangeDuringRecovery, offline, disk_rolled_back(OFFLINE_REPLACED)),
+        without(NoReportDuringRecovery, watermark_only, watermark_rolled_back(OFFLINE_REPLACED)),
+        without(ActivateAfterAllStore, "3-of-4 to 2-of-3", disk_rolled_back(SHRINKS_IN_ONE_CHANGE)),
+        without(WipeAfterAllActivate, reshared, one_stops(RESHARED)),
+        without(RecoveryQuorum, reshared, disk_rolled_back(RESHARED)),
+        without(AllAnswerDuringChange, "one joins", disk_rolled_back(ONE_JOINS)),
+        without(AsksPreviousMembers, watermark_only, watermark_rolled_back(OFFLINE_REPLACED)),
+        without(
+            EmptyAnswerNotCounted,
+            "one joined with an earlier release, two offline",
+            older_release,
+        ),
+        without(NewMemberReportsCurrentState, "one joined, one offline", one_joined(JOINED_STAYS)),
+        without(DiscardsRetiredShares, offline, disk_rolled_back(OFFLINE_REPLACED)),
+        without(ReportQuorumIsReachable, offline, disk_rolled_back(OFFLINE_REPLACED)),
+        without(
+            ReportsOutnumberMalicious,
+            "one joins, one malicious",
+            one_malicious(JOINS_WITH_MALICIOUS),
+        ),
     ]
 }

@@ -16,38 +16,38 @@ use super::state::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Any signing set of one generation overlaps any signing set of the next.
-    Neighbours,
+    QuorumsOverlap,
     /// At least a threshold of the current members stays in the next generation.
-    EnoughStay,
+    ThresholdOfMembersStays,
     /// The membership changes only after all remaining members have settled the previous change.
-    OneChange,
+    OneChangeAtATime,
     /// A cosigner that joins, or that settles a change, continues from the highest watermark of all
     /// its peers.
-    MarksLearnt,
+    AdoptsHighestWatermark,
     /// Only a proven cosigner takes part in a membership change.
-    ProvenTakesPart,
+    NoChangeDuringRecovery,
     /// Only a proven cosigner reports its watermark for a membership change.
-    ProvenTellsMark,
+    NoReportDuringRecovery,
     /// A generation is activated only when all its members hold it.
-    AllHold,
+    ActivateAfterAllStore,
     /// Previous shares are wiped only when all members have activated the new ones.
-    AllUse,
+    WipeAfterAllActivate,
     /// If the membership is unchanged, n − ⌊n/2⌋ peers must confirm that in a state recovery.
-    EnoughAnswers,
+    RecoveryQuorum,
     /// Otherwise every member that may have signed must answer.
-    AllAnswer,
+    AllAnswerDuringChange,
     /// Until a change is settled, that includes the members from before the change.
-    FormerAsked,
+    AsksPreviousMembers,
     /// An answer that names no members does not confirm the membership.
-    EmptyDisagrees,
+    EmptyAnswerNotCounted,
     /// A cosigner that has joined answers with its current state, even before it serves the chain.
-    JoinedTells,
+    NewMemberReportsCurrentState,
     /// A state recovery discards retired shares.
-    FormerOver,
+    DiscardsRetiredShares,
     /// Shares count as retired once more peers report it than may be malicious, or n − t + 1 do.
-    NoMoreThanNeeded,
+    ReportQuorumIsReachable,
     /// A single report does not retire shares if that peer could be malicious.
-    OneMoreThanLie,
+    ReportsOutnumberMalicious,
 }
 
 /// The members that hold the shares of a generation, and its threshold.
@@ -150,7 +150,7 @@ impl Reshare {
         let cosigner = &state.cosigners[member];
         let is_used = generation == 0
             || self.all_reported(state, generation, |cosigner| cosigner.has_held)
-            || !self.enforces(Condition::AllHold);
+            || !self.enforces(Condition::ActivateAfterAllStore);
         cosigner.disk.held.has(generation)
             && !cosigner.has_stopped
             && !cosigner.is_not_serving
@@ -160,7 +160,7 @@ impl Reshare {
 
     /// Whether a cosigner may take part in a change now.
     pub fn takes_part(&self, state: &State, member: Member) -> bool {
-        member != 0 || state.is_state_current || !self.enforces(Condition::ProvenTakesPart)
+        member != 0 || state.is_state_current || !self.enforces(Condition::NoChangeDuringRecovery)
     }
 
     /// Applies the immediate consequences of a step: each cosigner sends its reports, and releases
@@ -168,7 +168,7 @@ impl Reshare {
     pub fn propagate(&self, state: &mut State) {
         for member in 0..state.cosigners.len() {
             let takes_part = self.takes_part(state, member);
-            let reports_watermark = takes_part || !self.enforces(Condition::ProvenTellsMark);
+            let reports_watermark = takes_part || !self.enforces(Condition::NoReportDuringRecovery);
             self.report(&mut state.cosigners[member], takes_part, reports_watermark);
         }
 
@@ -252,7 +252,8 @@ impl Reshare {
         let [last, next] = [generation - 1, generation].map(|index| self.member_lists[index]);
         // A threshold of cosigners deals the new shares from the active ones.
         let deals = |dealer: &&Member| {
-            let stays = next.members.contains(dealer) || !self.enforces(Condition::EnoughStay);
+            let stays =
+                next.members.contains(dealer) || !self.enforces(Condition::ThresholdOfMembersStays);
             stays && state.cosigners[**dealer].has_activated.has(generation - 1)
         };
         if last.members.iter().filter(deals).count() < last.threshold {
@@ -260,7 +261,7 @@ impl Reshare {
         }
 
         let needs_no_settling = !self.is_change(generation) && next.threshold >= last.threshold;
-        if needs_no_settling || !self.enforces(Condition::OneChange) {
+        if needs_no_settling || !self.enforces(Condition::OneChangeAtATime) {
             return WatermarkSet::one(own.watermark);
         }
 
@@ -298,7 +299,7 @@ impl Reshare {
         let reports = others.map(|other| state.cosigners[*other].reported[generation]);
         let merged = reports.fold(own, WatermarkSet::with);
         let nothing = merged == WatermarkSet::default();
-        if nothing || self.enforces(Condition::MarksLearnt) { merged } else { own }
+        if nothing || self.enforces(Condition::AdoptsHighestWatermark) { merged } else { own }
     }
 
     /// The watermark from which all cosigners continue after an atomic change, or `None` if the
@@ -331,7 +332,9 @@ impl Reshare {
             is_changing: false,
             min_generation: 0,
         };
-        if *is_not_serving && (self.is_older_release || !self.enforces(Condition::JoinedTells)) {
+        if *is_not_serving
+            && (self.is_older_release || !self.enforces(Condition::NewMemberReportsCurrentState))
+        {
             return nothing;
         }
 
@@ -339,7 +342,7 @@ impl Reshare {
         let mut known = if has_no_share { disk.held } else { disk.held.and(disk.active) };
         let changes = (0..=disk.active).rev().find(|generation| self.is_change(*generation));
         if let Some(change) =
-            changes.filter(|_| !disk.is_settled && self.enforces(Condition::FormerAsked))
+            changes.filter(|_| !disk.is_settled && self.enforces(Condition::AsksPreviousMembers))
         {
             known = known.and(change - 1);
         }
@@ -395,17 +398,17 @@ impl Reshare {
         let count = signers.count_ones() as usize;
         let agrees = |(member, answer): &&(Member, Answer)| {
             let named = self.signers(answer.known);
-            let is_same =
-                named == signers || (named == 0 && !self.enforces(Condition::EmptyDisagrees));
+            let is_same = named == signers
+                || (named == 0 && !self.enforces(Condition::EmptyAnswerNotCounted));
             is_same && !answer.is_changing && signers & 1 << member != 0
         };
 
-        let required = count - count / 2 - usize::from(!self.enforces(Condition::EnoughAnswers));
+        let required = count - count / 2 - usize::from(!self.enforces(Condition::RecoveryQuorum));
         if !own.is_changing && answers.iter().filter(agrees).count() >= required {
             return true;
         }
 
-        if !self.enforces(Condition::AllAnswer) {
+        if !self.enforces(Condition::AllAnswerDuringChange) {
             return answers.len() >= required;
         }
 
@@ -430,9 +433,9 @@ impl Reshare {
             .min()
             .unwrap_or(1);
         let required = match self.without {
-            Some(Condition::FormerOver) => usize::MAX,
-            Some(Condition::NoMoreThanNeeded) => required + 1,
-            Some(Condition::OneMoreThanLie) => 1,
+            Some(Condition::DiscardsRetiredShares) => usize::MAX,
+            Some(Condition::ReportQuorumIsReachable) => required + 1,
+            Some(Condition::ReportsOutnumberMalicious) => 1,
             _ => required,
         };
         (watermark, reported.get(required - 1).copied().unwrap_or(0))

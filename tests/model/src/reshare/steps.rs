@@ -275,7 +275,7 @@ impl Reshare {
             }
 
             let all_stored = self.all_reported(state, generation, |cosigner| cosigner.has_held)
-                || !self.enforces(Condition::AllHold);
+                || !self.enforces(Condition::ActivateAfterAllStore);
             if all_stored && may_change && disk.held.has(generation) && disk.active < generation {
                 steps.push(Step::Activate(member, generation));
             }
@@ -283,7 +283,7 @@ impl Reshare {
             let uses = disk.held.has(generation) && disk.active == generation;
             let all_activated = self
                 .all_reported(state, generation, |cosigner| cosigner.has_activated)
-                || (uses && !self.enforces(Condition::AllUse));
+                || (uses && !self.enforces(Condition::WipeAfterAllActivate));
             let may_wipe = takes_part || disk.is_settled;
             let leaves = !is_listed && disk.active < generation;
             if all_activated && may_wipe && (uses || leaves) && !disk.held.none_before(generation) {

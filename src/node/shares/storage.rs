@@ -1,15 +1,13 @@
 //! Changes the shares in the home directory of a running cosigner.
 //!
-//! `keys/` holds every generation of shares, and `cluster.toml` names the active one. A single file
-//! thus decides, and it is always written after the watermark and the shares that it relies on.
+//! `keys/` holds every [generation](crate::custody::Generation) of shares, and `cluster.toml` names
+//! the active one. A single file thus decides, and it is always written after the watermark and the
+//! shares that it relies on.
 //!
-//! The checks here keep the signing sets of all held generations overlapping (I1).
-//! [`KeyAddition`] checks a new key. Both use only this cosigner's disk.
-//! `custody` asks the peers, and decides when each step may run.
-//!
-//! Each reshare creates a *generation*. A key's *holders* are the members with a share, and a
-//! *signing set* is any threshold of them. A key is *listed* if it is in `cluster.toml`. A *whole*
-//! key is not split, and a *staged* key is waiting for `cosigner begin`.
+//! The checks here keep the signing sets of all held generations overlapping (I1): any threshold of
+//! the holders of one generation must overlap any threshold of another. [`KeyAddition`] checks a
+//! new key. Both use only this cosigner's disk. `custody` asks the peers, and decides when each
+//! step may run.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,7 @@
 //! `share import`: adds a share from an encrypted file or a Horcrux shard to this cosigner.
 //!
-//! A share file also carries the member list (`cluster.toml`), whose version number is its
-//! *serial*. Its watermark may mark the key as *staged*, so that it signs nothing until `cosigner
-//! begin`.
+//! A share file also carries the member list (`cluster.toml`), and a watermark that may mark the
+//! key as staged.
 //!
 //! Invariant I2 is defined in `docs/internals/design.md`.
 

@@ -1,9 +1,9 @@
 //! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept. If
 //! the chain was renamed, its nodes pass to the new ID.
 //!
-//! Each *holder* (a cosigner that signs with the chain's key) decides for itself. It requires
-//! either the operators' approvals, or that the key is *handed over*: deactivated for another
-//! signer's use. The last cosigner that has a chain needs only its own operator's command.
+//! Each cosigner that holds the key decides for itself. It requires either the operators'
+//! approvals, or that the key is handed over. The last cosigner that has a chain needs only its own
+//! operator's command.
 
 use std::time::{Duration, Instant};
 

@@ -1,9 +1,8 @@
 //! Advances an approved change step by step, as the progress of the peers permits.
 //!
-//! A *change* adds, replaces or removes members, or rotates a certificate. The current members
-//! approve it, and then accept the new certificates. Unless it is a rotation, one cosigner then
-//! *leads* a reshare of every split key. Finally, the leaving members are removed from the member
-//! list.
+//! The current members approve the [change](crate::custody::Change), and then accept the new
+//! certificates. Unless it only rotates a certificate, one cosigner then leads a reshare of every
+//! split key. Finally, the leaving members are removed from the member list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

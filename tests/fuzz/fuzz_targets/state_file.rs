@@ -5,12 +5,19 @@ use cosigner::privval::sign_bytes;
 use cosigner::types::ChainId;
 use cosigner::watermark::{Dialect, highest, read_state, to_cometbft_state};
 
-const DIALECTS: [Dialect; 5] =
-    [Dialect::CometBft, Dialect::Horcrux, Dialect::Tmkms, Dialect::CometKms, Dialect::Kms];
+/// Lists the dialects. The `match` does not compile if one is missing.
+macro_rules! all_dialects {
+    ($($name:ident),+) => {{
+        let _ = |dialect| match dialect {
+            $(Dialect::$name => ()),+
+        };
+        [$(Dialect::$name),+]
+    }};
+}
 
 pub fn run(json: &str) {
     let chain = ChainId::new("test-chain-1").unwrap();
-    for dialect in DIALECTS {
+    for dialect in all_dialects![CometBft, Horcrux, Tmkms, CometKms, Kms, Gno] {
         for name in ["test-chain-1_priv_validator_state.json", "c_share_sign_state.json"] {
             let Ok(mark) = read_state(dialect, name, json, &chain, &|_, _| true) else { continue };
             let Some(mark) = highest([mark]) else { continue };

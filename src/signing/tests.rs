@@ -1,5 +1,5 @@
 //! Tests of the signing engine in simulated clusters. Each cluster runs in one thread, and the test
-//! controls its network, disks and clock. Start with `cluster.rs` and `process.rs`.
+//! controls its network, disks and clock. Start with `tests/support/driver` and `cluster.rs`.
 
 mod absent;
 mod begin;
@@ -10,6 +10,8 @@ mod cheats_walks;
 mod cluster;
 mod commands;
 mod deputies;
+#[path = "../../tests/support/driver/mod.rs"]
+mod driver;
 mod extensions;
 mod failover;
 mod gates;
@@ -35,4 +37,4 @@ mod testimony;
 mod vote_encoding;
 mod whole;
 
-pub(crate) use cluster::TestRng;
+pub(crate) use driver::TestRng;

@@ -2,7 +2,7 @@
 //! processes on loopback.
 //!
 //! These modules treat a cosigner as a black box: they use its binary, files and HTTP endpoints.
-//! The exceptions are `approved` and `starts`, which build internal values for in-process tests.
+//! The exceptions are `approved`, `driver` and `starts`, which serve in-process tests.
 
 #![allow(dead_code, reason = "every test binary uses another part of it")]
 #![allow(unreachable_pub, reason = "every test binary is a crate of its own")]
@@ -20,6 +20,7 @@ pub mod comet;
 pub mod conformance;
 pub mod disk;
 pub mod double_sign_oracle;
+pub mod driver;
 pub mod failover;
 pub mod findings;
 pub mod holders;

@@ -569,7 +569,7 @@ fn approval_request_flood_uses_only_the_senders_quota() {
     cluster.unresponsive.insert(id(3));
     let ticket = cluster.ask(id(1), fields, None);
     cluster.run();
-    assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
+    assert!(cluster.observer.failures.is_empty(), "{:?}", cluster.observer.failures);
     cluster.flush_watermark_writes(id(2));
     cluster.run();
     assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);

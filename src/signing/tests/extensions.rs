@@ -116,7 +116,7 @@ fn concurrent_extensions_each_get_their_own_signatures() {
         let two = two_part_extension("two", "2");
         // The first pass signs the extensions with their vote, and the second with a repeat of it.
         for _ in 0..2 {
-            cluster.carried.clear();
+            cluster.observer.carried.clear();
             let tickets = [&one, &two, &one].map(|extension| {
                 (extension, cluster.ask_for(id(1), fields.clone(), Some(extension.clone())))
             });
@@ -129,7 +129,11 @@ fn concurrent_extensions_each_get_their_own_signatures() {
                 let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
                 verify_signatures(&cluster, &verdict, &fields, extension);
             }
-            assert_eq!(cluster.carried.len(), 2 * peers_asked, "duplicates are signed once");
+            assert_eq!(
+                cluster.observer.carried.len(),
+                2 * peers_asked,
+                "duplicates are signed once"
+            );
         }
     }
 }
@@ -385,7 +389,7 @@ fn whole_key_result_without_the_non_rp_signature_is_rejected() {
 
 /// The (sender, receiver) of each delivered message that carried the bytes of an extension.
 fn extension_transfers(cluster: &Cluster) -> Vec<(MemberId, MemberId)> {
-    let carried = cluster.carried.iter().filter(|(_, _, bytes)| *bytes > 0);
+    let carried = cluster.observer.carried.iter().filter(|(_, _, bytes)| *bytes > 0);
     carried.map(|&(from, to, _)| (from, to)).collect()
 }
 
@@ -396,11 +400,11 @@ fn large_extension_is_sent_once_and_only_to_the_signing_set() {
     let extension = large_extension(1);
     let verdict = answer(&mut cluster, 1, fields.clone(), &extension);
     verify_signatures(&cluster, &verdict, &fields, &extension);
-    assert_eq!(cluster.carried.len(), 1, "{:?}", cluster.carried);
+    assert_eq!(cluster.observer.carried.len(), 1, "{:?}", cluster.observer.carried);
 
     // Through a follower, the bytes go to the leader, and to the third cosigner only if it is in
     // the signing set.
-    cluster.carried.clear();
+    cluster.observer.carried.clear();
     let fields = precommit(6, 1, 6);
     let extension = large_extension(2);
     let verdict = answer(&mut cluster, 2, fields.clone(), &extension);
@@ -457,13 +461,17 @@ fn second_set_refers_to_a_sent_extension_by_digest() {
 
         let mut digest_only_count = 0;
         for member in 2..=5 {
-            let carried = cluster.carried.iter().filter(|(_, to, _)| *to == id(member));
+            let carried = cluster.observer.carried.iter().filter(|(_, to, _)| *to == id(member));
             let bytes = carried.map(|(_, _, bytes)| *bytes).collect::<Vec<_>>();
             let with_bytes = bytes.iter().filter(|bytes| **bytes > 0).count();
             assert!(with_bytes <= 1, "member {member} was sent {bytes:?}");
             digest_only_count += bytes.len() - with_bytes;
         }
-        assert!(digest_only_count >= 1, "no request used the digest: {:?}", cluster.carried);
+        assert!(
+            digest_only_count >= 1,
+            "no request used the digest: {:?}",
+            cluster.observer.carried
+        );
     }
 }
 
@@ -496,8 +504,11 @@ fn extension_is_resent_to_a_peer_that_lacks_it() {
         cluster.advance(Duration::from_millis(900));
         let verdict = cluster.reply(id(1), ticket).expect("signed in time").verdict;
         verify_signatures(&cluster, &verdict, &fields, &extension);
-        let failures =
-            cluster.failures.iter().filter(|failure| **failure == Failure::UnknownExtension);
+        let failures = cluster
+            .observer
+            .failures
+            .iter()
+            .filter(|failure| **failure == Failure::UnknownExtension);
         assert!(failures.count() >= 1, "a peer must report the unknown extension");
     }
 }
@@ -558,7 +569,7 @@ fn extension_is_resent_in_full_after_a_reconnect() {
 
     let verdict = cluster.reply(id(1), ticket).expect("expected an immediate reply").verdict;
     verify_signatures(&cluster, &verdict, &fields, &extension);
-    assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
+    assert!(cluster.observer.failures.is_empty(), "{:?}", cluster.observer.failures);
 }
 
 #[test]
@@ -660,7 +671,8 @@ fn with_slow_tasks(heights: std::ops::Range<i64>) -> Cluster {
 fn background_task_queue_is_bounded() {
     let mut cluster = with_slow_tasks(1..40);
     assert_eq!(cluster.cosigners[&id(2)].tasks.len(), 4);
-    let busy = cluster.failures.iter().filter(|failure| **failure == Failure::Busy).count();
+    let busy =
+        cluster.observer.failures.iter().filter(|failure| **failure == Failure::Busy).count();
     assert!(busy > 0);
 
     // The cosigner signs again once its background tasks run.
@@ -694,7 +706,7 @@ fn peer_with_a_full_task_queue_is_retried() {
     let extension = large_extension(12);
     let ticket = cluster.ask_for(id(1), fields.clone(), Some(extension.clone()));
     cluster.run();
-    assert!(cluster.failures.contains(&Failure::Busy));
+    assert!(cluster.observer.failures.contains(&Failure::Busy));
 
     cluster.cosigners.get_mut(&id(2)).unwrap().slow_tasks = false;
     cluster.compute_all(id(2));

@@ -83,7 +83,7 @@ fn signing_continues_during_a_rolling_reshare() {
                 sign(&mut cluster);
             }
         }
-        assert!(cluster.failures.is_empty(), "{:?}", cluster.failures);
+        assert!(cluster.observer.failures.is_empty(), "{:?}", cluster.observer.failures);
     }
 }
 
@@ -132,7 +132,7 @@ fn request_for_a_discarded_share_generation_is_refused() {
     cluster.set_generations(id(3), &new, &[]);
     cluster.ask(id(1), prevote(2, 1, 6), None);
     cluster.run();
-    assert!(cluster.failures.contains(&Failure::OtherSetup));
+    assert!(cluster.observer.failures.contains(&Failure::OtherSetup));
 
     cluster.set_generations(id(1), &new, &[&old]);
     assert!(cluster.signs(id(1), prevote(3, 1, 6)));
@@ -149,7 +149,10 @@ fn request_in_flight_during_a_reshare_is_retried_with_new_shares() {
     }
     cluster.run();
 
-    assert!(cluster.failures.contains(&Failure::OtherSetup), "the old shares must be refused");
+    assert!(
+        cluster.observer.failures.contains(&Failure::OtherSetup),
+        "the old shares must be refused"
+    );
     let reply = cluster.reply(id(1), ticket).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(1), "the request must not fail over");
@@ -181,7 +184,7 @@ fn generation_with_another_key_or_disjoint_quorums_is_rejected() {
             let snapshot = cluster.cosigners[&id(at)].engine.snapshot();
             assert_eq!(snapshot.chains[&chain()].threshold.map(Threshold::n), Some(3));
         }
-        assert!(cluster.failures.is_empty());
+        assert!(cluster.observer.failures.is_empty());
     }
 }
 
@@ -313,12 +316,16 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
     assert!(!matches!(other.verdict, Verdict::Signed(_)), "{:?}", other.verdict);
 
     // It also refuses a coordinator that still uses the first generation.
-    cluster.failures.clear();
+    cluster.observer.failures.clear();
     cluster.set_generations(id(1), &old, &[&new]);
     cluster.kill(id(2));
     cluster.ask(id(1), precommit(8, 1, 6), None);
     cluster.run();
-    assert!(cluster.failures.contains(&Failure::OtherSetup), "{:?}", cluster.failures);
+    assert!(
+        cluster.observer.failures.contains(&Failure::OtherSetup),
+        "{:?}",
+        cluster.observer.failures
+    );
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
 }
 

@@ -1,167 +1,19 @@
-//! The lifecycle of a simulated cosigner process: its disk, and how it starts, crashes and is
-//! cloned.
+//! Crashes, restarts, clones and reconnects the processes of a test cluster.
 //!
 //! Each process has a seat in the `Cluster`: its member ID, or another ID for a clone. A process
 //! that starts with a boot record signs at once. After a reboot, it first runs state recovery.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::cluster::{Cluster, KeyBehaviour, MemoryDisk, SimCosigner, TestRng, chain, id, link};
-use crate::frost::HedgeSecret;
+use super::cluster::{Cluster, id, link};
+use super::driver::Process;
+pub(super) use super::driver::{Damage, Disk};
+use super::starts;
 use crate::privval::Fields;
 use crate::protocol::{Message, RecoveryAnswer, SignedIncarnation};
-use crate::signing::{
-    ChainKey, Engine, EngineOptions, InitialChainState, Input, PlannedStop, Start,
-    UnconfiguredChain, Verdict,
-};
-use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Record, WatermarkFile};
-
-/// The persistent state of a process.
-#[derive(Clone)]
-pub(super) struct Disk {
-    watermark: Vec<u8>,
-    pub(super) damage: Option<Damage>,
-    /// The incarnation of the latest state recovery.
-    pub(super) own: Incarnation,
-    pub(super) incarnations: BTreeMap<MemberId, SignedIncarnation>,
-    /// The watermarks of chains that are not in this cosigner's settings.
-    pub(super) unconfigured_chains: BTreeMap<(ChainId, KeyId), Record>,
-}
-
-/// What is wrong with a watermark file.
-#[derive(Clone)]
-pub(super) enum Damage {
-    /// Neither slot is readable.
-    Unreadable,
-    /// One slot is readable, and the other may have held a higher watermark.
-    OneSlotReadable(Box<Record>),
-}
-
-impl Disk {
-    pub(super) fn new(key: &ChainKey, record: &Record, own: Incarnation) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        WatermarkFile::create(dir.path(), &chain(), &key.id, record).unwrap();
-        let entry = std::fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
-        let watermark = std::fs::read(entry.path()).unwrap();
-        let incarnations = BTreeMap::new();
-        let unconfigured_chains = BTreeMap::new();
-        Self { watermark, damage: None, own, incarnations, unconfigured_chains }
-    }
-
-    /// Stores these incarnations, keeping the highest for each member.
-    pub(super) fn record(&mut self, incarnations: &[SignedIncarnation]) {
-        for signed_incarnation in incarnations {
-            let known = self
-                .incarnations
-                .get(&signed_incarnation.member())
-                .map(SignedIncarnation::incarnation);
-            if known < Some(signed_incarnation.incarnation()) {
-                self.incarnations.insert(signed_incarnation.member(), signed_incarnation.clone());
-            }
-        }
-    }
-}
-
-/// The parameters with which a process starts.
-pub(super) struct Process {
-    pub(super) signed_incarnation: SignedIncarnation,
-    pub(super) start: Start,
-    pub(super) key: Arc<ChainKey>,
-    pub(super) disk: Disk,
-    pub(super) give_up_after: Option<Duration>,
-    pub(super) seed: u64,
-}
-
-impl Process {
-    pub(super) fn spawn(
-        self,
-        members: &BTreeSet<MemberId>,
-        now: Instant,
-        wall: UnixMillis,
-    ) -> SimCosigner {
-        let Self { signed_incarnation, start, key, disk, give_up_after, seed } = self;
-        let member = signed_incarnation.member();
-        // A damaged file starts as a blank one, which the next write fills. The engine is given
-        // only what the damage leaves readable.
-        let content = match disk.damage {
-            None => disk.watermark.clone(),
-            Some(_) => Disk::new(&key, &Record::never_signed(wall), disk.own).watermark,
-        };
-        let bytes = MemoryDisk(Arc::new(Mutex::new(content)));
-        let (file, record, receipt) =
-            WatermarkFile::open_on(bytes.clone(), Path::new("memory"), &chain(), &key.id).unwrap();
-        let (record, receipt) = match &disk.damage {
-            None => (Some(record), Some(receipt)),
-            Some(Damage::Unreadable) => (None, None),
-            Some(Damage::OneSlotReadable(best)) => (Some(*best.clone()), None),
-        };
-        let height_jump = JumpLimit::default();
-        let initial_state = InitialChainState {
-            key: Arc::clone(&key),
-            record,
-            receipt,
-            height_jump,
-            hold: cosigner_core::provenance::Hold::default(),
-        };
-
-        let mut rng = TestRng(seed, 0);
-        let replica = Arc::new(Mutex::new(None));
-        let read = Arc::clone(&replica);
-        let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
-            UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
-        });
-        let announces_incarnation =
-            matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());
-        let options = EngineOptions {
-            me: member,
-            signed_incarnation,
-            start,
-            announces_incarnation,
-            keep_open: Duration::ZERO,
-            raft_generation: 1,
-            unconfigured_chains: unconfigured_chains.collect(),
-            unserved_keys: Vec::new(),
-            members: members.clone(),
-            incarnations: disk.incarnations.clone(),
-            hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: vec![(initial_state, give_up_after)],
-            session_base: seed,
-            replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
-        };
-
-        SimCosigner {
-            member,
-            key,
-            give_up_after,
-            disk,
-            bytes,
-            engine: Engine::new(options, rng, now, wall),
-            file,
-            writes: VecDeque::new(),
-            slow_watermark_writes: false,
-            replies: Vec::new(),
-            replicated: Vec::new(),
-            replica,
-            left: Vec::new(),
-            stepped_down: 0,
-            transfers: Vec::new(),
-            raw_replies: Vec::new(),
-            raw_key_calls: VecDeque::new(),
-            key_calls: VecDeque::new(),
-            key_behaviour: KeyBehaviour::Healthy,
-            tasks: VecDeque::new(),
-            slow_tasks: false,
-            alive: true,
-            recovery_writes: VecDeque::new(),
-            slow_recovery_writes: false,
-            superseded: None,
-        }
-    }
-}
+use crate::signing::{Input, PlannedStop, Start, Verdict};
+use crate::types::{Incarnation, MemberId};
 
 impl Cluster {
     /// A connected cluster with a split key, in which each cosigner believes that it is the leader,
@@ -180,7 +32,7 @@ impl Cluster {
     }
 
     fn connect_everyone(&mut self) {
-        let all: Vec<MemberId> = self.cosigners.keys().copied().collect();
+        let all = self.seats();
         for (index, &a) in all.iter().enumerate() {
             self.input(a, Input::Leader(Some(a)));
             for &b in all.iter().skip(index + 1) {
@@ -193,29 +45,21 @@ impl Cluster {
     /// A copy of the seat's disk. Pending writes are not included.
     pub(super) fn disk(&self, seat: MemberId) -> Disk {
         let cosigner = &self.cosigners[&seat];
-        Disk {
-            watermark: cosigner.bytes.0.lock().unwrap().clone(),
-            damage: None,
-            ..cosigner.disk.clone()
-        }
+        Disk { watermark: cosigner.bytes.content(), damage: None, ..cosigner.disk.clone() }
     }
 
     /// Stops the process, so its pending writes are lost. Its peers do not notice yet.
     pub(super) fn crash(&mut self, seat: MemberId) {
-        self.cosigners.get_mut(&seat).unwrap().alive = false;
+        self.at(seat).alive = false;
     }
 
     /// Stops the process as SIGTERM does. Its peers do not notice yet.
     pub(super) fn stop(&mut self, seat: MemberId) -> Option<PlannedStop> {
-        let disk = self.disk(seat);
-        let SimCosigner { member, key, give_up_after, engine, .. } =
-            self.cosigners.remove(&seat)?;
+        let successor = self.process_of(seat, self.disk(seat), starts::proven());
+        let engine = self.cosigners.remove(&seat)?.engine;
 
         // A seat always has a process, so leave a dead one.
-        let signed_incarnation = SignedIncarnation::unsigned(member, disk.own);
-        let start = super::starts::proven();
-        let process = Process { signed_incarnation, start, key, disk, give_up_after, seed: 0 };
-        self.cosigners.insert(seat, process.spawn(&self.members, self.now, self.wall));
+        self.spawn(seat, successor);
         self.crash(seat);
         engine.stop()
     }
@@ -224,13 +68,7 @@ impl Cluster {
     /// new incarnation and runs state recovery.
     pub(super) fn start_with_recovery(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
         let lost = disk.damage.is_some();
-        self.start_process(
-            seat,
-            of,
-            disk,
-            true,
-            super::starts::unproven(self.key.members.clone(), lost),
-        );
+        self.start_process(seat, of, disk, true, starts::unproven(self.key.members.clone(), lost));
     }
 
     /// Crashes the process, and boots it again on the same disk.
@@ -253,18 +91,12 @@ impl Cluster {
     /// unchanged.
     pub(super) fn start_without_recovery(&mut self, seat: MemberId, disk: Disk) {
         let of = self.cosigners[&seat].member;
-        self.start_process(seat, of, disk, false, super::starts::proven());
+        self.start_process(seat, of, disk, false, starts::proven());
     }
 
     /// Like [`Self::start_with_recovery`], but the operator vouches for the disk at every boot.
     pub(super) fn trust_disk(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
-        self.start_process(seat, of, disk, true, super::starts::trusted(self.key.members.clone()));
-    }
-
-    /// A unique incarnation ID, higher than all earlier ones.
-    pub(super) fn new_id(&mut self) -> [u8; 16] {
-        self.id_counter += 1;
-        u128::from(self.id_counter).to_be_bytes()
+        self.start_process(seat, of, disk, true, starts::trusted(self.key.members.clone()));
     }
 
     pub(super) fn start_process(
@@ -281,14 +113,22 @@ impl Cluster {
             disk.own = Incarnation { number, id: self.new_id() };
         }
 
-        let signed_incarnation = SignedIncarnation::unsigned(of, disk.own);
-        let SimCosigner { key, give_up_after, .. } = &self.cosigners[&of];
-        let key = Arc::clone(key);
-        let give_up_after = *give_up_after;
-        let process =
-            Process { signed_incarnation, start, key, disk, give_up_after, seed: self.id_counter };
-        self.cosigners.insert(seat, process.spawn(&self.members, self.now, self.wall));
+        self.spawn(seat, self.process_of(of, disk, start));
         self.input(seat, Input::Leader(Some(of)));
+    }
+
+    /// A new process with the member, key and settings of the one at `seat`.
+    fn process_of(&self, seat: MemberId, disk: Disk, start: Start) -> Process {
+        let cosigner = &self.cosigners[&seat];
+        Process {
+            member: cosigner.member,
+            key: Arc::clone(&cosigner.key),
+            disk,
+            start,
+            give_up_after: cosigner.give_up_after,
+            keep_open: Duration::ZERO,
+            seed: self.id_counter,
+        }
     }
 
     /// Connects two seats, replacing any existing link between their members.

@@ -100,7 +100,7 @@ fn previous_incarnation_is_refused_before_the_new_one_is_stored() {
         cluster.run();
         assert!(!cluster.signs(recovering, prevote(5, 1, 6)));
         assert_eq!(cluster.cosigners[&peer_1].file.record().hrs(), None);
-        assert!(cluster.failures.contains(&Failure::SupersededSigner));
+        assert!(cluster.observer.failures.contains(&Failure::SupersededSigner));
     }
 }
 
@@ -119,7 +119,7 @@ fn recovery_request_for_another_member_is_ignored() {
     assert!(cluster.signs(recovering, prevote(5, 1, 6)), "b must not be superseded");
     cluster.crash(recovering);
     assert!(cluster.signs(peer_1, prevote(6, 1, 6)), "x must not be superseded");
-    assert_eq!(cluster.failures, []);
+    assert_eq!(cluster.observer.failures, []);
 }
 
 /// A recovery request that arrives during adoption is answered only after its own incarnation is

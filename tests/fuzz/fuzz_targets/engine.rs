@@ -10,8 +10,6 @@
 mod attacker;
 mod keys;
 mod oracle;
-#[path = "../../support/starts.rs"]
-mod starts;
 mod world;
 
 use std::time::Duration;
@@ -20,8 +18,9 @@ use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, 
 use cosigner::signing::Verdict;
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
+use crate::support::driver::id;
 use attacker::Attacker;
-use keys::{ATTACKER, id};
+use keys::ATTACKER;
 use oracle::NodeRequest;
 use world::{FLOOR, World, honest};
 
@@ -99,10 +98,8 @@ fn apply_event(
             world.lead(at, (leader > 0).then(|| id(leader)));
         }
         12 => world.set_slow(at, event & 0x40 == 0),
-        13 => {
-            world.finish_write(at);
-        }
-        14 => world.is_held = event & 0x40 == 0,
+        13 => world.finish_write(at),
+        14 => world.set_held(event & 0x40 == 0),
         _ => {
             world.deliver_message();
             world.idle(at, 2);
@@ -153,7 +150,7 @@ fn timestamp(bits: u8) -> Timestamp {
 
 /// Disconnects the malicious cosigner, restores disks and links, and checks that signing continues.
 fn check_liveness(mut world: World) {
-    world.is_held = false;
+    world.set_held(false);
     for at in honest() {
         world.set_slow(at, false);
         world.disconnect_attacker(at);

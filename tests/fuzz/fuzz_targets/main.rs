@@ -29,6 +29,13 @@ mod signer_service;
 mod state_file;
 mod watermark_slot;
 
+/// The helpers that are shared with the other tests.
+#[path = "../../support"]
+mod support {
+    pub mod driver;
+    mod starts;
+}
+
 type Target = fn(&[u8]) -> Corpus;
 
 macro_rules! targets {

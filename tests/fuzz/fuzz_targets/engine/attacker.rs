@@ -5,11 +5,12 @@ use cosigner::peer;
 use cosigner::protocol::{
     Declined, Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
-use cosigner::types::{MemberId, SetupHash};
+use cosigner::types::MemberId;
 
 use super::Bytes;
-use super::keys::{ATTACKER, CHAIN, MEMBERS, commitment, id, incarnation, key, signed_incarnation};
+use super::keys::{ATTACKER, CHAIN, MEMBERS, commitment, incarnation, key, signed_incarnation};
 use super::world::World;
+use crate::support::driver::{SETUP, id};
 
 /// The maximum number of commitments that are generated for one message.
 const MAX_FRESH_COMMITMENTS: usize = 16;
@@ -47,12 +48,12 @@ impl Attacker {
     pub fn replay(&mut self, world: &mut World, to: MemberId, bytes: &mut Bytes<'_>) {
         let index = bytes.word();
         let changes = bytes.byte();
-        if world.heard.is_empty() {
+        if world.heard().is_empty() {
             return;
         }
 
-        let back = index % world.heard.len();
-        let (_, message) = &world.heard[world.heard.len() - 1 - back];
+        let back = index % world.heard().len();
+        let (_, message) = &world.heard()[world.heard().len() - 1 - back];
         let mut encoded = peer::fuzz_encode(message.clone()).expect("what was sent can be sent");
 
         for _ in 0..changes & 3 {
@@ -96,18 +97,17 @@ impl Attacker {
     /// Replaces the fields that the fuzzer would have to guess with values that the attacker knows.
     fn complete(&mut self, world: &World, to: MemberId, message: &mut Message) {
         let key_id = key(to).id;
-        let setup = SetupHash([1; 32]);
         match message {
             Message::ShareRequest(request) => {
-                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, setup);
+                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, SETUP);
                 self.complete_sets(world, to, &mut request.sets);
             }
             Message::RawShareRequest(request) => {
-                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, setup);
+                (request.chain, request.key, request.setup) = (CHAIN.clone(), key_id, SETUP);
                 self.complete_sets(world, to, &mut request.sets);
             }
             Message::ApprovalRequest(ask) => {
-                (ask.chain, ask.key, ask.setup) = (CHAIN.clone(), key_id, setup);
+                (ask.chain, ask.key, ask.setup) = (CHAIN.clone(), key_id, SETUP);
             }
             Message::Answer(answer) => self.complete_session(world, to, &mut answer.session),
             Message::RawAnswer(answer) => self.complete_session(world, to, &mut answer.session),
@@ -189,7 +189,7 @@ fn heard_from<T>(
     member: MemberId,
     extract: impl Fn(&Message) -> Option<T>,
 ) -> Vec<T> {
-    let heard = world.heard.iter().rev().filter(|(from, _)| *from == member);
+    let heard = world.heard().iter().rev().filter(|(from, _)| *from == member);
     heard.filter_map(|(_, message)| extract(message)).collect()
 }
 

@@ -15,7 +15,8 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
-use super::keys::{CHAIN, DIALECT, id, key};
+use super::keys::{CHAIN, DIALECT, key};
+use crate::support::driver::id;
 
 /// A node's request.
 pub enum NodeRequest {

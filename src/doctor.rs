@@ -5,6 +5,7 @@
 //! check returns an error: anything that cannot be checked becomes a finding too.
 
 mod chain;
+mod check;
 mod cluster;
 mod disk;
 mod machine;
@@ -16,6 +17,7 @@ use serde::Serialize;
 use crate::ops::Code;
 
 pub use chain::compare_with_chain;
+pub use check::Check;
 pub use cluster::{check_status, reach_members, refusing_members};
 pub use disk::check_disk;
 pub use machine::{check_machine, lock_holder};
@@ -37,8 +39,7 @@ pub enum Level {
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
     pub level: Level,
-    /// The name of the check, for scripts.
-    pub check: &'static str,
+    pub check: Check,
     /// The code of a finding that the running cosigner has reported.
     #[serde(rename = "word", skip_serializing_if = "Option::is_none")]
     pub code: Option<Code>,
@@ -49,15 +50,11 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub fn ok(check: &'static str, text: impl Into<String>) -> Self {
+    pub fn ok(check: Check, text: impl Into<String>) -> Self {
         Self { level: Level::Ok, check, code: None, text: text.into(), remedy: None }
     }
 
-    pub fn warning(
-        check: &'static str,
-        text: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
+    pub fn warning(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             level: Level::Warning,
             check,
@@ -67,11 +64,7 @@ impl Finding {
         }
     }
 
-    pub fn problem(
-        check: &'static str,
-        text: impl Into<String>,
-        remedy: impl Into<String>,
-    ) -> Self {
+    pub fn problem(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self {
             level: Level::Problem,
             check,

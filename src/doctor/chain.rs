@@ -3,14 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::Finding;
 use super::machine::{clock_differs, clock_offset};
+use super::{Check, Finding};
 use crate::config::ChainSettings;
 use crate::rpc::{RpcClient, RpcUrl, block_on};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::{Record, list};
-
-const CHAIN: &str = "chain";
 
 /// How long to keep retrying a rate-limited RPC.
 const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -39,7 +37,7 @@ pub fn compare_with_chain(
         Err(error) => {
             let text = format!("cannot get the chain's height from {rpc}: {error}");
             let remedy = "use the RPC address of a CometBFT node ([rpc] laddr in its config.toml)";
-            return vec![Finding::problem(CHAIN, text, remedy)];
+            return vec![Finding::problem(Check::Chain, text, remedy)];
         }
     };
 
@@ -52,7 +50,7 @@ pub fn compare_with_chain(
         );
         let remedy = "use the RPC of a configured chain. If you have renamed this chain, wait until \
                       the node runs under the new ID";
-        return [Finding::problem(CHAIN, text, remedy)].into_iter().chain(clock).collect();
+        return [Finding::problem(Check::Chain, text, remedy)].into_iter().chain(clock).collect();
     };
 
     if tombstoned.contains(&chain.id.as_str()) {
@@ -65,7 +63,7 @@ pub fn compare_with_chain(
     let finding = match records.max_by_key(Record::at) {
         Some(record) => compare(&node, chain, &record, now),
         None => Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!("chain {}: no readable watermark in {}", chain.id, watermarks.display()),
             "run `cosigner config check` for details",
         ),
@@ -78,7 +76,7 @@ pub fn compare_with_chain(
             age.as_secs() / 60
         );
         Finding::warning(
-            CHAIN,
+            Check::Chain,
             text,
             "unless the chain has halted, that node is stuck and cannot show later votes. Use the \
              RPC of another node",
@@ -95,7 +93,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     if node.catching_up {
         return Finding::warning(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id}: the node is still catching up (at height {height}), so the watermark \
                  cannot be compared"
@@ -106,7 +104,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     if record.is_staged() {
         return Finding::ok(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id} is at height {height}, and its key is staged until `cosigner \
                      begin` activates it"
@@ -116,7 +114,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     if let Some(suspended) = record.suspended_at() {
         return Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id} is at height {height}, and its key is suspended because of a vote at \
                  height {suspended}"
@@ -130,7 +128,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     if !record.state().is_active() {
         return Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id} is at height {height}, but nothing is signed because its key was \
                  handed over to another signer"
@@ -146,7 +144,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id} is at height {height}, but nothing is signed above the ceiling \
                      {ceiling}"
@@ -161,7 +159,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     let Some(mark) = record.hrs().map(|hrs| hrs.height) else {
         return Finding::ok(
-            CHAIN,
+            Check::Chain,
             format!(
                 "chain {id} is at height {height}, and this key has \
             never signed"
@@ -172,7 +170,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
     let text = format!("chain {id} is at height {height}, and the watermark is at {mark}");
     if mark > *height && mark.get().abs_diff(height.get()) > MAX_NODE_LAG_BLOCKS {
         return Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!("{text}. Votes are denied until the chain passes the watermark"),
             "if the node is stuck, use the RPC of another node. If the watermark was raised on \
              purpose, wait. Otherwise find out what raised it. If a testnet was restarted from \
@@ -182,7 +180,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
     if !record.allows_rise_to(next, now, chain.height_jump) {
         return Finding::problem(
-            CHAIN,
+            Check::Chain,
             format!("{text}. The gap is too large, so votes are denied with height_jump"),
             format!(
                 "if height {height} is correct, stop each cosigner and run `cosigner state raise \
@@ -192,7 +190,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         );
     }
 
-    Finding::ok(CHAIN, text)
+    Finding::ok(Check::Chain, text)
 }
 
 fn query_node(rpc: &RpcUrl) -> Result<Node, String> {

@@ -20,17 +20,13 @@ use tonic::body::Body;
 use tonic::transport::Endpoint;
 use tower::{ServiceExt as _, service_fn};
 
-use super::Finding;
 use super::machine::{clock_differs, clock_offset};
+use super::{Check, Finding};
 use crate::code::join;
 use crate::ops::{self, Code, MemberStatus, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
-
-const MEMBERS: &str = "members";
-const READY: &str = "ready";
-const VERSION: &str = "version";
 
 /// Applies separately to the connection and to the response.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,7 +70,11 @@ pub fn reach_members(
             .collect(),
         Err(error) => {
             let text = format!("cannot contact the other cosigners: {error}");
-            vec![Finding::problem(MEMBERS, text, "fix this, then run `cosigner doctor` again")]
+            vec![Finding::problem(
+                Check::Members,
+                text,
+                "fix this, then run `cosigner doctor` again",
+            )]
         }
     }
 }
@@ -132,21 +132,21 @@ fn probe_findings(member: &Member, result: Result<ProbeSuccess, ProbeError>) -> 
             let ms = took.as_secs_f64() * 1000.0;
             let text = format!("{peer} has the expected certificate (connected in {ms:.1} ms)");
             let clock = offset.map(|offset| clock_differs(&format!("cosigner {id}"), &offset));
-            return [Finding::ok(MEMBERS, text)].into_iter().chain(clock).collect();
+            return [Finding::ok(Check::Members, text)].into_iter().chain(clock).collect();
         }
         Err(ProbeError::NotListening) => Finding::warning(
-            MEMBERS,
+            Check::Members,
             format!("{peer} is not listening, or a firewall is rejecting the connection"),
             format!("if cosigner {id} is running, open its port to this machine"),
         ),
         Err(ProbeError::Network(reason)) => Finding::problem(
-            MEMBERS,
+            Check::Members,
             format!("{peer} is unreachable: {reason}"),
             "check the address, the machine and any firewalls in between. See docs/setup.md for \
              the ports",
         ),
         Err(ProbeError::OtherCertificate(found)) => Finding::problem(
-            MEMBERS,
+            Check::Members,
             format!("{peer} presents the certificate {found}, but {certificate} was expected"),
             format!(
                 "correct the address, or make sure that all cosigners have the cluster.toml from \
@@ -156,7 +156,7 @@ fn probe_findings(member: &Member, result: Result<ProbeSuccess, ProbeError>) -> 
             ),
         ),
         Err(ProbeError::Refused(reason)) => Finding::problem(
-            MEMBERS,
+            Check::Members,
             format!("{peer} is rejecting this cosigner: {reason}"),
             format!(
                 "compare cluster.toml here and on cosigner {id}. Both must come from the same \
@@ -223,7 +223,7 @@ async fn request_peer_time(stream: TlsStream<TcpStream>) -> Result<SystemTime, S
 pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     let mut findings = vec![if status.version == version {
         Finding::ok(
-            VERSION,
+            Check::Version,
             format!(
                 "the running cosigner and this binary are both version \
             {version}"
@@ -231,7 +231,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
         )
     } else {
         Finding::warning(
-            VERSION,
+            Check::Version,
             format!(
                 "the running cosigner is version {}, but this binary is version {version}",
                 status.version
@@ -245,11 +245,11 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     let text = format!("the running cosigner is not ready: {}", join(&status.not_ready, ", "));
     let remedy = "follow the other findings, or look up the code in docs/reference/codes.md";
     findings.push(if status.ready {
-        Finding::ok(READY, "the running cosigner is ready")
+        Finding::ok(Check::Ready, "the running cosigner is ready")
     } else if status.not_ready.iter().all(is_normal_before_going_live) {
-        Finding::warning(READY, text, remedy)
+        Finding::warning(Check::Ready, text, remedy)
     } else {
-        Finding::problem(READY, text, remedy)
+        Finding::problem(Check::Ready, text, remedy)
     });
 
     let peers = || status.members.iter().filter(|member| member.id != status.node_id);
@@ -260,7 +260,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
             member.id, status.version
         );
         let remedy = "upgrade the cosigners one at a time until all run the same version";
-        Some(Finding::warning(VERSION, text, remedy))
+        Some(Finding::warning(Check::Version, text, remedy))
     });
     findings.extend(version_mismatches);
 
@@ -268,7 +268,7 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
     findings.extend(linked.map(|MemberStatus { id, address, rtt_ms, .. }| {
         let rtt = rtt_ms.map_or_else(String::new, |rtt| format!(" (round trip {rtt:.1} ms)"));
         let text = format!("cosigner {id} at {address} is connected with the expected certificate");
-        Finding::ok(MEMBERS, text + &rtt)
+        Finding::ok(Check::Members, text + &rtt)
     }));
     findings
 }
@@ -278,11 +278,11 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
 fn diagnosed(finding: ops::Finding) -> Finding {
     let ops::Finding { code, level, text, remedy, .. } = finding;
     let graded = if code.is_connection_issue() {
-        Finding::problem(MEMBERS, text, remedy)
+        Finding::problem(Check::Members, text, remedy)
     } else if level == ops::Level::Problem && !is_normal_before_going_live(&code) {
-        Finding::problem(READY, text, remedy)
+        Finding::problem(Check::Ready, text, remedy)
     } else {
-        Finding::warning(READY, text, remedy)
+        Finding::warning(Check::Ready, text, remedy)
     };
     Finding { code: Some(code), ..graded }
 }
@@ -408,15 +408,16 @@ mod tests {
             let findings = check_status(status, "1.0.0");
             findings.iter().map(|finding| (finding.check, finding.level)).collect::<Vec<_>>()
         };
-        let healthy = [(VERSION, Level::Ok), (READY, Level::Ok), (MEMBERS, Level::Ok)];
+        let healthy =
+            [(Check::Version, Level::Ok), (Check::Ready, Level::Ok), (Check::Members, Level::Ok)];
         assert_eq!(levels(&status("1.0.0", &[], true)), healthy);
 
         // The running cosigner's version differs from both this binary's and member 2's.
         let unhealthy = [
-            (VERSION, Level::Warning),
-            (MEMBERS, Level::Problem),
-            (READY, Level::Problem),
-            (VERSION, Level::Warning),
+            (Check::Version, Level::Warning),
+            (Check::Members, Level::Problem),
+            (Check::Ready, Level::Problem),
+            (Check::Version, Level::Warning),
         ];
         assert_eq!(levels(&status("0.9.0", &["no_quorum"], false)), unhealthy);
     }

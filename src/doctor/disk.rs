@@ -10,14 +10,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::statvfs;
 
-use super::Finding;
+use super::{Check, Finding};
 use crate::access::user_name;
 use crate::watermark::{FileDisk, SLOT_BYTES, SlotDisk as _};
-
-const WRITES: &str = "disk_writes";
-const FILE_SYSTEM: &str = "file_system";
-const FREE_SPACE: &str = "free_space";
-const BOOT_RECORD: &str = "witness";
 
 /// A temporary file in `state/`. A copy left behind by a killed process is replaced.
 const TEST_FILE: &str = "doctor-test";
@@ -125,7 +120,7 @@ fn write_failure(state: &Path, error: &io::Error) -> Finding {
             .to_owned(),
     };
 
-    Finding::problem(WRITES, text, remedy)
+    Finding::problem(Check::DiskWrites, text, remedy)
 }
 
 /// Compares the latency of synchronous writes with the time that a vote can take.
@@ -145,11 +140,11 @@ fn check_write_latency(times: &[Duration]) -> Finding {
         "move the home directory to a dedicated SSD. Every vote waits for one synchronous write";
 
     if median > LATENCY_PROBLEM_THRESHOLD || worst > VOTE_TIMEOUT {
-        Finding::problem(WRITES, format!("{text}, so votes will be late"), remedy)
+        Finding::problem(Check::DiskWrites, format!("{text}, so votes will be late"), remedy)
     } else if median > LATENCY_WARNING_THRESHOLD || worst > LATENCY_PROBLEM_THRESHOLD {
-        Finding::warning(WRITES, format!("{text}, which is slow"), remedy)
+        Finding::warning(Check::DiskWrites, format!("{text}, which is slow"), remedy)
     } else {
-        Finding::ok(WRITES, text)
+        Finding::ok(Check::DiskWrites, text)
     }
 }
 
@@ -181,7 +176,7 @@ fn file_system(state: &Path, mounts: &str) -> Finding {
     let path = state.display();
     let Some(Mount { kind, options }) = mount_of(state, mounts) else {
         return Finding::warning(
-            FILE_SYSTEM,
+            Check::FileSystem,
             format!("cannot determine which file system {path} is on"),
             "make sure that it is a local file system, such as ext4 or XFS",
         );
@@ -207,10 +202,10 @@ fn file_system(state: &Path, mounts: &str) -> Finding {
             "mount it without `nobarrier`",
         )
     } else {
-        return Finding::ok(FILE_SYSTEM, format!("{path} is on {kind}"));
+        return Finding::ok(Check::FileSystem, format!("{path} is on {kind}"));
     };
 
-    Finding::problem(FILE_SYSTEM, format!("{path} is on {kind}: {risk}"), remedy)
+    Finding::problem(Check::FileSystem, format!("{path} is on {kind}: {risk}"), remedy)
 }
 
 /// Checks how much space is available to this user.
@@ -219,7 +214,7 @@ fn free_space(state: &Path) -> Finding {
         Ok(disk) => classify_free_space(state, disk.f_bavail.saturating_mul(disk.f_frsize)),
         Err(error) => {
             let text = format!("cannot read the free space of {}: {error}", state.display());
-            Finding::warning(FREE_SPACE, text, "check it with `df`")
+            Finding::warning(Check::FreeSpace, text, "check it with `df`")
         }
     }
 }
@@ -229,9 +224,9 @@ fn classify_free_space(state: &Path, free: u64) -> Finding {
     let remedy = "free up space, or move the home directory to a larger disk. A cosigner that cannot write \
          cannot sign";
     match free {
-        ..CRITICAL_SPACE_BYTES => Finding::problem(FREE_SPACE, text, remedy),
-        CRITICAL_SPACE_BYTES..LOW_SPACE_BYTES => Finding::warning(FREE_SPACE, text, remedy),
-        _ => Finding::ok(FREE_SPACE, text),
+        ..CRITICAL_SPACE_BYTES => Finding::problem(Check::FreeSpace, text, remedy),
+        CRITICAL_SPACE_BYTES..LOW_SPACE_BYTES => Finding::warning(Check::FreeSpace, text, remedy),
+        _ => Finding::ok(Check::FreeSpace, text),
     }
 }
 
@@ -242,7 +237,7 @@ fn check_boot_record_dir(dir: Option<&Path>, mounts: &str) -> Finding {
                   set `witness_dir`. See docs/restarts.md";
     let Some(dir) = dir else {
         return Finding::warning(
-            BOOT_RECORD,
+            Check::BootRecord,
             "no directory for the boot record is known yet, which is normal before systemd first \
              starts the cosigner. Without one, every restart is treated as a reboot",
             remedy,
@@ -252,10 +247,10 @@ fn check_boot_record_dir(dir: Option<&Path>, mounts: &str) -> Finding {
     let path = dir.display();
     match mount_of(dir, mounts) {
         Some(Mount { kind, .. }) if IN_MEMORY.contains(&kind) => {
-            Finding::ok(BOOT_RECORD, format!("the boot record is kept in memory, in {path}"))
+            Finding::ok(Check::BootRecord, format!("the boot record is kept in memory, in {path}"))
         }
         _ => Finding::warning(
-            BOOT_RECORD,
+            Check::BootRecord,
             format!(
                 "{path} is not on an in-memory file system, so no boot record is kept there and \
                  every restart is treated as a reboot"

@@ -11,11 +11,7 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{major, minor};
 use rustix::process::{DumpableBehavior, dumpable_behavior};
 
-use super::Finding;
-
-const CLOCK: &str = "clock";
-const SWAP: &str = "swap";
-const CORE_DUMPS: &str = "core_dumps";
+use super::{Check, Finding};
 
 const TIMEDATECTL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The resolution of the HTTP `Date` header.
@@ -47,14 +43,14 @@ pub fn lock_holder(file: &Path) -> Option<u32> {
 /// with any time service.
 fn clock(output: Option<&str>) -> Finding {
     match output.map(str::trim) {
-        Some("yes") => Finding::ok(CLOCK, "the clock is synchronized"),
+        Some("yes") => Finding::ok(Check::Clock, "the clock is synchronized"),
         Some("no") => Finding::warning(
-            CLOCK,
+            Check::Clock,
             "the clock is not synchronized",
             "run `timedatectl set-ntp true`, or install chrony",
         ),
         _ => Finding::warning(
-            CLOCK,
+            Check::Clock,
             "cannot tell whether the clock is synchronized, because timedatectl is unavailable or \
              not responding",
             "in a container, run `timedatectl` on the host. Otherwise check your time service",
@@ -91,7 +87,7 @@ pub(super) fn clock_offset(
 
 pub(super) fn clock_differs(owner: &str, offset: &str) -> Finding {
     Finding::warning(
-        CLOCK,
+        Check::Clock,
         format!("the clock of {owner} is at least {offset} the local clock"),
         "run `timedatectl` on both machines, and enable time synchronization where it is off",
     )
@@ -104,13 +100,13 @@ fn swap(root: &Path, pid: Option<u32>) -> Finding {
     let unencrypted: Vec<&str> =
         paths.filter(|path| !is_safe_swap(root, Path::new(path))).collect();
     if unencrypted.is_empty() {
-        return Finding::ok(SWAP, "there is no unencrypted swap");
+        return Finding::ok(Check::Swap, "there is no unencrypted swap");
     }
 
     let unencrypted = unencrypted.join(", ");
     if pid.is_some_and(|pid| never_swaps(root, pid)) {
         return Finding::ok(
-            SWAP,
+            Check::Swap,
             format!(
                 "swap on {unencrypted} is not encrypted, but swapping is \
             disabled for the cosigner"
@@ -119,7 +115,7 @@ fn swap(root: &Path, pid: Option<u32>) -> Finding {
     }
 
     Finding::warning(
-        SWAP,
+        Check::Swap,
         format!(
             "swap on {unencrypted} is not encrypted, so keys and shares could be written to disk in \
                  plaintext"
@@ -176,10 +172,10 @@ fn never_swaps(root: &Path, pid: u32) -> bool {
 fn core_dumps() -> Finding {
     match dumpable_behavior() {
         Ok(DumpableBehavior::NotDumpable) => {
-            Finding::ok(CORE_DUMPS, "the cosigner's memory is excluded from core dumps")
+            Finding::ok(Check::CoreDumps, "the cosigner's memory is excluded from core dumps")
         }
         _ => Finding::warning(
-            CORE_DUMPS,
+            Check::CoreDumps,
             "the cosigner cannot exclude its memory from core dumps on this system",
             "run `sysctl -w 'kernel.core_pattern=|/bin/false'` on this machine",
         ),

@@ -12,11 +12,10 @@ use std::time::Duration;
 
 use rustix::net::sockopt::set_socket_linger;
 
-use super::Finding;
+use super::{Check, Finding};
 use crate::config::ValidatorSettings;
 use crate::validator::Address;
 
-const CHECK: &str = "signer_port";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks all nodes concurrently.
@@ -36,12 +35,15 @@ fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Findin
     };
 
     match reached {
-        Ok(()) => Finding::ok(CHECK, format!("chain {chain}: the node is listening at {address}")),
+        Ok(()) => Finding::ok(
+            Check::SignerPort,
+            format!("chain {chain}: the node is listening at {address}"),
+        ),
         Err(error)
             if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) =>
         {
             Finding::warning(
-                CHECK,
+                Check::SignerPort,
                 format!(
                     "chain {chain}: nothing is listening at {address}, or a firewall rejects the connection"
                 ),
@@ -49,7 +51,7 @@ fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Findin
             )
         }
         Err(error) => Finding::warning(
-            CHECK,
+            Check::SignerPort,
             format!("chain {chain}: {address} is unreachable: {error}"),
             "check the address and the firewall before you stop the old signer",
         ),

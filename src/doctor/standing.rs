@@ -1,11 +1,9 @@
 //! Reports the validator's standing on a chain.
 
-use super::Finding;
+use super::{Check, Finding};
 use crate::rpc::{RpcUrls, StandingReader, block_on};
 use crate::standing::Standing;
 use crate::types::{ChainId, PublicKey, UnixMillis};
-
-const STANDING: &str = "standing";
 
 /// Asks the chain. Returns `None` if it has no slashing module, or if the RPC fails, which the
 /// comparison with the watermark reports.
@@ -17,9 +15,9 @@ pub fn read_standing(urls: &RpcUrls, chain: &ChainId, key: &PublicKey) -> Option
 pub fn check_standing(chain: &str, standing: &Standing, now: UnixMillis) -> Finding {
     let advice = standing.exclusion(chain, now.0 / 1000).or_else(|| standing.jail_warning(chain));
     let Some(advice) = advice else {
-        return Finding::ok(STANDING, format!("chain {chain}: the standing is {standing}"));
+        return Finding::ok(Check::Standing, format!("chain {chain}: the standing is {standing}"));
     };
 
     let grade = if standing.is_tombstoned() { Finding::problem } else { Finding::warning };
-    grade(STANDING, format!("chain {chain}: {}", advice.text), advice.remedy)
+    grade(Check::Standing, format!("chain {chain}: {}", advice.text), advice.remedy)
 }

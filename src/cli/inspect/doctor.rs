@@ -12,8 +12,8 @@ use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
 use crate::config::{ChainCheck, ChainSettings, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
-    Finding, Level, check_disk, check_machine, check_standing, check_status, compare_with_chain,
-    lock_holder, reach_members, reach_nodes, read_standing,
+    Check, Finding, Level, check_disk, check_machine, check_standing, check_status,
+    compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
 };
 use crate::home::{Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load};
 use crate::node::changes_since_backup;
@@ -23,14 +23,6 @@ use crate::rpc::{RpcUrl, RpcUrls};
 use crate::standing::Standing;
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{self, KeyState};
-
-// The names of the checks that findings belong to.
-const HOME: &str = "home";
-const CHAIN: &str = "chain";
-const KEY: &str = "key";
-const NETWORK: &str = "network";
-const PORTS: &str = "ports";
-const STATUS: &str = "status";
 
 /// Check the host, configuration and cluster for problems
 ///
@@ -88,14 +80,14 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
                 report.check_stopped(loaded);
                 report.read_standings(&keys, &args.rpc);
             }
-            Err(error) => report.add_start_failure(HOME, error.into()),
+            Err(error) => report.add_start_failure(Check::Home, error.into()),
         },
         Err(LoadError::Home(HomeError::InUse { path })) => {
             cosigner_pid = lock_holder(&path);
             report.check_running(home, &args.running);
         }
         Err(error) => {
-            report.add_start_failure(HOME, error.into());
+            report.add_start_failure(Check::Home, error.into());
             // A cosigner may still be running with the files that it loaded at startup.
             if let Ok(status) = status(home, &args.running) {
                 report.add_status(&status);
@@ -116,9 +108,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         let expiry = service_expiry(settings);
         report
             .findings
-            .extend(expiry.map(|text| Finding::warning(HOME, text, REPLACE_CERTIFICATE)));
+            .extend(expiry.map(|text| Finding::warning(Check::Home, text, REPLACE_CERTIFICATE)));
         for NetworkWarning { text, remedy } in settings.chains.iter().flat_map(network_warnings) {
-            report.findings.push(Finding::warning(NETWORK, text, remedy));
+            report.findings.push(Finding::warning(Check::Network, text, remedy));
         }
 
         let unprotected = settings
@@ -132,7 +124,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
                 chain.id
             );
             Finding::warning(
-                CHAIN,
+                Check::Chain,
                 text,
                 "set `rpc` in the [[chain]] section on every cosigner. \
                 See docs/chain-check.md",
@@ -175,7 +167,7 @@ fn status(home: &Home, args: &RunningArgs) -> Result<Status, Failure> {
 
 impl Report {
     /// Records a failure that would prevent a start. The highest exit code wins.
-    fn add_start_failure(&mut self, check: &'static str, failure: Failure) {
+    fn add_start_failure(&mut self, check: Check, failure: Failure) {
         if failure.exit as u8 > self.exit as u8 {
             self.exit = failure.exit;
         }
@@ -215,10 +207,10 @@ impl Report {
     fn check_stopped(&mut self, mut loaded: Loaded) {
         for (owner, key) in check_keys(&mut loaded) {
             match key {
-                None => {
-                    self.findings.push(Finding::ok(KEY, format!("{owner}: the key can be used")))
-                }
-                Some(key) => self.add_start_failure(KEY, key.failure(&owner)),
+                None => self
+                    .findings
+                    .push(Finding::ok(Check::Key, format!("{owner}: the key can be used"))),
+                Some(key) => self.add_start_failure(Check::Key, key.failure(&owner)),
             }
         }
         self.findings.extend(check_ports(&loaded).into_iter().map(port_finding));
@@ -228,15 +220,15 @@ impl Report {
         // A running cosigner reports this itself.
         self.findings.extend(changes_since_backup(&home).map(|changes| {
             let remedy = "run `cosigner backup --out FILE`, then destroy the older backups";
-            Finding::warning(HOME, format!("the last backup is obsolete: {changes}"), remedy)
+            Finding::warning(Check::Home, format!("the last backup is obsolete: {changes}"), remedy)
         }));
         let text = "cosigner.toml, cluster.toml, permissions, keys and state are valid";
-        self.findings.push(Finding::ok(HOME, text));
+        self.findings.push(Finding::ok(Check::Home, text));
 
         for (chain, opened) in &chains {
             if !matches!(opened.watermark, LoadedWatermark::Intact(_)) {
                 self.findings.push(Finding::warning(
-                    HOME,
+                    Check::Home,
                     format!(
                         "chain {chain}: the watermark is damaged or missing, and will be \
                              recovered from the other cosigners at startup"
@@ -265,15 +257,15 @@ impl Report {
             Ok(()) => {
                 let text = "cosigner.toml, cluster.toml and permissions are valid for the next \
                             start";
-                self.findings.push(Finding::ok(HOME, text));
+                self.findings.push(Finding::ok(Check::Home, text));
             }
-            Err(error) => self.add_start_failure(HOME, error.into()),
+            Err(error) => self.add_start_failure(Check::Home, error.into()),
         }
 
         match status(home, args) {
             Ok(status) => self.add_status(&status),
             Err(failure) => self.findings.push(Finding::problem(
-                STATUS,
+                Check::Status,
                 format!(
                     "a process is using this home directory, but its status is unavailable: {}",
                     failure.message
@@ -311,15 +303,15 @@ impl Report {
 
 fn port_finding(port: Port) -> Finding {
     match port {
-        Port::Free(text) => Finding::ok(PORTS, text),
+        Port::Free(text) => Finding::ok(Check::Ports, text),
         Port::Unassigned(text) => Finding::warning(
-            PORTS,
+            Check::Ports,
             text,
             "ignore this if the address will be assigned later. Otherwise correct it in \
              cosigner.toml",
         ),
         Port::Unusable(error) => Finding::problem(
-            PORTS,
+            Check::Ports,
             error.to_string(),
             "stop the process that is using the address (possibly another cosigner), or change the \
              address in cosigner.toml",

@@ -5,41 +5,49 @@ use std::fmt;
 
 /// A kind of misbehaviour. An honest peer can cause some of them too, if it is slow or
 /// misconfigured. The only consequence for signing is therefore that other peers are asked first.
+///
+/// The variants' doc comments become the rows of docs/reference/codes.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Misbehaviour {
+    /// A share that does not verify.
     WrongShare,
     /// An approval for other bytes, another coordinator or another incarnation.
     WrongApproval,
     /// A signature that does not verify, forwarded as a valid one.
     WrongSignature,
+    /// An unsolicited answer.
     UnaskedAnswer,
     /// No answer in time.
     Late,
-    /// A denial or failure for a request that other cosigners signed.
+    /// A denial or failure for a request that others signed.
     Refusal,
+    /// An invalid nonce commitment.
     BadCommitment,
-    /// A nonce commitment that any peer has sent before.
+    /// A nonce commitment that any cosigner has sent before.
     ReplayedCommitment,
-    /// More nonce commitments than were asked for.
+    /// More than 256 unused commitments.
     TooManyCommitments,
-    /// A request for a nonce that its link does not have, because the nonce was already used,
-    /// belongs to another link or never existed.
+    /// A request with a nonce that is unknown, already used, or belongs to another connection.
     UnknownNonce,
-    /// An invalid request: signing sets of the wrong size or with unknown members, or an extension
-    /// without a precommit.
+    /// An invalid signing request: signing sets of the wrong size or with unknown members, or an
+    /// extension without a precommit.
     InvalidRequest,
-    /// A request for a height further ahead than a height may jump.
+    /// A request for a height too far ahead.
     HeightJump,
-    /// A request for bytes that this cosigner's settings forbid, or that could be a vote.
+    /// Raw bytes that are forbidden or could be a vote.
     ForbiddenBytes,
+    /// An implausible answer during state recovery.
     WrongRecoveryAnswer,
-    /// More concurrent requests than one peer may have.
+    /// More than 256 unread messages, 256 answers awaiting the disk, 64 forwarded requests, 4 long
+    /// extensions or 8 raw requests.
     TooManyRequests,
+    /// A malformed or oversized message.
     MalformedMessage,
-    /// An incarnation without a valid signature from the cosigner that it belongs to.
+    /// An unsigned incarnation, or a recovery request in another's name.
     ForgedIncarnation,
+    /// A backlog of 1024 messages or 16 MiB that it has not read.
     NotReading,
-    /// The peer keeps reconnecting.
+    /// More than ten new streams per second for two seconds.
     Reconnects,
 }
 

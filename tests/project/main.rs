@@ -7,6 +7,7 @@
 mod architecture;
 #[path = "../support/code.rs"]
 mod code;
+mod codes_page;
 mod commands_page;
 mod guards;
 mod layers;

@@ -18,15 +18,19 @@ use crate::store::StoreError;
 use crate::watermark::{Fault, FileError, Refusal};
 
 /// The exit code of a failed command.
+///
+/// The variants' doc comments become the rows of docs/reference/codes.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli) enum Exit {
-    /// A runtime failure, which may be transient.
+    /// A runtime or temporary failure occurred, such as a full disk or an unreachable KMS. For
+    /// `doctor`, problems were found.
     Failed = 1,
-    /// Invalid usage or configuration.
+    /// The usage or configuration is invalid.
     Usage = 2,
-    /// Refused for safety.
+    /// The command refused for safety: missing or damaged state, a home directory in use or running
+    /// as a copy, loose permissions, or another cluster's keys.
     Refused = 3,
-    /// Only for `conformance`: no rule failed, but some were not tested.
+    /// [`conformance`](conformance.md) found no failure but could not run every check.
     NotTested = 4,
 }
 

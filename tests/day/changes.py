@@ -164,7 +164,8 @@ def add_chain(day):
     chain = day.chains[1]
     day.chore(day.desk, f"cp -p {chain.folder}/config/priv_validator_key.json osmosis_key.json")
     day.chore(day.desk, f"scp root@{day.members[0].address}:/var/lib/cosigner/cluster.toml .")
-    day.type(day.desk, quote("chains", "split-key", {"osmosis-1": chain.id, "tcp://10.0.0.4:26659": chain.validator}),
+    day.type(day.desk, quote("chains", "split-key", {"osmosis-1": chain.id, "tcp://10.0.0.4:26659": chain.validator,
+                                                     "10.0.0.6:26657": chain.rpc}),
              PASSPHRASE, PASSPHRASE)
     for host in day.members:
         file = f"cosigner-{host.id}.share"

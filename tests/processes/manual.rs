@@ -4,15 +4,16 @@
 //! state why. For such blocks, and for inline code, `checks` verifies that the commands and flags
 //! exist.
 
+mod chain;
 mod checks;
 mod horcrux;
 mod kubernetes;
 mod machines;
 mod page;
+mod procedures;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -24,12 +25,14 @@ use crate::support::kms_fault::MockKms;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::states::{Precommit, tmkms};
 use crate::support::wait::TIMEOUT;
-use crate::support::{key, ports, wait};
+use crate::support::{key, ports};
 
 use machines::Machines;
 use page::Page;
 
-const RESHARE: &str = "sudo -u cosigner cosigner reshare";
+const APPROVE: &str = "sudo -u cosigner cosigner approve";
+const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
+const IMPORT: &str = "sudo -u cosigner cosigner share import";
 const BEGIN_RENAMED: &str = "sudo -u cosigner cosigner begin --chain-id juno-2";
 const CHAIN: &str = "cosmoshub-4";
 const COSIGNERS: [&str; 3] = ["10.0.0.11", "10.0.0.12", "10.0.0.13"];
@@ -79,13 +82,18 @@ fn write_node_files(machines: &Machines) {
     machines.write("10.0.0.1", "root/.gaia/data/priv_validator_state.json", &state);
 }
 
-/// Follows `docs/setup.md` until three cosigners are running with a staged key.
+/// Sets up three cosigners with a staged key.
 fn staged_cluster() -> (Machines, MockNode) {
-    let mut page = Page::open("docs/setup.md");
     let mut machines = Machines::new();
     let validator = default_mock_node(&mut machines);
     write_node_files(&machines);
+    set_up(&mut machines);
+    (machines, validator)
+}
 
+/// Follows `docs/setup.md` until three cosigners are running with the node's key staged.
+fn set_up(machines: &mut Machines) {
+    let mut page = Page::open("docs/setup.md");
     machines.write("desk", "passphrase", "correct horse battery staple");
     for prefix in ["scp -p", "umask 077"] {
         machines.run("desk", &with_passphrase(&page.take(prefix)));
@@ -99,7 +107,6 @@ fn staged_cluster() -> (Machines, MockNode) {
     }
 
     COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
-    (machines, validator)
 }
 
 /// Makes `block` read the passphrase from a file, because the test has no terminal.
@@ -107,21 +114,40 @@ fn with_passphrase(block: &str) -> String {
     format!("export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase\n{block}")
 }
 
-/// Follows `docs/migrate.md`: the cutover from the node's key file to `cosigners`.
-fn run_cutover(machines: &mut Machines, cosigners: &[&'static str]) {
+/// Follows `docs/migrate.md`: the cutover from the node's key file to `cosigners`. `flags` are
+/// added to `begin`.
+fn cut_over(machines: &mut Machines, cosigners: &[&'static str], flags: &str) {
     let mut page = Page::open("docs/migrate.md");
     let [stop, begin, approve, start] =
         ["systemctl", "ssh", APPROVE, "mkdir"].map(|prefix| page.take(prefix));
 
     cosigners.iter().for_each(|machine| machines.wait_for_begin(machine));
     machines.run("10.0.0.1", &stop);
-    assert!(machines.run(cosigners[0], &begin).contains(&format!("after {LAST_HEIGHT}/0/3")));
+    let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
+    let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
+    let position = format!("after {}/{}/", state["height"].as_str().unwrap(), state["round"]);
+    let begin = format!("{} {flags}", begin.trim_end());
+    assert!(machines.run(cosigners[0], &begin).contains(&position));
     if let Some(second) = cosigners.get(1) {
         machines.run(second, &approve);
     }
 
-    cosigners.iter().for_each(|machine| machines.wait_ready(machine));
+    cosigners.iter().for_each(|machine| machines.wait_activated(machine));
     machines.run("10.0.0.1", &start);
+}
+
+/// Follows `docs/chains.md`: splits `osmosis_key.json` with `split`, and imports the shares.
+fn import_osmosis_key(machines: &mut Machines, split: &str) {
+    machines.write("desk", "passphrase", "correct horse battery staple");
+    machines.run("desk", "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .");
+    machines.run("desk", &with_passphrase(split));
+    machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
+
+    let import = with_passphrase(&page::block("docs/chains.md", IMPORT));
+    COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
+    for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
+        machines.run(machine, &import.replace("cosigner-1", file));
+    }
 }
 
 /// Approves on cosigner 2 the activation that cosigner 1 has proposed.
@@ -132,7 +158,8 @@ fn approve_begin(machines: &mut Machines) {
 /// Sets up three cosigners with an active key.
 fn active_cluster() -> (Machines, MockNode) {
     let (mut machines, validator) = staged_cluster();
-    run_cutover(&mut machines, &COSIGNERS);
+    cut_over(&mut machines, &COSIGNERS, "");
+    COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
     (machines, validator)
 }
 
@@ -197,60 +224,14 @@ fn documented_keyless_cluster_imports_a_key_and_signs() {
     drop(page.take("sudo -u cosigner cosigner keygen"));
     let mut validator = default_mock_node(&mut machines);
 
-    // Continue with `docs/chains.md` to split and import a key.
-    machines.write("desk", "passphrase", "correct horse battery staple");
-    for machine in ["desk"].into_iter().chain(COSIGNERS) {
-        machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
-    }
     machines.write("desk", "root/osmosis_key.json", &key_file());
     write_node_files(&machines);
 
-    machines.run("desk", "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .");
     let split = page::block("docs/chains.md", "cosigner split-key");
     let split = split.replace("osmosis-1", CHAIN).replace("10.0.0.4", "10.0.0.1");
-    machines.run("desk", &split);
-    machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
+    import_osmosis_key(&mut machines, &split);
 
-    let import = page::block("docs/chains.md", IMPORT);
-    COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
-    for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
-        machines.run(machine, &import.replace("cosigner-1", file));
-    }
-
-    run_cutover(&mut machines, &COSIGNERS);
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-}
-
-#[test]
-#[ignore = "needs curl; step: tools"]
-fn documented_upgrade_address_change_and_certificate_rotation_work() {
-    let (mut machines, mut validator) = active_cluster();
-    let mut page = Page::open("docs/operation.md");
-
-    machines.wait_all_can_sign("10.0.0.11");
-    machines.write("10.0.0.11", "root/cosigner", "the new program");
-    let upgrade = page.take("sudo -u cosigner cosigner drain");
-    assert!(machines.run("10.0.0.11", &upgrade).contains("stopped"));
-    machines.wait_ready("10.0.0.11");
-    assert!(machines.path("10.0.0.11", "usr/local/bin/cosigner").exists());
-
-    assert!(machines.run("10.0.0.11", &page.take("curl")).contains("200 OK"));
-    let reload = page.take("sudo -u cosigner cosigner reload");
-    assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
-
-    let moved =
-        page.take("sudo -u cosigner cosigner member address").replace("10.0.0.99", "10.0.0.12");
-    machines.wait_linked("10.0.0.12");
-    assert!(machines.run("10.0.0.12", &moved).contains("All cosigners now use"));
-
-    let output = machines.run_typing("10.0.0.12", &page.take(PROPOSE), "y\n");
-    let approve = page::block("docs/membership.md", APPROVE);
-    for machine in ["10.0.0.11", "10.0.0.13"] {
-        machines.run_typing(machine, &approve, value_after(&output, "number"));
-    }
-    wait_for_changes(&machines, "10.0.0.12", 1);
-    machines.wait_ready("10.0.0.12");
-
+    cut_over(&mut machines, &COSIGNERS, "");
     assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
@@ -261,85 +242,6 @@ fn documented_alert_status_command_works() {
     let mut page = Page::open("docs/alerts.md");
     let status = page.take("sudo -u cosigner cosigner status");
     assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
-}
-
-#[test]
-fn documented_reshare_and_membership_changes_keep_the_cluster_signing() {
-    let (mut machines, mut validator) = active_cluster();
-    let mut page = Page::open("docs/membership.md");
-    let renew = page.take(RESHARE);
-    assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-
-    let prefixes = [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE];
-    let [approve, invite, join, add] = prefixes.map(|prefix| page.take(prefix));
-    let [remove, replace, threshold] = [PROPOSE; 3].map(|prefix| page.take(prefix));
-
-    // Cosigner 1 proposes a change, and `others` approve it.
-    let change = |machines: &mut Machines, propose: &str, others: &[&'static str], typed: &str| {
-        machines.run_typing("10.0.0.11", propose, typed);
-        others.iter().for_each(|machine| drop(machines.run_typing(machine, &approve, typed)));
-    };
-
-    let add_machine =
-        |machines: &mut Machines, new: &'static str, propose: &str, others: &[&'static str]| {
-            let invitation = machines.run("10.0.0.11", &invite);
-            let join = join
-                .trim_end()
-                .replace("10.0.0.14", new)
-                .replace("INVITATION", invitation.lines().next().unwrap());
-
-            // `join` blocks, so it runs in the background, as if in a second terminal.
-            machines.run(new, &format!("timeout 120 {join} >screen 2>&1 </dev/null &"));
-            let screen = |machines: &mut Machines, word: &str| {
-                let poll = || {
-                    Some(machines.run(new, "cat screen || true")).filter(|text| text.contains(word))
-                };
-                wait::some(Duration::from_secs(60), || format!("{word} on {new}"), poll)
-            };
-
-            let output = screen(machines, "Waiting");
-            let certificate = value_after(&output, "line").split(' ').nth(1).unwrap();
-            change(
-                machines,
-                &propose.replace("sha256:…", certificate),
-                others,
-                value_after(&output, "number"),
-            );
-            screen(machines, "Start it");
-            machines.start(new);
-        };
-
-    // Cosigner 3 is lost, and a new machine replaces it.
-    machines.reboot("10.0.0.13");
-    fs::remove_dir_all(machines.path("10.0.0.13", "var/lib/cosigner")).unwrap();
-    add_machine(&mut machines, "10.0.0.13", &replace, &["10.0.0.12"]);
-    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 1));
-    machines.stop("10.0.0.11");
-    assert_signs_after(&mut validator, LAST_HEIGHT + 1);
-    machines.start("10.0.0.11");
-    COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
-    machines.wait_linked("10.0.0.11");
-
-    // A fourth cosigner joins, and is then removed.
-    let others = ["10.0.0.12", "10.0.0.13"];
-    add_machine(&mut machines, "10.0.0.14", &add, &others);
-    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 2));
-    machines.wait_ready("10.0.0.14");
-    assert_signs_after(&mut validator, LAST_HEIGHT + 2);
-    change(&mut machines, &remove, &others, "y");
-    COSIGNERS.iter().for_each(|machine| wait_for_changes(&machines, machine, 3));
-    machines.stop("10.0.0.14");
-    assert_signs_after(&mut validator, LAST_HEIGHT + 3);
-
-    change(&mut machines, &threshold, &others, "y");
-    wait_for_changes(&machines, "10.0.0.11", 4);
-    assert!(
-        machines
-            .run("10.0.0.11", "cosigner member list --home /var/lib/cosigner")
-            .contains("3-of-3")
-    );
-    assert_signs_after(&mut validator, LAST_HEIGHT + 4);
 }
 
 #[test]
@@ -356,15 +258,6 @@ fn documented_disk_recovery_steps_restore_signing() {
 
     machines.start("10.0.0.13");
     machines.wait_ready("10.0.0.13");
-    machines.reboot("10.0.0.12");
-    fs::remove_dir_all(machines.path("10.0.0.12", "var/lib/cosigner")).unwrap();
-    machines.run("desk", "scp cosigner-2.backup root@10.0.0.12:");
-    let mut backups = Page::open("docs/backups.md");
-    machines.run("10.0.0.12", &with_passphrase(&backups.take("cosigner restore")));
-    machines.wait_ready("10.0.0.12");
-    machines.write("10.0.0.11", "var/tmp/empty", "");
-    machines.run("10.0.0.11", &with_passphrase(&backups.take("sudo -u cosigner cosigner backup")));
-
     machines.reboot("10.0.0.12");
     fs::remove_dir_all(machines.path("10.0.0.12", "var/lib/cosigner/state")).unwrap();
     machines.run("10.0.0.12", &page.take("chown"));
@@ -431,19 +324,8 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     let key = PublicKey::ed25519(key);
     let mut osmosis = mock_node(&mut machines, "10.0.0.4:26659", "osmosis-1", key);
 
-    machines.write("desk", "passphrase", "correct horse battery staple");
-    for machine in ["desk"].into_iter().chain(COSIGNERS) {
-        machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
-    }
-
-    let members = "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .";
-    machines.run("desk", members);
-    machines.run("desk", &page.take("cosigner split-key"));
-    machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
-    let import = page.take(IMPORT);
-    for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
-        machines.run(machine, &import.replace("cosigner-1", file));
-    }
+    import_osmosis_key(&mut machines, &page.take("cosigner split-key"));
+    drop(page.take(IMPORT));
 
     let begin = |machines: &mut Machines| {
         COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
@@ -458,7 +340,7 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     assert_signs_after(&mut osmosis, 500);
     assert_signs_after(&mut hub, LAST_HEIGHT);
 
-    // `documented_chain_list_pause_resume_and_remove_work` runs these.
+    // `procedures` runs these.
     drop([CHAIN_COMMAND; 4].map(|prefix| page.take(prefix)));
     // `documented_chain_id_change_signs_the_first_height` runs these.
     drop([CHAIN_COMMAND, CHAIN_COMMAND, BEGIN_RENAMED].map(|prefix| page.take(prefix)));
@@ -528,7 +410,7 @@ fn documented_whole_key_setup_works_for_file_token_and_kms() {
     machines.run("10.0.0.11", &page.take("install -d"));
     machines.start("10.0.0.11");
     write_node_files(&machines);
-    run_cutover(&mut machines, &["10.0.0.11"]);
+    cut_over(&mut machines, &["10.0.0.11"], "");
     assert_signs_after(&mut validator, LAST_HEIGHT);
     machines.stop("10.0.0.11");
 
@@ -775,27 +657,6 @@ fn documented_migration_to_other_cosigners_and_back_to_the_node_works() {
 }
 
 #[test]
-fn documented_chain_list_pause_resume_and_remove_work() {
-    let (mut machines, mut validator) = active_cluster();
-    let block = |command: &str| {
-        let block = page::block("docs/chains.md", &format!("{CHAIN_COMMAND} {command}"));
-        block.replace("osmosis-1", CHAIN)
-    };
-    let approve = page::block("docs/migrate/out.md", APPROVE);
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-    machines.wait_all_can_sign("10.0.0.11");
-    let list = machines.run("10.0.0.11", &block("list"));
-    assert!(list.contains("3, need 2"), "{list}");
-
-    for (command, outcome) in
-        [("pause", "is paused"), ("resume", "is resumed"), ("remove", "was removed")]
-    {
-        machines.run("10.0.0.11", &block(command));
-        assert!(machines.run("10.0.0.12", &approve).contains(outcome));
-    }
-}
-
-#[test]
 fn documented_chain_id_change_signs_the_first_height() {
     let (mut machines, mut node) = active_cluster();
     assert_signs_after(&mut node, LAST_HEIGHT);
@@ -814,47 +675,4 @@ fn documented_chain_id_change_signs_the_first_height() {
     node.restart_as("juno-2");
     let first = node.ask(&NodeRequest::new(Kind::Precommit, 1, [2; 32]), TIMEOUT);
     assert!(matches!(first, SignOutcome::Signed(_)), "{first:?}");
-}
-
-#[test]
-fn documented_migration_to_the_nodes_key_file_works() {
-    let (mut machines, mut validator) = active_cluster();
-    let mut page = Page::open("docs/migrate/out.md");
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-    machines.write("10.0.0.1", "root/priv_validator_key.json", &key_file());
-
-    // `chain export` blocks, so it runs in the background, as if in a second terminal.
-    let export =
-        page.take("ssh").replace("chain export", "chain export --home ../var/lib/cosigner");
-    machines.run("10.0.0.1", &format!("( {} ) >screen 2>&1 </dev/null &", export.trim_end()));
-    let screen = machines.path("10.0.0.1", "root/screen");
-    let screen = || fs::read_to_string(&screen).unwrap_or_default();
-    wait::until(TIMEOUT, screen, || screen().contains("Waiting"));
-
-    machines.run("10.0.0.12", &page.take(APPROVE));
-    wait::until(TIMEOUT, screen, || screen().contains("The next signer may start now"));
-    machines.run("10.0.0.1", &page.take("install"));
-    assert!(screen().contains("was removed from all cosigners"), "{}", screen());
-
-    let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
-    let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
-    assert_eq!(state["height"], (LAST_HEIGHT + 1).to_string());
-}
-
-const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
-const PROPOSE: &str = "sudo -u cosigner cosigner propose";
-const IMPORT: &str = "sudo -u cosigner cosigner share import";
-const APPROVE: &str = "sudo -u cosigner cosigner approve";
-
-/// Returns the rest of the first line that starts with `label`.
-fn value_after<'s>(output: &'s str, label: &str) -> &'s str {
-    output.lines().find_map(|line| line.strip_prefix(label)).unwrap().trim()
-}
-
-/// Waits until the machine's log reports `changes` completed changes.
-fn wait_for_changes(machines: &Machines, machine: &str, changes: usize) {
-    let log = || fs::read_to_string(machines.path(machine, "log")).unwrap();
-    wait::until(Duration::from_secs(120), log, || {
-        log().matches("the approved change is complete").count() >= changes
-    });
 }

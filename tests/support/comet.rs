@@ -2,7 +2,7 @@
 
 use std::env;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
@@ -152,7 +152,16 @@ impl Comet {
         fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
     }
 
-    /// Makes the nodes validators of one chain, each with the same power.
+    /// Sets the chain's ID, and the voting power of this node's validator.
+    pub fn set_genesis(&self, chain: &str, power: u64) {
+        let path = self.home().join("config/genesis.json");
+        let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        genesis["chain_id"] = json!(chain);
+        genesis["validators"][0]["power"] = json!(power.to_string());
+        fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
+    }
+
+    /// Makes the nodes validators of one chain.
     pub fn join(nodes: &[Self]) {
         let read = |node: &Self| -> Value {
             serde_json::from_slice(&fs::read(node.home().join("config/genesis.json")).unwrap())
@@ -194,6 +203,12 @@ impl Comet {
             });
         }
         node
+    }
+
+    /// Moves the RPC from loopback to `ip`.
+    pub fn serve_rpc_on(&mut self, ip: Ipv4Addr) {
+        self.rpc.set_ip(ip.into());
+        self.set("rpc", "laddr", &format!("tcp://{}", self.rpc));
     }
 
     pub fn rpc_url(&self) -> String {
@@ -357,18 +372,17 @@ impl Comet {
 
     /// The heights up to `last` whose commits lack the precommit of this validator.
     pub fn missed(&self, public_key: &PublicKey, last: i64) -> Vec<i64> {
+        (1..=last).filter(|height| self.precommit_flag(public_key, *height) != Some(2)).collect()
+    }
+
+    /// The `BlockIDFlag` of this validator's precommit at `height`, or `None` if it is absent.
+    pub fn precommit_flag(&self, public_key: &PublicKey, height: i64) -> Option<i64> {
         let address = hex::encode_upper(public_key.address());
-        let is_missed = |height: &i64| {
-            let path = format!("/block?height={}", height + 1);
-            let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
-            let mut signatures =
-                block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
-            !signatures.any(|signature| {
-                signature["validator_address"] == address
-                    && number(&signature["block_id_flag"]) == 2
-            })
-        };
-        (1..=last).filter(is_missed).collect()
+        let path = format!("/block?height={}", height + 1);
+        let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
+        let mut signatures = block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
+        let ours = signatures.find(|signature| signature["validator_address"] == address)?;
+        Some(number(&ours["block_id_flag"]))
     }
 
     /// Sets how long the node waits for late precommits.
@@ -385,9 +399,13 @@ impl Comet {
 
     /// Sets a value under `[consensus]`.
     pub fn set_consensus(&self, name: &str, value: &str) {
+        self.set("consensus", name, value);
+    }
+
+    fn set(&self, section: &str, name: &str, value: &str) {
         let path = self.home().join("config/config.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
-        config["consensus"][name] = value.into();
+        config[section][name] = value.into();
         fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
     }
 }

@@ -94,22 +94,25 @@ impl Network {
     /// Gives each cosigner its own network namespace, from its next start. The caller must be
     /// inside [`namespaces::isolated`].
     pub fn routed(cluster: &mut Cluster) -> Self {
-        let subnet = Subnet::new(cluster.ids().len());
+        let network = Self::with_sites(cluster.ids().len());
         let mut members = member_addresses(cluster);
         for (id, address) in &mut members {
-            address.set_ip(subnet.address(Host::Cosigner(*id)).into());
+            address.set_ip(network.cosigner_ip(*id).into());
         }
 
         for id in cluster.ids() {
             let mut peers = members.clone();
             let own = peers.remove(&id).unwrap();
             set_addresses(cluster, id, own, &peers);
-            cluster.move_to(id, own.ip(), subnet.launcher(id));
+            cluster.move_to(id, own.ip(), network.launcher(id));
         }
+        network
+    }
 
-        let sites = cluster.ids().into_iter();
-        let hosts: Vec<Host> = sites.flat_map(|id| [Host::Cosigner(id), Host::Nodes(id)]).collect();
-        Self::new(Transport::Packets(subnet), &hosts)
+    /// A routed network for cosigners that the caller starts with [`Self::launcher`].
+    pub fn with_sites(sites: usize) -> Self {
+        let hosts = (1..=sites).flat_map(|id| [Host::Cosigner(id), Host::Nodes(id)]);
+        Self::new(Transport::Packets(Subnet::new(sites)), &hosts.collect::<Vec<_>>())
     }
 
     fn new(transport: Transport, hosts: &[Host]) -> Self {
@@ -129,6 +132,27 @@ impl Network {
             Transport::Proxies(_) => Ipv4Addr::LOCALHOST,
             Transport::Packets(subnet) => subnet.address(Host::Nodes(site)),
         }
+    }
+
+    pub fn cosigner_ip(&self, id: usize) -> Ipv4Addr {
+        self.subnet().address(Host::Cosigner(id))
+    }
+
+    /// Gives a cosigner's machine another address, at the same distances, and returns it.
+    pub fn change_cosigner_ip(&self, id: usize) -> Ipv4Addr {
+        self.subnet().change_address(id);
+        self.update(with_anyone(id), |_| ());
+        self.cosigner_ip(id)
+    }
+
+    /// The words that run a command on a cosigner's machine.
+    pub fn launcher(&self, id: usize) -> Vec<String> {
+        self.subnet().launcher(id)
+    }
+
+    fn subnet(&self) -> &Subnet {
+        let Transport::Packets(subnet) = &self.transport else { panic!("the network is proxied") };
+        subnet
     }
 
     /// Sets the round trips between three sites.

@@ -2,22 +2,25 @@
 //!
 //! A block of commands runs in bash as it appears on the page, except that addresses are replaced
 //! and absolute paths move below the machine's directory. Commands that would change the host, or
-//! that need another host, are simulated: `sudo`, `chown`, `ssh`, `scp` and `systemctl`.
+//! that need another host, are simulated: `sudo`, `chown`, `ssh`, `scp` and `systemctl`. The
+//! machines share the loopback interface, unless they are [distant](Machines::distant).
 
 use std::collections::BTreeMap;
 use std::env;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::page;
 use crate::support::cluster::has_no_stopped_key;
+use crate::support::network::Network;
 use crate::support::process::{Process, tail};
 use crate::support::staged::awaits_activation;
 use crate::support::wait::TIMEOUT;
@@ -31,7 +34,7 @@ const MACHINES: [&str; 6] =
 ///
 /// `scp` maps a remote path to that host's directory, and expands `*` there. Exported variables
 /// carry over to the next block. `sudo` sets `COSIGNER_HOME`, because the default home is outside
-/// the machine's directory. `scripts/day --changes` uses the real default.
+/// the machine's directory. `scripts/day --sdk` uses the real default.
 const PRELUDE: &str = r#"
 set -euo pipefail
 sudo() { shift 2; COSIGNER_HOME=$PWD/../var/lib/cosigner "$@"; }
@@ -60,6 +63,8 @@ pub struct Machines {
     /// Pairs of an address in the manual and the local address that replaces it.
     addresses: Vec<(String, String)>,
     ops: BTreeMap<&'static str, SocketAddr>,
+    /// The links between distant machines.
+    network: Option<Network>,
     root: TempDir,
     /// The in-memory directories, which a reboot erases.
     memory: TempDir,
@@ -67,12 +72,26 @@ pub struct Machines {
 
 impl Machines {
     pub fn new() -> Self {
+        Self::on(None)
+    }
+
+    /// Gives each cosigner its own network namespace, `round_trip` away from the others. The nodes
+    /// are beside the first. The caller must be inside `namespaces::isolated`.
+    pub fn distant(round_trip: Duration) -> Self {
+        let sites = MACHINES.iter().filter_map(|machine| site(machine));
+        let network = Network::with_sites(sites.clone().count());
+        sites.for_each(|site| network.move_away(site, round_trip));
+        Self::on(Some(network))
+    }
+
+    fn on(network: Option<Network>) -> Self {
         let temporary =
             |parent| tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(parent).unwrap();
         let mut machines = Self {
             running: BTreeMap::new(),
             addresses: Vec::new(),
             ops: BTreeMap::new(),
+            network,
             root: temporary(env::temp_dir()),
             memory: temporary("/dev/shm".into()),
         };
@@ -80,22 +99,49 @@ impl Machines {
         fs::create_dir(machines.path("", "bin")).unwrap();
         symlink(cluster::binary(), machines.path("", "bin/cosigner")).unwrap();
         for machine in MACHINES {
-            for directory in ["root", "var/lib", "usr/local/bin"] {
+            for directory in ["root", "var/lib", "var/tmp", "usr/local/bin"] {
                 fs::create_dir_all(machines.path(machine, directory)).unwrap();
             }
-            machines.ops.insert(machine, SocketAddr::from(([127, 0, 0, 1], ports::free())));
-            machines
-                .map_address(&format!("{machine}:2222"), &format!("127.0.0.1:{}", ports::free()));
+            let ip = machines
+                .placement(machine)
+                .map_or(Ipv4Addr::LOCALHOST, |(network, site)| network.cosigner_ip(site));
+            machines.ops.insert(machine, SocketAddr::from((ip, ports::free())));
+            machines.map_address(&format!("{machine}:2222"), &format!("{ip}:{}", ports::free()));
         }
 
-        // The node with the RPC is down. `chain_check/` has the tests with one that answers.
-        machines.map_address("10.0.0.2:26657", &format!("127.0.0.1:{}", ports::free()));
+        // The nodes with an RPC are down. `chain_check/` has the tests with one that answers.
+        for rpc in ["10.0.0.2:26657", "10.0.0.6:26657"] {
+            machines.map_address(rpc, &format!("127.0.0.1:{}", ports::free()));
+        }
         machines
     }
 
     /// Replaces the address `page` with `actual` in all blocks that run from now on.
     pub fn map_address(&mut self, page: &str, actual: &str) {
+        self.addresses.retain(|(mapped, _)| mapped != page);
         self.addresses.push((page.to_owned(), actual.to_owned()));
+    }
+
+    /// The network and the site of a distant machine.
+    fn placement(&self, machine: &str) -> Option<(&Network, usize)> {
+        self.network.as_ref().zip(site(machine))
+    }
+
+    /// The address on which nodes must listen.
+    pub fn node_ip(&self) -> Ipv4Addr {
+        self.network.as_ref().map_or(Ipv4Addr::LOCALHOST, |network| network.node_ip(1))
+    }
+
+    /// Makes `10.0.0.99` the machine's address. Only a distant machine really gets a new one.
+    pub fn move_to_new_address(&mut self, machine: &'static str) {
+        let old = self.localize(machine, &format!("{machine}:2222"));
+        let mut address: SocketAddr = old.parse().unwrap();
+        if let Some((network, site)) = self.placement(machine) {
+            address.set_ip(network.change_cosigner_ip(site).into());
+        }
+
+        self.ops.get_mut(machine).unwrap().set_ip(address.ip());
+        self.map_address("10.0.0.99:2222", &address.to_string());
     }
 
     /// The local path of a file on `machine`.
@@ -128,9 +174,11 @@ impl Machines {
     }
 
     fn bash(&self, machine: &str, script: &str) -> Command {
-        let mut bash = Command::new("bash");
+        let launcher = self.placement(machine).map(|(network, site)| network.launcher(site));
+        let mut bash = Command::new("env");
         let path = env::var("PATH").unwrap();
-        bash.args(["-c", &format!("{PRELUDE}{}", self.localize(machine, script))]);
+        bash.args(launcher.unwrap_or_default());
+        bash.args(["bash", "-c", &format!("{PRELUDE}{}", self.localize(machine, script))]);
         bash.env_clear().env("PATH", format!("{}:{path}", self.path("", "bin").display()));
         bash.env("HOME", self.path(machine, "root")).env("MACHINES", self.root.path());
         bash.env("COSIGNER_OPS_LISTEN", self.ops[machine].to_string());
@@ -180,6 +228,15 @@ impl Machines {
         output + &self.run_script(machine, &script, typed)
     }
 
+    /// Starts a command that waits for others, as if in a second terminal.
+    pub fn run_in_background(&mut self, machine: &'static str, command: &str) -> Screen {
+        self.run(
+            machine,
+            &format!(": >screen; ( {} ) >screen 2>&1 </dev/null &", command.trim_end()),
+        );
+        Screen(self.path(machine, "root/screen"))
+    }
+
     #[track_caller]
     fn run_script(&self, machine: &str, script: &str, typed: &str) -> String {
         let mut bash = self.bash(machine, script);
@@ -220,6 +277,41 @@ impl Machines {
         fs::remove_dir_all(self.memory.path().join(machine)).unwrap();
     }
 
+    /// Loses a machine with its disk. A distant machine does not even close its connections.
+    pub fn destroy(&mut self, machine: &'static str) {
+        if let Some((network, site)) = self.placement(machine) {
+            network.vanish(site);
+        }
+        self.running.remove(machine).unwrap().kill();
+        fs::remove_dir_all(self.memory.path().join(machine)).unwrap();
+        fs::remove_dir_all(self.path(machine, "var/lib/cosigner")).unwrap();
+    }
+
+    /// Puts an empty machine in the place of a destroyed one.
+    pub fn reconnect(&self, machine: &str) {
+        if let Some((network, site)) = self.placement(machine) {
+            network.heal(site);
+        }
+    }
+
+    #[track_caller]
+    pub fn assert_none_has_exited(&mut self) {
+        for (machine, process) in &mut self.running {
+            assert_eq!(process.ended(), None, "{machine}: {}", tail(process.log(), 30));
+        }
+    }
+
+    /// The last lines of a cosigner's log.
+    pub fn log(&self, machine: &str) -> String {
+        format!("{machine}: {}", tail(&self.path(machine, "log"), 30))
+    }
+
+    /// The number of membership changes that the cosigners on this machine have completed.
+    pub fn completed_changes(&self, machine: &str) -> usize {
+        let log = fs::read_to_string(self.path(machine, "log")).unwrap_or_default();
+        log.matches("the approved change is complete").count()
+    }
+
     /// Waits until a cosigner is connected to all its peers. It may have no key yet.
     #[track_caller]
     pub fn wait_linked(&self, machine: &str) {
@@ -233,8 +325,11 @@ impl Machines {
     #[track_caller]
     pub fn wait_all_can_sign(&self, machine: &str) {
         self.wait_status(machine, |status| {
-            let chain = &status["chains"][0];
-            Some(chain["able"].as_array()?.len() == chain["holders"].as_array()?.len())
+            let count = |cosigners: &Value| cosigners.as_array().map(Vec::len);
+            let mut chains = status["chains"].as_array()?.iter();
+            chains.try_fold(true, |all, chain| {
+                Some(all && count(&chain["able"])? == count(&chain["holders"])?)
+            })
         });
     }
 
@@ -244,7 +339,7 @@ impl Machines {
             let answer = http::get(self.ops[machine], "/status").ok()?;
             condition(&serde_json::from_str(&answer.body).ok()?)
         };
-        let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
+        let log = || self.log(machine);
         wait::until(TIMEOUT, log, || answer() == Some(true));
     }
 
@@ -277,13 +372,39 @@ impl Machines {
         self.wait_status(machine, |status| Some(awaits_activation(status)));
     }
 
+    /// Waits until a cosigner has no staged key. It is not ready until the key's node has started.
+    #[track_caller]
+    pub fn wait_activated(&self, machine: &str) {
+        self.wait_status(machine, |status| {
+            Some(status["chains"].as_array()?.iter().all(|chain| chain["stopped"].is_null()))
+        });
+    }
+
     /// Waits until `/readyz` reports no reason other than `no_key`.
     pub fn wait_without_key(&self, machine: &str) {
         let answer = || http::get(self.ops[machine], "/readyz");
-        let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
+        let log = || self.log(machine);
         let lacks_only_key = |body: &str| body.lines().all(|line| line.starts_with("no_key"));
         wait::until(TIMEOUT, log, || answer().is_ok_and(|answer| lacks_only_key(&answer.body)));
     }
+}
+
+/// The output of a command that is running in the background.
+pub struct Screen(PathBuf);
+
+impl Screen {
+    /// Waits until the command has printed `text`, and returns all its output.
+    #[track_caller]
+    pub fn wait_for(&self, text: &str) -> String {
+        let read = || fs::read_to_string(&self.0).unwrap();
+        wait::until(TIMEOUT, read, || read().contains(text));
+        read()
+    }
+}
+
+/// The site of a cosigner's machine. The other machines have none.
+fn site(machine: &str) -> Option<usize> {
+    machine.strip_prefix("10.0.0.1")?.parse().ok()
 }
 
 /// Applies all replacements in one pass, because an inserted address may match another pattern.

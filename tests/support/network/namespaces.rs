@@ -10,8 +10,8 @@ use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::thread;
 
 use serde_json::json;
@@ -31,6 +31,9 @@ const OBSERVER: u8 = 254;
 
 /// The last byte of the nodes' address at a site is this number plus the site's.
 const FIRST_NODES: usize = 100;
+
+/// The last byte of the new address of a machine that has moved.
+const MOVED: u8 = 99;
 
 /// Several clusters can share the hub, each in its own subnet.
 static NEXT_SUBNET: AtomicU8 = AtomicU8::new(0);
@@ -75,6 +78,8 @@ pub(super) struct Subnet {
     router: Mutex<Helper>,
     /// For each cosigner, a process that keeps its namespace alive across restarts.
     machines: Vec<Helper>,
+    /// The one cosigner whose address has changed.
+    moved: OnceLock<usize>,
 }
 
 impl Subnet {
@@ -108,14 +113,25 @@ impl Subnet {
         let mut arguments = vec!["-c", ROUTER];
         arguments.extend(ports.iter().map(String::as_str));
         let router = Mutex::new(Helper::start("python3", &arguments));
-        let subnet = Self { number, router, machines };
+        let subnet = Self { number, router, machines, moved: OnceLock::new() };
         // The answer shows that the router has opened its ports.
         subnet.set_path(Host::Cosigner(1), Host::Nodes(1), Path::default());
         subnet
     }
 
     pub(super) fn address(&self, host: Host) -> Ipv4Addr {
+        if self.moved.get().is_some_and(|id| host == Host::Cosigner(*id)) {
+            return Ipv4Addr::new(10, 77, self.number, MOVED);
+        }
         address_in(self.number, host)
+    }
+
+    /// The router has no paths for the new address until they are set again.
+    pub(super) fn change_address(&self, id: usize) {
+        let launcher = self.launcher(id);
+        ip(&launcher, "address flush dev eth0");
+        self.moved.set(id).expect("only one machine can move");
+        bring_up(&launcher, "eth0", [self.address(Host::Cosigner(id))]);
     }
 
     /// The words that run a command on a cosigner's machine.

@@ -29,8 +29,8 @@ use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
 /// all cosigners, above the height that is being decided.
 ///
 /// For a paused chain, the command removes the ceiling in the same way, once the threshold number
-/// of operators have approved. If no other signer has had the key, use --no-other-signer to skip
-/// the wait.
+/// of operators have approved. If no other signer has used the key since the pause, use
+/// --no-other-signer to skip the wait.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -49,8 +49,8 @@ pub(in crate::cli) struct Args {
     /// it only in a halt that can end without your vote, because the key signs nothing at H
     #[arg(long, value_name = "H", value_parser = parse_height)]
     height: Option<Height>,
-    /// Resume a paused chain from its watermark. Use only if no other signer has signed with the
-    /// key. Needs no RPC, and works in a chain halt
+    /// Resume a paused chain from its watermark. Use only if no other signer has used the key
+    /// since the pause. Needs no RPC, and works in a chain halt
     #[arg(long, conflicts_with = "height")]
     no_other_signer: bool,
     /// Query the chain at this node RPC URL (repeatable) [default: `rpc` in cosigner.toml]

@@ -71,7 +71,7 @@ keys.toml has one table for each key. A key is staged, unless its table has neve
   id = \"osmosis-1\"
   key_file = \"osmosis_key.json\"
   validators = [\"tcp://10.0.0.4:26659\"]
-  rpc = [\"http://10.0.0.4:26657\"]
+  rpc = [\"http://10.0.0.6:26657\"]
   bech32_prefix = \"osmo\"
 
 A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
@@ -103,7 +103,7 @@ pub(in crate::cli) struct Args {
     )]
     cosigners: Vec<HostPort>,
     /// Add the chain to the home directories of all cosigners of a stopped cluster. After a
-    /// failure, run the same command again to continue
+    /// failure, run the same command again to continue. Deprecated: use --members
     #[arg(long, value_name = "HOME", num_args = 1.., group = "among", conflicts_with_all = ["members", "out"])]
     join: Vec<PathBuf>,
     /// Split the key for the existing cluster that this cluster.toml describes. Writes

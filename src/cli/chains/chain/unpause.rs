@@ -92,7 +92,8 @@ pub(in crate::cli) fn run(
             return Err(Failure::usage(format!(
                 "chain {chain} has a ceiling of {ceiling}, and another signer may have signed \
                  above it. Use `--rpc URL` to check the chain, or `--height H` with a height that \
-                 has no block yet. If no other signer has used the key, use --no-other-signer"
+                 has no block yet. If no other signer has used the key since the pause, use \
+                 --no-other-signer"
             )));
         }
     };
@@ -145,8 +146,8 @@ fn confirm_wait(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<(), Fai
 
     ask_operator(OTHER_SIGNERS_STOPPED, !is_interactive())?;
     note(format_args!(
-        "if the chain has halted and no other signer has used the key, use --no-other-signer \
-         instead"
+        "if the chain has halted and no other signer has used the key since the pause, use \
+         --no-other-signer instead"
     ));
     Ok(())
 }

@@ -38,8 +38,8 @@ use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 /// status` shows which cosigners are missing. Its approval survives a restart of the cosigner, but
 /// not a reboot.
 ///
-/// A script cannot review a proposal. In a script, run the same `cosigner propose` or `cosigner
-/// begin` command on each cosigner instead.
+/// A script cannot review a proposal. In a script, prefer running the proposing command on each
+/// cosigner to `approve --yes`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

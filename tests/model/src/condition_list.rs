@@ -1,5 +1,5 @@
-//! Checks the models against `conditions.toml`, which maps each condition to the checks that
-//! enforce it in the product's code.
+//! Checks the models against `conditions.toml`, which lists their conditions. The guards in
+//! `tests/guards/guards.toml` refer to that list.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;

@@ -107,7 +107,7 @@ Additional properties:
   rename           An ID signs nothing before `begin`, and offline or restored cosigners catch up
 
 Exits with 1 if a property is violated, a search does not finish (except in `deep`), or disabling
-a condition does not have the expected result. conditions.toml maps each condition to the code.
+a condition does not have the expected result. conditions.toml lists the conditions.
 
 Example: scripts/model mutations --only TagNotChecked --story
 ";

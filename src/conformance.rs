@@ -19,7 +19,7 @@ use std::io;
 
 use crate::types::ChainId;
 pub use malformed::malformed;
-pub use report::{Report, RuleResult, Verdict};
+pub use report::{Report, RuleResult, RuleVerdict};
 pub use rules::RULES;
 use session::{CheckError, Session};
 
@@ -48,7 +48,7 @@ pub fn run(plan: &Plan<'_>) -> io::Result<Report> {
 
     for rule in RULES {
         if has_ended {
-            report.add(rule, Verdict::NotAsked, report::RUN_ENDED_EARLY.to_owned());
+            report.add(rule, RuleVerdict::NotAsked, report::RUN_ENDED_EARLY.to_owned());
             continue;
         }
 
@@ -58,13 +58,13 @@ pub fn run(plan: &Plan<'_>) -> io::Result<Report> {
         report.was_refused |= is_unsafe;
 
         let (verdict, observed) = match result {
-            Ok(observed) => (Verdict::Passed, observed),
-            Err(CheckError::Skipped(reason)) => (Verdict::NotAsked, reason),
+            Ok(observed) => (RuleVerdict::Passed, observed),
+            Err(CheckError::Skipped(reason)) => (RuleVerdict::NotAsked, reason),
             Err(
                 CheckError::Violation(observed)
                 | CheckError::Disconnected(observed)
                 | CheckError::Unsafe(observed),
-            ) => (Verdict::Failed, observed),
+            ) => (RuleVerdict::Failed, observed),
         };
 
         (plan.on_progress)(&format!("{}: {verdict}", rule.name));

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub use blocks::{Author, Blocks, HeightRange, InBlock};
 pub use event::record::ClockReading;
-pub use event::{CoordinationEvent, Event, EventKind, MemberAnswer, ReplyEvent, WriteEvent};
+pub use event::{CoordinationEvent, EventKind, HistoryEvent, MemberAnswer, ReplyEvent, WriteEvent};
 pub use explain::{CONTEXT_HEIGHTS, Explanation, explain};
 pub use judge::VOTE_DEADLINE_MS;
 pub use members::{HistoryResponse, MemberHistory};
@@ -148,7 +148,7 @@ pub struct NewestVotes {
     pub chain: String,
     /// In chronological order.
     #[prost(message, repeated, tag = "2")]
-    pub events: Vec<Event>,
+    pub events: Vec<HistoryEvent>,
     /// The time since which the history is complete, in Unix milliseconds on the sender's clock.
     #[prost(uint64, tag = "3")]
     pub since: u64,
@@ -160,7 +160,7 @@ pub struct NewestVotes {
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub struct RecordedEvents {
     #[prost(message, repeated, tag = "1")]
-    pub events: Vec<Event>,
+    pub events: Vec<HistoryEvent>,
     /// The lowest height of any event, or 0 if there are none.
     #[prost(int64, tag = "2")]
     pub oldest: i64,
@@ -174,7 +174,7 @@ pub struct RecordedEvents {
 
 impl RecordedEvents {
     /// Derives the height range from `events`.
-    pub fn new(events: Vec<Event>, since: u64) -> Self {
+    pub fn new(events: Vec<HistoryEvent>, since: u64) -> Self {
         let heights = || events.iter().map(|event| event.height);
         let oldest = heights().min().unwrap_or(0);
         let newest = heights().max().unwrap_or(0);
@@ -189,7 +189,7 @@ impl ChainHistory {
         (self.all.clone(), self.all.forgotten_until().unwrap_or(self.since))
     }
 
-    fn push(&mut self, event: &Event) {
+    fn push(&mut self, event: &HistoryEvent) {
         let lacks_prevote = self.prevoted.is_some_and(|prevoted| prevoted < event.height);
         let marked = if lacks_prevote { event.without_prevote() } else { None };
         let event = marked.as_ref().unwrap_or(event);
@@ -197,7 +197,7 @@ impl ChainHistory {
         self.push_recent(event);
     }
 
-    fn push_recent(&mut self, event: &Event) {
+    fn push_recent(&mut self, event: &HistoryEvent) {
         self.newest.push(event);
         if event.step == 2 {
             self.prevoted = Some(event.height);
@@ -253,7 +253,7 @@ impl History {
     }
 
     /// Returns the last recorded watermark write, if it is above `hrs`.
-    pub fn written_above(&self, chain: &ChainId, hrs: Option<Hrs>) -> Option<Event> {
+    pub fn written_above(&self, chain: &ChainId, hrs: Option<Hrs>) -> Option<HistoryEvent> {
         let (ring, _) =
             self.chains.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner).snapshot();
         let last = ring
@@ -279,7 +279,7 @@ impl History {
     }
 
     /// Adds an event, dropping the oldest if the ring is full. Not called while a node is waiting.
-    pub fn add(&self, chain: &ChainId, event: &Event) {
+    pub fn add(&self, chain: &ChainId, event: &HistoryEvent) {
         if let Some(history) = self.chains.get(chain) {
             history.lock().unwrap_or_else(PoisonError::into_inner).push(event);
         }

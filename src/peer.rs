@@ -4,7 +4,7 @@
 //! cosigner with the lower ID dials. A peer is identified only by its certificate. Raft uses
 //! separate connections.
 //!
-//! `serve` and `dial_all` report what happens as `Event`s, and reconnect automatically. The
+//! `serve` and `dial_all` report what happens as `LinkEvent`s, and reconnect automatically. The
 //! messages that they report are validated, bounded in size, and in order.
 
 mod accept;
@@ -30,7 +30,7 @@ pub(crate) use accept::{RefusalLog, accept};
 pub(crate) use close_reason::root_cause;
 pub use dial::dial_all;
 pub(crate) use io::{AbortHandle, Abortable};
-pub use link::{Event, EventSink, Link, LinkError, Permit};
+pub use link::{EventSink, Link, LinkError, LinkEvent, Permit};
 pub use raft_channels::{MAX_RAFT_BYTES, RaftCallError, RaftChannels, RaftHandler};
 pub use serve::{ServeError, serve};
 pub use setup::{Setup, SetupError};

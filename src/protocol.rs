@@ -14,7 +14,7 @@ pub(crate) use identity::pin_of;
 pub use identity::{Identity, IdentityError};
 pub use message::{
     Declined, Forward, Forwarded, Hello, Message, Outcome, RecoveryAnswer, RecoveryBody, Report,
-    RequestId, Signed, Standing, Verdict,
+    RequestId, SignVerdict, Signed, Standing,
 };
 pub use misbehaviour::Misbehaviour;
 pub use placement::{ChainReport, ConnectionReport, NodeId, NodeReport, PlacementReport};

@@ -7,7 +7,7 @@
 //! hide a rollback. A start and a command therefore take the same steps in the same order:
 //!
 //! 1. Read the evidence: the watermark files, the boot records, and what earlier verdicts recorded.
-//! 2. Let `cosigner_core::state_current` reach the [`Verdict`].
+//! 2. Let `cosigner_core::state_current` reach the [`DiskVerdict`].
 //! 3. Record a rollback on the disk, and invalidate every proof that the writes would outdate.
 //! 4. Write.
 //!
@@ -33,14 +33,14 @@ mod watermarks;
 
 use std::time::SystemTime;
 
-use cosigner_core::recovery::UnconfiguredChain;
+use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::Start;
 
 use crate::types::UnixMillis;
 
 pub use boot_record_writer::BootRecordWriter;
 pub use command::StoppedDisk;
-pub use cosigner_core::state_current::Verdict;
+pub use cosigner_core::state_current::DiskVerdict;
 pub use error::{PersistError, RollbackError};
 pub use history::history_of;
 #[cfg(test)]
@@ -60,7 +60,7 @@ pub struct OpenDisk {
     pub start: Start,
     pub watermarks: Watermarks,
     /// The watermarks of chains that are not in the settings.
-    pub unconfigured_chains: Vec<UnconfiguredChain>,
+    pub unconfigured_chains: Vec<UnservedWatermark>,
     pub boot_record: BootRecordWriter,
     /// Call [`BootRecordPlaces::save`] once the boot record has been written.
     pub places: BootRecordPlaces,

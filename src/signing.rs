@@ -28,12 +28,12 @@ mod task;
 mod verified;
 mod whole_keys;
 
-pub use crate::protocol::{Misbehaviour, Verdict};
+pub use crate::protocol::{Misbehaviour, SignVerdict};
 pub use coordinator::raw_session::{RawReply, RawRequestTrace, RawVerdict};
 pub use coordinator::{Coordinator, Origin};
 pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
 pub use cosigner_core::participant::{InitialChainState, Participant};
-pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
+pub use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 pub use cosigner_core::state_current::{
     DiskAtStart, Holders, PlannedStop, Start, StateCurrent, StopRecord,
 };

@@ -25,7 +25,7 @@ pub use run::run;
 use std::future::Future;
 
 use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest, VoteEncoding};
-use crate::signing::{NodeEvent, RawVerdict, Verdict};
+use crate::signing::{NodeEvent, RawVerdict, SignVerdict};
 use crate::types::{ChainId, PublicKey};
 
 /// Answers the requests of nodes. It must be cheap to clone, because every connection holds one.
@@ -50,7 +50,7 @@ pub trait Sign: Clone + Send + Sync + 'static {
     /// Reports a change in the connection to a node.
     fn report_connection(&self, _chain: &ChainId, _address: &Address, _event: NodeEvent) {}
 
-    /// Whether other cosigners can take over a node. If so, [`Verdict::NotNow`] closes the
+    /// Whether other cosigners can take over a node. If so, [`SignVerdict::NotNow`] closes the
     /// connection, and the node retries with the next signer in its backlog.
     fn has_peers(&self) -> bool {
         false
@@ -58,7 +58,11 @@ pub trait Sign: Clone + Send + Sync + 'static {
 
     /// Decides on a request. The future is dropped if the node is no longer waiting. Dropping it
     /// must not stop anything that I1 to I5 depend on.
-    fn sign(&self, chain: ChainId, request: SignRequest) -> impl Future<Output = Verdict> + Send;
+    fn sign(
+        &self,
+        chain: ChainId,
+        request: SignRequest,
+    ) -> impl Future<Output = SignVerdict> + Send;
 
     /// Like [`Self::sign`], for a request from a relay.
     fn sign_relayed(
@@ -66,7 +70,7 @@ pub trait Sign: Clone + Send + Sync + 'static {
         chain: ChainId,
         request: SignRequest,
         _relayed: Relayed,
-    ) -> impl Future<Output = Verdict> + Send {
+    ) -> impl Future<Output = SignVerdict> + Send {
         self.sign(chain, request)
     }
 

@@ -31,7 +31,7 @@ use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Mark, PeerReport, Transition, without_limits_lifted_here};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
-pub use unserved::{UnconfiguredChain, UnservedChains, UnservedKey};
+pub use unserved::{UnservedChains, UnservedKey, UnservedWatermark};
 
 /// The maximum number of chains and keys in one answer that this cosigner does not know. Even from
 /// 14 peers, all of them still fit into one answer of its own.

@@ -27,7 +27,7 @@ use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, fi
 pub use standalone::{StandaloneDisk, WriteCounts};
 pub(crate) use stop_record::Resumption;
 pub use stop_record::{PlannedStop, StopRecord};
-pub use verdict::{Rollback, Verdict};
+pub use verdict::{DiskVerdict, Rollback};
 
 /// The name under which a boot record counts the writes of a cosigner's incarnation records.
 pub const INCARNATIONS: &str = "incarnations";
@@ -191,17 +191,17 @@ pub struct DiskAtStart<'a> {
 
 impl DiskAtStart<'_> {
     /// The verdict on the disk. A known rollback outweighs every proof.
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> DiskVerdict {
         if self.has_recorded_rollback {
-            Verdict::RolledBack(Rollback::Recorded)
+            DiskVerdict::RolledBack(Rollback::Recorded)
         } else if let Some(reason) = self.contradiction() {
-            Verdict::RolledBack(Rollback::Contradicted(reason))
+            DiskVerdict::RolledBack(Rollback::Contradicted(reason))
         } else if self.is_lost {
-            Verdict::Lost
+            DiskVerdict::Lost
         } else if self.matches_boot_record() {
-            Verdict::Current
+            DiskVerdict::Current
         } else {
-            Verdict::Unverified { except: BTreeSet::new() }
+            DiskVerdict::Unverified { except: BTreeSet::new() }
         }
     }
 
@@ -210,15 +210,15 @@ impl DiskAtStart<'_> {
         let (is_lost, is_operator_trusted) = match self.verdict() {
             // Another machine may still have a boot record that proves an image of this disk. So
             // the peers must learn of a new incarnation, although the start does not wait for them.
-            Verdict::Current if self.is_vouched_for => (false, true),
+            DiskVerdict::Current if self.is_vouched_for => (false, true),
             // The stop record may be in an image of this disk, so its confirmers must learn of a new
             // incarnation before anything more is signed.
-            Verdict::Current if self.stop_record.is_some() => {
+            DiskVerdict::Current if self.stop_record.is_some() => {
                 (false, self.never_restored_since.is_some())
             }
-            Verdict::Current => return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER),
-            Verdict::Unverified { .. } => (false, self.is_trusted_after_reboot()),
-            Verdict::Lost | Verdict::RolledBack(_) => (true, false),
+            DiskVerdict::Current => return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER),
+            DiskVerdict::Unverified { .. } => (false, self.is_trusted_after_reboot()),
+            DiskVerdict::Lost | DiskVerdict::RolledBack(_) => (true, false),
         };
 
         // It could not report a damaged file to its peers, whether or not it serves that chain.
@@ -239,9 +239,9 @@ impl DiskAtStart<'_> {
         record.resume(&self.writes, self.is_proven()).filter(|_| !is_vouched_for)
     }
 
-    /// Whether the verdict is [`Verdict::Current`].
+    /// Whether the verdict is [`DiskVerdict::Current`].
     pub fn is_proven(&self) -> bool {
-        self.verdict() == Verdict::Current
+        self.verdict() == DiskVerdict::Current
     }
 
     fn matches_boot_record(&self) -> bool {

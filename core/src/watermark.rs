@@ -63,9 +63,11 @@ pub use observed_height::ObservedHeight;
 pub use peer_report::PeerReport;
 pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};
-pub use transition::{Event, FileCondition, Refusal, Reports, Transition, transition};
+pub use transition::{FileCondition, KeyEvent, Refusal, Reports, Transition, transition};
 
 // The names that earlier releases used. See `deprecated.rs`.
+#[doc(hidden)]
+pub use transition::KeyEvent as Event;
 #[doc(hidden)]
 pub use {boot_record::BootRecordError as WitnessError, rule::InactiveReason as Elsewhere};
 

@@ -15,7 +15,7 @@ pub(super) const RUN_ENDED_EARLY: &str = "the run ended before this check";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Verdict {
+pub enum RuleVerdict {
     Passed,
     Failed,
     NotAsked,
@@ -24,7 +24,7 @@ pub enum Verdict {
 #[derive(Debug, Serialize)]
 pub struct RuleResult {
     pub rule: &'static str,
-    pub verdict: Verdict,
+    pub verdict: RuleVerdict,
     /// What the check observed.
     pub seen: String,
     pub why: &'static str,
@@ -52,7 +52,7 @@ impl Report {
         }
     }
 
-    pub(super) fn add(&mut self, rule: &Rule, verdict: Verdict, seen: String) {
+    pub(super) fn add(&mut self, rule: &Rule, verdict: RuleVerdict, seen: String) {
         let seen = printable(&seen, MAX_OBSERVATION_BYTES);
         self.rules.push(RuleResult {
             rule: rule.name,
@@ -63,12 +63,12 @@ impl Report {
         });
     }
 
-    pub fn count(&self, verdict: Verdict) -> usize {
+    pub fn count(&self, verdict: RuleVerdict) -> usize {
         self.rules.iter().filter(|result| result.verdict == verdict).count()
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for RuleVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Passed => "passed",
@@ -86,8 +86,9 @@ impl fmt::Display for Report {
             writeln!(f, "{rule:<22}{verdict:<11}{seen}\n{:<33}why: {why} ({source})", "")?;
         }
 
-        let [passed, failed, not_asked] = [Verdict::Passed, Verdict::Failed, Verdict::NotAsked]
-            .map(|verdict| self.count(verdict));
+        let [passed, failed, not_asked] =
+            [RuleVerdict::Passed, RuleVerdict::Failed, RuleVerdict::NotAsked]
+                .map(|verdict| self.count(verdict));
         writeln!(f, "\n{passed} passed, {failed} failed, {not_asked} not asked")
     }
 }

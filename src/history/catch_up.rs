@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::event::Event;
+use super::event::HistoryEvent;
 
 /// An interval only counts as a pause if it exceeds the usual interval by at least this much.
 const MIN_PAUSE_EXCESS_MS: u64 = 2000;
@@ -25,7 +25,7 @@ struct RequestTimes {
 }
 
 impl RequestTiming {
-    pub(super) fn new<'e>(precommits: impl Iterator<Item = (u16, &'e Event)>) -> Self {
+    pub(super) fn new<'e>(precommits: impl Iterator<Item = (u16, &'e HistoryEvent)>) -> Self {
         let mut members: BTreeMap<u16, RequestTimes> = BTreeMap::new();
         for (member, event) in precommits {
             let times = &mut members.entry(member).or_default().at;

@@ -15,7 +15,7 @@ const MAX_TEXT_BYTES: usize = 400;
 
 /// One event. Field numbers must never change, because peers may run different releases.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
-pub struct Event {
+pub struct HistoryEvent {
     #[prost(int64, tag = "1")]
     pub height: i64,
     #[prost(int32, tag = "2")]
@@ -122,7 +122,7 @@ pub struct WriteEvent {
     pub took_us: u32,
 }
 
-impl Event {
+impl HistoryEvent {
     pub(super) const fn answered(&self) -> Option<&ReplyEvent> {
         match &self.what {
             Some(EventKind::Answered(answered)) => Some(answered),
@@ -187,7 +187,7 @@ impl ReplyEvent {
     }
 
     /// When the reply was sent. `request` is the event that holds it.
-    pub(super) fn ended_at(&self, request: &Event) -> u64 {
+    pub(super) fn ended_at(&self, request: &HistoryEvent) -> u64 {
         request.at.saturating_add((self.took_us / 1000).into())
     }
 }
@@ -197,12 +197,12 @@ pub(super) mod tests {
     use super::*;
 
     /// Heights are one second apart.
-    fn event(height: i64, step: u32, what: EventKind) -> Event {
+    fn event(height: i64, step: u32, what: EventKind) -> HistoryEvent {
         let at = u64::try_from(height).unwrap() * 1000;
-        Event { height, round: 0, step, at, what: Some(what) }
+        HistoryEvent { height, round: 0, step, at, what: Some(what) }
     }
 
-    pub(in crate::history) fn answered(height: i64, step: u32, outcome: &str) -> Event {
+    pub(in crate::history) fn answered(height: i64, step: u32, outcome: &str) -> HistoryEvent {
         let answered = ReplyEvent {
             outcome: outcome.to_owned(),
             took_us: 2000,
@@ -212,7 +212,7 @@ pub(super) mod tests {
         event(height, step, EventKind::Answered(answered))
     }
 
-    pub(in crate::history) fn written(height: i64, step: u32) -> Event {
+    pub(in crate::history) fn written(height: i64, step: u32) -> HistoryEvent {
         event(height, step, EventKind::Written(WriteEvent { took_us: 500 }))
     }
 

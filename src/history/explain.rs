@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{Blocks, InBlock};
-use super::event::{Event, Outcome, ReplyEvent};
+use super::event::{HistoryEvent, Outcome, ReplyEvent};
 use super::failover::seconds;
 use super::judge::{Evidence, Judgement, MissingRecord, SignedVote, VoteIndex};
 use super::members::{HistoryResponse, MemberHistory, MemberReply, events, unreachable_members};
@@ -240,7 +240,7 @@ impl Narrator<'_> {
         ))
     }
 
-    fn replies(&self) -> impl Iterator<Item = (&Event, &ReplyEvent)> {
+    fn replies(&self) -> impl Iterator<Item = (&HistoryEvent, &ReplyEvent)> {
         events(self.index.members).filter_map(|(_, event)| Some((event, event.answered()?)))
     }
 }
@@ -262,7 +262,7 @@ fn unsigned((member, event, reply): MemberReply<'_>) -> String {
     )
 }
 
-const fn kind(event: &Event) -> &'static str {
+const fn kind(event: &HistoryEvent) -> &'static str {
     match event.step {
         1 => "proposal",
         2 => "prevote",
@@ -282,7 +282,7 @@ pub(super) mod tests {
     use super::super::event::tests::answered;
     use super::*;
 
-    pub(in crate::history) fn part(member: u16, events: Vec<Event>) -> MemberHistory {
+    pub(in crate::history) fn part(member: u16, events: Vec<HistoryEvent>) -> MemberHistory {
         MemberHistory {
             member,
             part: HistoryResponse::Remembered(RecordedEvents::new(events, 3000)),
@@ -290,9 +290,9 @@ pub(super) mod tests {
     }
 
     pub(in crate::history) fn change(
-        mut event: Event,
+        mut event: HistoryEvent,
         with: impl FnOnce(&mut ReplyEvent),
-    ) -> Event {
+    ) -> HistoryEvent {
         let Some(EventKind::Answered(answered)) = &mut event.what else { panic!() };
         with(answered);
         event
@@ -303,7 +303,7 @@ pub(super) mod tests {
         (explanation.verdict.to_string(), explanation.text)
     }
 
-    pub(in crate::history) fn signed(heights: impl Iterator<Item = i64>) -> Vec<Event> {
+    pub(in crate::history) fn signed(heights: impl Iterator<Item = i64>) -> Vec<HistoryEvent> {
         heights.map(|height| answered(height, 3, "signed")).collect()
     }
 
@@ -410,7 +410,7 @@ pub(super) mod tests {
     #[test]
     fn a_vote_is_missed_if_the_node_has_waited_five_seconds_for_it_or_its_prevote() {
         let is_missed = |step: u32, waited: u64| {
-            let signed = Event { at: 5000 + waited, ..answered(5, 3, "signed") };
+            let signed = HistoryEvent { at: 5000 + waited, ..answered(5, 3, "signed") };
             // The cosigner that could not sign has disconnected the node.
             let members = [part(1, vec![answered(5, step, "failed")]), part(2, vec![signed])];
             VoteIndex::new(&members, &Blocks::default()).is_missed(5)
@@ -466,7 +466,7 @@ pub(super) mod tests {
     fn explain_handles_extreme_heights() {
         let mut events = signed([5].into_iter());
         for height in [i64::MIN, i64::MAX] {
-            events.push(Event { height, ..answered(5, 3, "signed") });
+            events.push(HistoryEvent { height, ..answered(5, 3, "signed") });
         }
         for height in [i64::MIN, 5, i64::MAX] {
             let _ = verdict(height, vec![part(1, events.clone())]);

@@ -86,7 +86,7 @@ fn record_earliest(times: &mut BTreeMap<i64, u64>, height: i64, at: u64) {
 #[cfg(test)]
 mod tests {
     use super::super::blocks::Blocks;
-    use super::super::event::Event;
+    use super::super::event::HistoryEvent;
     use super::super::event::tests::{answered, written};
     use super::super::explain::explain;
     use super::super::explain::tests::{change, part, signed};
@@ -95,7 +95,7 @@ mod tests {
     /// Member 1 serves heights 1 to 8. Member 2 then serves height 9, five seconds late.
     fn verdict(first_member: MemberHistory) -> (String, String) {
         let late = answered(9, 3, "signed");
-        let late = Event { at: late.at + 5000, ..late };
+        let late = HistoryEvent { at: late.at + 5000, ..late };
         let second = (1..=8).map(|height| written(height, 3)).chain([late]).collect();
 
         let members = vec![first_member, part(2, second)];
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn pause_before_a_failover_is_attributed_to_a_frozen_or_lost_cosigner() {
-        let denied = Event { at: 30_000, ..answered(9, 2, "denied") };
+        let denied = HistoryEvent { at: 30_000, ..answered(9, 2, "denied") };
         let (code, text) = verdict(part(1, [signed(1..=8), vec![denied]].concat()));
         assert!(code == "late" && text.contains("cosigner 1, which had stopped"), "{code}: {text}");
 

@@ -2,14 +2,14 @@
 //! print this result.
 //!
 //! If the block is known, it decides whether the vote was missed, and the histories say why. The
-//! verdict on a missed vote depends only on the events that [`Event::is_in_summary`] selects, so it
-//! is the same for every caller that has the whole summary.
+//! verdict on a missed vote depends only on the events that [`HistoryEvent::is_in_summary`]
+//! selects, so it is the same for every caller that has the whole summary.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocks::{Author, Blocks, HeightRange, InBlock};
 use super::catch_up::RequestTiming;
-use super::event::{Event, Outcome, ReplyEvent};
+use super::event::{HistoryEvent, Outcome, ReplyEvent};
 use super::failover::Failover;
 use super::members::{MemberHistory, MemberReply, events, may_be_forgotten, precommits};
 use super::verdict::VoteVerdict;
@@ -123,8 +123,8 @@ impl<'m> VoteIndex<'m> {
         index
     }
 
-    fn add(&mut self, member: u16, event: &'m Event) {
-        let Event { height, at, .. } = *event;
+    fn add(&mut self, member: u16, event: &'m HistoryEvent) {
+        let HistoryEvent { height, at, .. } = *event;
         let span = self.spans.entry(height).or_insert(Span { first: at, last: at });
         *span = Span { first: span.first.min(at), last: span.last.max(at) };
 

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 use super::RecordedEvents;
-use super::event::{Event, ReplyEvent};
+use super::event::{HistoryEvent, ReplyEvent};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberHistory {
@@ -42,7 +42,7 @@ pub(super) fn unreachable_members(members: &[MemberHistory]) -> Vec<u16> {
 }
 
 /// All events, each with the ID of the member that recorded it.
-pub(super) fn events(members: &[MemberHistory]) -> impl Iterator<Item = (u16, &Event)> {
+pub(super) fn events(members: &[MemberHistory]) -> impl Iterator<Item = (u16, &HistoryEvent)> {
     members.iter().flat_map(|member| {
         let events = match &member.part {
             HistoryResponse::Remembered(RecordedEvents { events, .. }) => events.as_slice(),
@@ -55,13 +55,13 @@ pub(super) fn events(members: &[MemberHistory]) -> impl Iterator<Item = (u16, &E
 /// The replies to precommit requests, each with the ID of the member that sent it.
 pub(super) fn precommits(
     members: &[MemberHistory],
-) -> impl Iterator<Item = (u16, &Event, &ReplyEvent)> {
+) -> impl Iterator<Item = (u16, &HistoryEvent, &ReplyEvent)> {
     let precommits = events(members).filter(|(_, event)| event.step == 3);
     precommits.filter_map(|(member, event)| Some((member, event, event.answered()?)))
 }
 
 /// A reply to a node, with the ID of the member that sent it.
-pub(super) type MemberReply<'m> = (u16, &'m Event, &'m ReplyEvent);
+pub(super) type MemberReply<'m> = (u16, &'m HistoryEvent, &'m ReplyEvent);
 
 /// Whether a vote could have been signed after the time `after` without appearing in any history.
 /// Every participant records the vote, and a cluster needs at least two participants.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::VoteVerdict;
 use super::blocks::Blocks;
-use super::event::{Event, EventKind, ReplyEvent, WriteEvent};
+use super::event::{EventKind, HistoryEvent, ReplyEvent, WriteEvent};
 use super::judge::{Judgement, VoteIndex};
 use super::members::MemberHistory;
 
@@ -19,7 +19,7 @@ const DEDUP_WINDOW: usize = 8;
 
 /// The newest events of one chain, without explanations. `explain` reads those from the ring.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RecentEvents(VecDeque<Event>);
+pub(super) struct RecentEvents(VecDeque<HistoryEvent>);
 
 /// The outcome of the precommit at one height.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ impl Vote {
 }
 
 impl RecentEvents {
-    pub(super) fn push(&mut self, event: &Event) {
+    pub(super) fn push(&mut self, event: &HistoryEvent) {
         let what = match &event.what {
             Some(EventKind::Answered(answered)) if event.decides_a_vote() => {
                 EventKind::Answered(ReplyEvent { why: String::new(), ..answered.clone() })
@@ -55,10 +55,10 @@ impl RecentEvents {
             }
             _ => return,
         };
-        let event = Event { what: Some(what), ..event.clone() };
+        let event = HistoryEvent { what: Some(what), ..event.clone() };
 
         // A request can keep failing for hours. Keep only the first and the last failure.
-        let key = |recorded: &Event| {
+        let key = |recorded: &HistoryEvent| {
             (
                 recorded.height,
                 recorded.round,
@@ -66,7 +66,8 @@ impl RecentEvents {
                 recorded.what.as_ref().map(discriminant),
             )
         };
-        let is_final = |recorded: &Event| recorded.answered().is_none_or(ReplyEvent::is_signed);
+        let is_final =
+            |recorded: &HistoryEvent| recorded.answered().is_none_or(ReplyEvent::is_signed);
         let duplicates = || {
             self.0.iter().rev().take(DEDUP_WINDOW).filter(|recorded| key(recorded) == key(&event))
         };
@@ -85,7 +86,7 @@ impl RecentEvents {
         self.0.push_back(event);
     }
 
-    pub(super) fn events(&self) -> Vec<Event> {
+    pub(super) fn events(&self) -> Vec<HistoryEvent> {
         self.0.iter().cloned().collect()
     }
 }
@@ -112,7 +113,7 @@ mod tests {
     use super::super::event::tests::{answered, written};
     use super::*;
 
-    fn member_history(member: u16, events: &[Event]) -> MemberHistory {
+    fn member_history(member: u16, events: &[HistoryEvent]) -> MemberHistory {
         let mut newest = RecentEvents::default();
         events.iter().for_each(|event| newest.push(event));
         MemberHistory {
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn repeatedly_failing_request_does_not_evict_other_heights() {
-        let mut events: Vec<Event> =
+        let mut events: Vec<HistoryEvent> =
             (1..=100).map(|height| answered(height, 3, "signed")).collect();
         events.extend((0..1000).map(|_| answered(101, 3, "failed")));
         let members = [member_history(1, &events)];
@@ -167,7 +168,7 @@ mod tests {
     #[test]
     fn recent_votes_handle_extreme_heights() {
         for height in [i64::MIN, i64::MAX] {
-            let event = Event { height, ..answered(5, 3, "signed") };
+            let event = HistoryEvent { height, ..answered(5, 3, "signed") };
             assert!(strip(&[member_history(1, &[answered(5, 3, "signed"), event])]).len() <= 100);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use prost::Message as _;
 
-use super::event::Event;
+use super::event::HistoryEvent;
 
 /// A signed vote produces up to three events, so this holds the last 10,000 votes.
 const MAX_EVENTS: usize = 30_000;
@@ -22,10 +22,10 @@ pub(super) struct Ring {
 }
 
 impl Ring {
-    pub(super) fn push(&mut self, event: &Event) {
+    pub(super) fn push(&mut self, event: &HistoryEvent) {
         let encoded = event.encode_length_delimited_to_vec();
         while self.count >= MAX_EVENTS || self.bytes.len() + encoded.len() > MAX_BYTES {
-            match Event::decode_length_delimited(&mut self.bytes) {
+            match HistoryEvent::decode_length_delimited(&mut self.bytes) {
                 Ok(oldest) => self.forgotten_until = Some(oldest.at),
                 // There is nothing left to drop.
                 Err(_) => {
@@ -57,11 +57,11 @@ impl Ring {
         self.bytes.iter().copied().collect()
     }
 
-    pub(super) fn last(&self, count: usize) -> Vec<Event> {
+    pub(super) fn last(&self, count: usize) -> Vec<HistoryEvent> {
         let bytes = self.to_vec();
         let events = split_events(&bytes).unwrap_or_default();
         let newest = events.iter().skip(events.len().saturating_sub(count));
-        newest.filter_map(|event| Event::decode(*event).ok()).collect()
+        newest.filter_map(|event| HistoryEvent::decode(*event).ok()).collect()
     }
 
     /// The time of the newest event that was dropped.
@@ -69,12 +69,12 @@ impl Ring {
         self.forgotten_until
     }
 
-    pub(super) fn events(mut self) -> impl Iterator<Item = Event> {
+    pub(super) fn events(mut self) -> impl Iterator<Item = HistoryEvent> {
         std::iter::from_fn(move || {
             if self.bytes.is_empty() {
                 return None;
             }
-            Event::decode_length_delimited(&mut self.bytes).ok()
+            HistoryEvent::decode_length_delimited(&mut self.bytes).ok()
         })
     }
 }
@@ -106,7 +106,7 @@ mod tests {
         }
 
         assert!(ring.bytes.capacity() < MAX_BYTES, "{}", ring.bytes.capacity());
-        let events: Vec<Event> = ring.events().collect();
+        let events: Vec<HistoryEvent> = ring.events().collect();
         assert_eq!(events.len(), MAX_EVENTS);
         assert_eq!(events.first(), Some(&answered(2001, 3, "signed")));
         assert_eq!(events.last(), Some(&written(12_000, 3)));

@@ -11,7 +11,7 @@ use super::{Home, LoadError};
 use crate::config::{ConfigError, Overrides, with_tables};
 use crate::keystore::{Keystore, KeystoreError};
 use crate::types::{ChainId, Cluster, ClusterKey, UnixMillis};
-use crate::watermark::{Event, Fault, Record, Refusal, Stored, Transition, peek, transition};
+use crate::watermark::{Fault, KeyEvent, Record, Refusal, Stored, Transition, peek, transition};
 
 /// The initial watermark of an added key. An existing watermark is only ever raised to it (I2).
 pub enum InitialWatermark {
@@ -139,11 +139,11 @@ impl KeyAddition<'_> {
         // whole key has generation 0, so a minimum of 1 rules it out even if older settings return.
         let min_generation = u32::from(self.list.name().is_some() && self.key.threshold.is_some());
         let event = match initial {
-            InitialWatermark::Unknown => Event::AddChain { first: None, min_generation },
+            InitialWatermark::Unknown => KeyEvent::AddChain { first: None, min_generation },
             InitialWatermark::Initial(first) | InitialWatermark::Given(first) => {
-                Event::AddChain { first: Some(first), min_generation }
+                KeyEvent::AddChain { first: Some(first), min_generation }
             }
-            InitialWatermark::Agreed(first) => Event::AddKey {
+            InitialWatermark::Agreed(first) => KeyEvent::AddKey {
                 first,
                 is_first_generation: self.key.generation == 1,
                 min_generation,
@@ -153,7 +153,7 @@ impl KeyAddition<'_> {
 
         // Staging on a stopped cosigner always writes, so that it asks its peers at its next start.
         let stages =
-            matches!(event, Event::AddChain { first: Some(first), .. } if first.is_staged());
+            matches!(event, KeyEvent::AddChain { first: Some(first), .. } if first.is_staged());
         Ok((stages || next.record() != own).then_some(WatermarkWrite::Change(next)))
     }
 }

@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use crate::config::{ChainCheck, ChainSettings};
 use crate::history::History;
 use crate::home::{EncodedVote, Home, SeenVotesFile};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::{self, PeerCaller};
 use crate::privval::{Fields, VoteEncoding};
 use crate::rpc::{ChainReader, UnverifiedVote};
@@ -61,7 +61,7 @@ pub(in crate::node) struct WatchedChain {
     /// The URLs without their secrets.
     urls: String,
     history: History,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     gate: Gate,
     /// The hold that the engine has.
     hold: Mutex<Hold>,
@@ -83,7 +83,7 @@ impl WatchedChain {
         record: Option<&Record>,
         home: &Home,
         history: &History,
-        events: &UnboundedSender<Event>,
+        events: &UnboundedSender<EngineEvent>,
     ) -> Result<Arc<Self>, String> {
         let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &settings.id, key);
         let reader = settings.rpc.as_ref().map(reader).transpose()?;
@@ -139,7 +139,7 @@ impl WatchedChain {
         let hold = self.hold();
         if std::mem::replace(&mut *sent, hold) != hold {
             // The send fails only if this process is stopping.
-            let _ = self.events.send(Event::Input(Input::Hold(self.id.clone(), hold)));
+            let _ = self.events.send(EngineEvent::Input(Input::Hold(self.id.clone(), hold)));
         }
     }
 
@@ -175,7 +175,7 @@ fn unix_millis(time: Option<SystemTime>) -> UnixMillis {
 pub(in crate::node) struct ChainChecker {
     me: MemberId,
     chains: BTreeMap<ChainId, Arc<WatchedChain>>,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     peers: PeerCaller,
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::config::{Bech32Prefix, GiveUp, KeySource};
-use crate::history::{Event, History};
+use crate::history::{History, HistoryEvent};
 use crate::home::{Home, LoadedChain, LoadedKey};
 use crate::node::chain_check::WatchedChain;
 use crate::node::clock::now;
@@ -88,7 +88,7 @@ impl ChainParts {
         chain: ChainId,
         loaded: LoadedChain,
         watermarks: &Watermarks,
-        events: &UnboundedSender<event::Event>,
+        events: &UnboundedSender<event::EngineEvent>,
     ) -> Result<(), NodeError> {
         let LoadedChain { settings, public_key, key, watermark } = loaded;
         let name = file_name(&chain, &public_key.id());
@@ -183,7 +183,7 @@ fn write_observer(
         writes.observe(duration);
         watched.note_record(record);
         if let Some(hrs) = record.hrs() {
-            history.add(&chain, &Event::from_write(hrs, duration, now()));
+            history.add(&chain, &HistoryEvent::from_write(hrs, duration, now()));
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::node::lifecycle::reload::{Origin, SettingsText};
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, NewestSignatureFn};
 use crate::node::runtime::engine_thread::{EngineThread, Threads};
-use crate::node::runtime::event::{Event, RaftCommand};
+use crate::node::runtime::event::{EngineEvent, RaftCommand};
 use crate::node::runtime::history_saver::HistorySaver;
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, KeeperStorage};
 use crate::node::runtime::raft_tasks::{
@@ -94,7 +94,7 @@ struct RunningCosigner {
     cluster: Option<watch::Receiver<Arc<Cluster>>>,
     chains: Arc<BTreeMap<ChainId, KeyFacts>>,
     control: Control,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     stop: watch::Sender<bool>,
     started: UnixMillis,
     explainer: Explainer,
@@ -289,7 +289,7 @@ impl RunningCosigner {
         let events = self.events.clone();
         let Some((cluster, (outgoing, state))) = self.cluster.clone().zip(parts) else {
             // A standalone signer is always the leader.
-            let _ = events.send(Event::Input(Input::Leader(Some(me))));
+            let _ = events.send(EngineEvent::Input(Input::Leader(Some(me))));
             return tokio::spawn(std::future::pending());
         };
 
@@ -397,7 +397,7 @@ impl RunningCosigner {
         }
 
         let (sender, stopped) = oneshot::channel();
-        let finished = self.events.send(Event::Stop { may_reboot, stopped: sender }).is_err()
+        let finished = self.events.send(EngineEvent::Stop { may_reboot, stopped: sender }).is_err()
             || tokio::time::timeout(SHUTDOWN_TIMEOUT, stopped).await.is_ok();
         if !finished {
             warn!("the watermark writes did not finish in time: the disk is not responding");
@@ -439,7 +439,7 @@ fn start_incarnation_keeper(
     mut boot_record: BootRecordWriter,
     watermarks: Watermarks,
     start: &Start,
-    events: &UnboundedSender<Event>,
+    events: &UnboundedSender<EngineEvent>,
     report: oneshot::Sender<()>,
 ) -> Result<(Option<IncarnationKeeper>, Option<BootRecordWriter>), NodeError> {
     let Some((setup, incarnation_store)) = incarnations else {

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 
-use crate::signing::{Conclusion, RawReply, RawVerdict, Verdict};
+use crate::signing::{Conclusion, RawReply, RawVerdict, SignVerdict};
 
 /// Logs one request: its outcome (`signed`, `repeated`, `denied` or `failed`), its height, round
 /// and step, and the duration of each phase. The line never contains a key, a share, a nonce or a
@@ -29,25 +29,25 @@ pub fn write_line(reply: &Conclusion, answered: Instant) {
     let block = trace.block.as_str();
 
     match verdict {
-        Verdict::Signed(_) | Verdict::Repeated(_) => info!(
+        SignVerdict::Signed(_) | SignVerdict::Repeated(_) => info!(
             %chain, %kind, %hrs, block, total_ms, order_ms, shares_ms, signers, sets,
             %coordinator, deputy, "{}", verdict.name()
         ),
         // Common denials are normal after a node restarts, or with a second node, so they are not
         // logged as warnings.
-        Verdict::Denied(denial) if denial.is_common() => info!(
+        SignVerdict::Denied(denial) if denial.is_common() => info!(
             %chain, %kind, %hrs, block, total_ms, reason = denial.reason(), %denial, %coordinator,
             deputy, "denied"
         ),
-        Verdict::Denied(denial) => warn!(
+        SignVerdict::Denied(denial) => warn!(
             %chain, %kind, %hrs, block, total_ms, reason = denial.reason(), %denial, %coordinator,
             deputy, "denied"
         ),
-        Verdict::NotNow(reason) => warn!(
+        SignVerdict::NotNow(reason) => warn!(
             %chain, %kind, %hrs, block, total_ms, why = reason, %coordinator,
             "failed; the validator asks again"
         ),
-        Verdict::GivenUp(reason) => warn!(
+        SignVerdict::GivenUp(reason) => warn!(
             %chain, %kind, %hrs, block, total_ms, why = reason, %coordinator,
             "failed; the validator goes on without"
         ),

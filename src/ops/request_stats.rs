@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::durations::Durations;
 use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts, RawRefusal};
 use crate::history::VOTE_DEADLINE_MS;
-use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, Verdict};
+use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, SignVerdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 
 /// The request kinds. Their counters start at 0, so that the first request shows as an increase.
@@ -105,7 +105,7 @@ impl RequestStats {
         let trace = &reply.trace;
         let chain = self.chains.entry(trace.chain.clone()).or_default();
         chain.skip_heights_served_by_peers(trace.hrs, || newest(&trace.chain));
-        if matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
+        if matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_)) {
             chain.record_vote(trace);
         }
         chain.by_deputies = chain.by_deputies.saturating_add(reply.deputy.into());
@@ -118,22 +118,22 @@ impl RequestStats {
 
         // Count the outcome, and keep what `/status` shows of the last one.
         match &reply.verdict {
-            Verdict::Signed(_) => {
+            SignVerdict::Signed(_) => {
                 increment(&mut kind.counts.signed);
                 kind.took.total.observe(answered.saturating_duration_since(trace.received));
                 kind.last_at = Some(at);
                 let kind = trace.kind.name().to_owned();
                 chain.last_signed = Some(LastSigned { height, round, step, kind, at });
             }
-            Verdict::Repeated(_) => increment(&mut kind.counts.repeated),
-            Verdict::Denied(denial) => {
+            SignVerdict::Repeated(_) => increment(&mut kind.counts.repeated),
+            SignVerdict::Denied(denial) => {
                 increment(&mut kind.counts.denied);
                 increment(chain.denied.entry(denial.reason()).or_default());
                 let reason = denial.reason().into();
                 let text = denial.to_string();
                 chain.last_denied = Some(LastDenied { reason, text, height, round, step, at });
             }
-            Verdict::NotNow(reason) | Verdict::GivenUp(reason) => {
+            SignVerdict::NotNow(reason) | SignVerdict::GivenUp(reason) => {
                 increment(&mut kind.counts.failed);
                 increment(chain.failed.entry(reply.cause.code()).or_default());
                 if chain.failing.is_none_or(|(failed, _)| failed != height) {

@@ -42,7 +42,7 @@ pub struct Link {
 /// An event on a link. Each link reports `Up` once, then any number of `Message`s, then `Down`
 /// once. A `Fault` belongs to the peer, not to one link.
 #[derive(Debug)]
-pub enum Event {
+pub enum LinkEvent {
     /// The handshake is complete. Any earlier link to this peer has already been reported as down.
     Up {
         link: Link,
@@ -77,7 +77,7 @@ pub struct Permit {
 }
 
 /// Receives the events. Permits bound the messages; the reconnect backoff bounds links and faults.
-pub type EventSink = mpsc::UnboundedSender<Event>;
+pub type EventSink = mpsc::UnboundedSender<LinkEvent>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
@@ -192,7 +192,7 @@ impl Link {
             Phase::Handshake(stops) => {
                 *phase = Phase::Up(stops);
                 // If the event receiver is gone, `read` detects that and ends the link.
-                let _ = self.shared.events.send(Event::Up { link: self.clone(), hello });
+                let _ = self.shared.events.send(LinkEvent::Up { link: self.clone(), hello });
             }
             other => *phase = other,
         }
@@ -208,9 +208,9 @@ impl Link {
                 let link = self.id;
                 let reason = close_reason.to_string();
                 if let Some(kind) = close_reason.fault() {
-                    let _ = self.shared.events.send(Event::Fault { peer, kind });
+                    let _ = self.shared.events.send(LinkEvent::Fault { peer, kind });
                 }
-                let _ = self.shared.events.send(Event::Down { peer, link, reason });
+                let _ = self.shared.events.send(LinkEvent::Down { peer, link, reason });
                 stops
             }
             Phase::Down => return,
@@ -290,7 +290,7 @@ impl Link {
             let peer = self.peer;
             let kind = Misbehaviour::TooManyRequests;
             // If the event receiver is gone, `read` detects that and ends the link.
-            let _ = self.shared.events.send(Event::Fault { peer, kind });
+            let _ = self.shared.events.send(LinkEvent::Fault { peer, kind });
         }
     }
 
@@ -302,7 +302,7 @@ impl Link {
         let link = self.id;
         let message = Box::new(message);
         matches!(*phase, Phase::Up(_))
-            && self.shared.events.send(Event::Message { peer, link, message, permit }).is_ok()
+            && self.shared.events.send(LinkEvent::Message { peer, link, message, permit }).is_ok()
     }
 }
 

@@ -110,7 +110,7 @@ fn dialer(setup: &Setup, peer: usize) -> Dialer {
 
 /// A running cosigner, reduced to its peer transport.
 struct TestCosigner {
-    events: mpsc::UnboundedReceiver<Event>,
+    events: mpsc::UnboundedReceiver<LinkEvent>,
     stop: oneshot::Sender<()>,
     served: JoinHandle<()>,
     /// Faults that were reported between other events.
@@ -140,11 +140,11 @@ impl TestCosigner {
         self.served.await.unwrap();
     }
 
-    async fn next(&mut self) -> Event {
+    async fn next(&mut self) -> LinkEvent {
         loop {
             let event = timeout(TEST_TIMEOUT, self.events.recv()).await.expect("event timed out");
             match event.unwrap() {
-                Event::Fault { peer, kind } => self.faults.push((peer, kind)),
+                LinkEvent::Fault { peer, kind } => self.faults.push((peer, kind)),
                 event => return event,
             }
         }
@@ -153,14 +153,14 @@ impl TestCosigner {
     /// Expects the next event to be a new link.
     async fn up(&mut self) -> (Link, Hello) {
         match self.next().await {
-            Event::Up { link, hello } => (link, hello),
+            LinkEvent::Up { link, hello } => (link, hello),
             other => panic!("expected Up, got {other:?}"),
         }
     }
 
     async fn message(&mut self) -> (MemberId, LinkId, Message, Permit) {
         match self.next().await {
-            Event::Message { peer, link, message, permit } => (peer, link, *message, permit),
+            LinkEvent::Message { peer, link, message, permit } => (peer, link, *message, permit),
             other => panic!("expected Message, got {other:?}"),
         }
     }
@@ -168,7 +168,7 @@ impl TestCosigner {
     /// Expects the next event to be a closed link. The string is the reason.
     async fn down(&mut self) -> (MemberId, LinkId, String) {
         match self.next().await {
-            Event::Down { peer, link, reason } => (peer, link, reason),
+            LinkEvent::Down { peer, link, reason } => (peer, link, reason),
             other => panic!("expected Down, got {other:?}"),
         }
     }

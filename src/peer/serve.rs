@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::accept::{RefusalLog, accept};
 use super::close_reason::CloseReason;
 use super::io::{Caller, MemberStream, OnDrop};
-use super::link::{self, Event, EventSink, Link, Outgoing};
+use super::link::{self, EventSink, Link, LinkEvent, Outgoing};
 use super::raft_channels::RaftHandler;
 use super::reconnect_backoff::Admission;
 use super::registry::Registry;
@@ -138,7 +138,7 @@ impl<H: RaftHandler> Peer for PeerService<H> {
                 let kind = Misbehaviour::Reconnects;
                 if report {
                     // If the event receiver is gone, the next link detects that.
-                    let _ = self.events.send(Event::Fault { peer, kind });
+                    let _ = self.events.send(LinkEvent::Fault { peer, kind });
                 }
                 return Err(Status::resource_exhausted("too many reconnections in a short time"));
             }

@@ -108,11 +108,11 @@ pub struct Forwarded {
 }
 
 /// The result of asking a cosigner to coordinate a request.
-pub type Outcome = Result<Verdict, Declined>;
+pub type Outcome = Result<SignVerdict, Declined>;
 
 /// A coordinator's decision on a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SignVerdict {
     Signed(Signed),
     Repeated(Signed),
     Denied(Denial),
@@ -123,7 +123,7 @@ pub enum Verdict {
     GivenUp(String),
 }
 
-impl Verdict {
+impl SignVerdict {
     /// The name used in logs and status.
     pub const fn name(&self) -> &'static str {
         match self {

@@ -1,7 +1,7 @@
 //! Gives commands access to the disk of a stopped cosigner, without letting a rolled-back disk
 //! appear current (I8).
 //!
-//! The [verdict](crate::rollback::Verdict) on the disk rests on the
+//! The [verdict](crate::rollback::DiskVerdict) on the disk rests on the
 //! [boot record](crate::watermark::BootRecord), which keeps the write count of each watermark file.
 //! In a cluster, the record proves the disk to be current only if both also hold the same
 //! [tag](crate::watermark::Tag). Disowning a record clears its tag.
@@ -10,7 +10,7 @@
 //! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
 //! counts the write, just as it counts a signature.
 
-use cosigner_core::state_current::Verdict;
+use cosigner_core::state_current::DiskVerdict;
 
 use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
@@ -31,7 +31,7 @@ use crate::watermark::{BootId, BootRecord, FileCondition, FileError, Record, Tag
 /// writes consumes it, because the verdict is then out of date.
 pub struct StoppedDisk<'t> {
     home: &'t Home,
-    verdict: Verdict,
+    verdict: DiskVerdict,
     signer: Signer<'t>,
 }
 
@@ -71,13 +71,13 @@ impl<'t> StoppedDisk<'t> {
         let member = Member { home, state, incarnations, evidence };
 
         // An unreadable file looks like a rolled-back one, but it may be about to be repaired.
-        if matches!(verdict, Verdict::RolledBack(_)) && !member.evidence.files.has_damaged() {
+        if matches!(verdict, DiskVerdict::RolledBack(_)) && !member.evidence.files.has_damaged() {
             member.store(put_refuted(Batch::new()))?;
         }
         Ok(Self { home, verdict, signer: Signer::Member(member) })
     }
 
-    pub const fn verdict(&self) -> &Verdict {
+    pub const fn verdict(&self) -> &DiskVerdict {
         &self.verdict
     }
 
@@ -130,7 +130,7 @@ impl<'t> StoppedDisk<'t> {
     ) -> Result<(), RollbackError> {
         self.update(chain, |watermarks| watermarks.commit(chain, key, next))?;
         match self.signer {
-            Signer::Member(member) if self.verdict == Verdict::Current => Ok(member.prove()?),
+            Signer::Member(member) if self.verdict == DiskVerdict::Current => Ok(member.prove()?),
             _ => Ok(()),
         }
     }
@@ -187,10 +187,12 @@ impl<'t> StoppedDisk<'t> {
     ///
     /// Returns the new verdict. It is unchanged if the disk is lost or rolled back, or if there is
     /// no directory for a boot record.
-    pub fn vouch(self) -> Result<Verdict, RollbackError> {
+    pub fn vouch(self) -> Result<DiskVerdict, RollbackError> {
         let Signer::Member(member) = self.signer else { return Ok(self.verdict) };
         let has_boot_record_dir = member.evidence.boot_records().next().is_some();
-        if matches!(self.verdict, Verdict::Lost | Verdict::RolledBack(_)) || !has_boot_record_dir {
+        if matches!(self.verdict, DiskVerdict::Lost | DiskVerdict::RolledBack(_))
+            || !has_boot_record_dir
+        {
             return Ok(self.verdict);
         }
 
@@ -198,7 +200,7 @@ impl<'t> StoppedDisk<'t> {
         let boot = BootId::present().map_err(RollbackError::persist)?;
         member.prove()?;
         state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
-        Ok(Verdict::Current)
+        Ok(DiskVerdict::Current)
     }
 
     /// Performs a write after which a standalone signer refuses every earlier snapshot of its disk.

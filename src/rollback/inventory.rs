@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use cosigner_core::recovery::UnconfiguredChain;
+use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{INCARNATIONS, WriteCounts};
 use tracing::warn;
 
@@ -66,12 +66,12 @@ impl Inventory {
     }
 
     /// The readable files of all keys that are not in `configured`.
-    pub(super) fn unconfigured_chains(&self, configured: &Keys) -> Vec<UnconfiguredChain> {
+    pub(super) fn unconfigured_chains(&self, configured: &Keys) -> Vec<UnservedWatermark> {
         let others =
             self.readable.iter().filter(|file| configured.get(&file.chain) != Some(&file.key));
         others
             .cloned()
-            .map(|Stored { chain, key, record, .. }| UnconfiguredChain { chain, key, record })
+            .map(|Stored { chain, key, record, .. }| UnservedWatermark { chain, key, record })
             .collect()
     }
 }

@@ -1,5 +1,5 @@
-//! Reaches the [`Verdict`] on whether the disk of a starting cosigner in a cluster is current. A
-//! cosigner whose disk may be stale must release nothing until state recovery ends (I8).
+//! Reaches the [`DiskVerdict`] on whether the disk of a starting cosigner in a cluster is current.
+//! A cosigner whose disk may be stale must release nothing until state recovery ends (I8).
 //!
 //! The cosigner may sign at once only if a [`BootRecord`] from this boot proves that its disk is
 //! current: both hold the [tag](crate::watermark::Tag) of the previous start, and their write
@@ -12,8 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use cosigner_core::recovery::UnconfiguredChain;
-use cosigner_core::state_current::{DiskAtStart, Holders, Start, Verdict};
+use cosigner_core::recovery::UnservedWatermark;
+use cosigner_core::state_current::{DiskAtStart, DiskVerdict, Holders, Start};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
@@ -40,7 +40,7 @@ pub struct MemberStart {
     start: Start,
     /// Whether a boot record shows that the disk was rolled back.
     is_rolled_back: bool,
-    unconfigured_chains: Vec<UnconfiguredChain>,
+    unconfigured_chains: Vec<UnservedWatermark>,
 }
 
 impl MemberStart {
@@ -197,7 +197,7 @@ fn begin_incarnation(
 
 /// Whether this cosigner could sign with the key of a watermark. It also stores watermarks for its
 /// peers, for keys of which it never had a share.
-fn has_key(membership: &Membership, file: &UnconfiguredChain) -> bool {
+fn has_key(membership: &Membership, file: &UnservedWatermark) -> bool {
     let cluster_key = membership.cluster.keys().get(&file.chain);
     let split_key =
         cluster_key.filter(|key| key.threshold.is_some() && key.public_key.id() == file.key);
@@ -317,7 +317,7 @@ fn log_unproven_reason(
             why = %reason,
             "this disk has gone back in time: waiting for {others} to answer before signing"
         );
-    } else if let Verdict::RolledBack(reason) = disk.verdict() {
+    } else if let DiskVerdict::RolledBack(reason) = disk.verdict() {
         warn!(
             why = %reason,
             "this disk was found to be rolled back: waiting for {others} to answer before signing"

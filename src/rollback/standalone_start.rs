@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 
-use cosigner_core::recovery::UnconfiguredChain;
+use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{Start, WriteCounts};
 use tracing::warn;
 
@@ -66,7 +66,7 @@ pub fn leave_out_all(home: &Home) -> Result<bool, RollbackError> {
     Ok(!leave_out(&judged, is_active)?.is_empty())
 }
 
-fn is_active(file: &UnconfiguredChain) -> bool {
+fn is_active(file: &UnservedWatermark) -> bool {
     file.record.state().is_active()
 }
 
@@ -74,13 +74,13 @@ fn is_active(file: &UnconfiguredChain) -> bool {
 /// can make them active again. Also counts this start. Returns the records of those keys.
 fn leave_out(
     judged: &Standalone,
-    is_selected: impl Fn(&UnconfiguredChain) -> bool,
-) -> Result<Vec<UnconfiguredChain>, RollbackError> {
+    is_selected: impl Fn(&UnservedWatermark) -> bool,
+) -> Result<Vec<UnservedWatermark>, RollbackError> {
     let Standalone { home, disk, .. } = judged;
     let inventory = Inventory::read(&home.watermarks())?;
     let mut files = inventory.unconfigured_chains(&disk.served);
     files.retain(is_selected);
-    let name = |file: &UnconfiguredChain| file_name(&file.chain, &file.key);
+    let name = |file: &UnservedWatermark| file_name(&file.chain, &file.key);
 
     // A damaged file cannot be marked, and may be readable again when its chain is added back. It
     // is recorded as stale instead. `state raise` clears that, just as it activates a key that was
@@ -113,11 +113,11 @@ fn leave_out(
 /// one of them since, and that home keeps its own boot record.
 fn record_each(
     judged: &Standalone,
-    files: &[UnconfiguredChain],
+    files: &[UnservedWatermark],
     counts: &WriteCounts,
 ) -> Result<(), RollbackError> {
     let required = judged.disk.required();
-    for UnconfiguredChain { chain, key, .. } in files {
+    for UnservedWatermark { chain, key, .. } in files {
         let name = file_name(chain, key);
         if counts.get(&name) <= required.get(&name) {
             continue;

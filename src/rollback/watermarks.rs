@@ -1,7 +1,7 @@
 //! Opens watermark files for writing. `clippy.toml` forbids this everywhere else.
 //!
 //! Every write raises a file's write count, and so could hide a rollback. Write access is therefore
-//! given only after the [verdict](crate::rollback::Verdict) of the rollback check has been
+//! given only after the [verdict](crate::rollback::DiskVerdict) of the rollback check has been
 //! recorded.
 //!
 //! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
@@ -16,7 +16,7 @@
 
 use std::path::PathBuf;
 
-use cosigner_core::recovery::UnconfiguredChain;
+use cosigner_core::recovery::UnservedWatermark;
 use tracing::info;
 
 use super::error::{PersistError, RollbackError};
@@ -24,7 +24,7 @@ use super::now;
 use crate::home::{Home, LoadedWatermark};
 use crate::types::{ChainId, KeyId};
 use crate::watermark::{
-    BootRecordSlot, Event, Fault, FileError, Opened, ReadFile, Record, Repair, Transition,
+    BootRecordSlot, Fault, FileError, KeyEvent, Opened, ReadFile, Record, Repair, Transition,
     WatermarkFile, Watermarked, list, sequence_at, transition,
 };
 
@@ -120,7 +120,7 @@ impl Watermarks {
         recovered: &Transition,
     ) -> Result<(), PersistError> {
         let next = |local: Option<&Record>, is_damaged| {
-            transition(local, Event::StoreUnserved { learnt: recovered, is_damaged }, now())
+            transition(local, KeyEvent::StoreUnserved { learnt: recovered, is_damaged }, now())
         };
 
         match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
@@ -143,10 +143,10 @@ impl Watermarks {
     /// it from now on. A file that is known to be stale keeps its low count, and so stays stale.
     pub(super) fn leave_out(
         &self,
-        unconfigured: &mut UnconfiguredChain,
+        unconfigured: &mut UnservedWatermark,
         is_stale: bool,
     ) -> Result<(), RollbackError> {
-        let UnconfiguredChain { chain, key, .. } = &*unconfigured;
+        let UnservedWatermark { chain, key, .. } = &*unconfigured;
         info!(
             %chain,
             "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
@@ -154,7 +154,7 @@ impl Watermarks {
 
         let (mut file, record, _) =
             open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
-        let next = transition(Some(&record), Event::LeaveOut, now());
+        let next = transition(Some(&record), KeyEvent::LeaveOut, now());
         file.commit(&next.map_err(RollbackError::persist)?)?;
         unconfigured.record = file.record().clone();
         Ok(())
@@ -298,7 +298,7 @@ mod tests {
             threshold: Threshold::new(2, 3).unwrap(),
             min_generation: 0,
         };
-        transition(Some(record), Event::RecoverUnserved(reports), UnixMillis(1)).unwrap()
+        transition(Some(record), KeyEvent::RecoverUnserved(reports), UnixMillis(1)).unwrap()
     }
 
     #[test]

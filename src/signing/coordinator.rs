@@ -33,7 +33,7 @@ use crate::frost::{NonceCommitment, RawCommitment, SigningPackage};
 use crate::privval::{Extension, Fields, RawAllowed, extension_sign_bytes_len};
 use crate::protocol::{
     Answer, AnswerBody, Declined, Failure, LinkId, Message, Misbehaviour, Outcome, Report,
-    RequestId, SessionId, Verdict,
+    RequestId, SessionId, SignVerdict,
 };
 use crate::raft::SettledSignature;
 use crate::signing::engine::io::Effect;
@@ -99,9 +99,8 @@ pub(crate) enum Action {
 pub struct Coordinator {
     chain_queues: BTreeMap<ChainId, ChainQueue>,
     member_table: MemberTable,
-    /// Counts leadership changes. The period between two of them is an *epoch*. It is unrelated to
-    /// the epochs in a watermark record.
-    epoch: u64,
+    /// Counts the leadership changes that this cosigner has seen. A term is the period between two.
+    term: u64,
     session_base: u64,
     last_session: u64,
     /// When recent sessions sent their requests to each cosigner, for latency samples.
@@ -134,7 +133,7 @@ impl Coordinator {
         Self {
             chain_queues,
             member_table: MemberTable::new(me, incarnation, members),
-            epoch: 0,
+            term: 0,
             session_base,
             last_session: 0,
             sent: VecDeque::new(),
@@ -155,10 +154,10 @@ impl Coordinator {
         actions
     }
 
-    /// Starts a new epoch after a leadership change, so that peers must report their watermarks
+    /// Starts a new term after a leadership change, so that peers must report their watermarks
     /// again. Chains with waiting requests ask at once, because earlier reports no longer count.
-    pub(crate) fn new_epoch(&mut self, event: EventContext<'_>) {
-        self.epoch = self.epoch.wrapping_add(1);
+    pub(crate) fn on_leadership_change(&mut self, event: EventContext<'_>) {
+        self.term = self.term.wrapping_add(1);
         let waiting = self.chain_queues.iter().filter(|(_, queue)| !queue.waiting.is_empty());
         let waiting: Vec<ChainId> = waiting.map(|(chain, _)| chain.clone()).collect();
         for chain in waiting {
@@ -178,7 +177,7 @@ impl Coordinator {
         let me = self.member_table.me();
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
 
-        if queue.begin_recovery(self.epoch, me) {
+        if queue.begin_recovery(self.term, me) {
             let key = queue.key.id;
             for to in queue.key.members.iter().copied().filter(|&member| member != me) {
                 if self.member_table.incarnation(to).is_some() {
@@ -202,7 +201,7 @@ impl Coordinator {
         self.recover_chain_queue(chain, event);
         let Some(queue) = self.chain_queues.get_mut(chain) else {
             let trace = RequestTrace::new(chain, &request.fields, request.received);
-            let outcome = Ok(Verdict::NotNow(format!("no key for chain {chain}")));
+            let outcome = Ok(SignVerdict::NotNow(format!("no key for chain {chain}")));
             self.finish(request.origin, outcome, trace);
             return;
         };
@@ -221,17 +220,17 @@ impl Coordinator {
 
         if let Some(denial) = event.participant.above_ceiling(chain, &request.fields) {
             let trace = RequestTrace::new(chain, &request.fields, request.received);
-            return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
+            return self.finish(request.origin, Ok(SignVerdict::Denied(denial)), trace);
         }
 
-        match queue.next_step(request, self.epoch) {
+        match queue.next_step(request, self.term) {
             NextStep::Nothing => {}
             NextStep::Repeat(request, settled) => {
                 self.repeat(chain, &request, &settled, event.now);
             }
             NextStep::Busy(request) => {
                 let trace = RequestTrace::new(chain, &request.fields, request.received);
-                let outcome = Ok(Verdict::NotNow("too many requests are waiting".to_owned()));
+                let outcome = Ok(SignVerdict::NotNow("too many requests are waiting".to_owned()));
                 self.finish(request.origin, outcome, trace);
             }
             NextStep::Extend(request, settled) => {
@@ -240,7 +239,7 @@ impl Coordinator {
                 // cosigner a nonce.
                 if let Err(denial) = event.participant.check_rule(chain, &fields, event.wall) {
                     let trace = RequestTrace::new(chain, &request.fields, request.received);
-                    return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
+                    return self.finish(request.origin, Ok(SignVerdict::Denied(denial)), trace);
                 }
                 self.start_session(chain, fields, Some(settled), request, event);
             }
@@ -251,7 +250,7 @@ impl Coordinator {
     fn sign(&mut self, chain: &ChainId, request: SigningRequest, event: EventContext<'_>) {
         if let Err(denial) = event.participant.check_rule(chain, &request.fields, event.wall) {
             let trace = RequestTrace::new(chain, &request.fields, request.received);
-            self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
+            self.finish(request.origin, Ok(SignVerdict::Denied(denial)), trace);
             return;
         }
 
@@ -275,7 +274,7 @@ impl Coordinator {
 
         if let Some(reason) = unsignable(&queue.key, &fields, request.extension.as_ref()) {
             let trace = RequestTrace::new(chain, &request.fields, request.received);
-            self.finish(request.origin, Ok(Verdict::NotNow(reason)), trace);
+            self.finish(request.origin, Ok(SignVerdict::NotNow(reason)), trace);
             return;
         }
 
@@ -378,7 +377,7 @@ impl Coordinator {
     }
 
     /// Handles a peer's watermark report. A follower ignores it unless it is collecting reports for
-    /// this epoch. Returns a signature that was not known here, to be replicated.
+    /// this term. Returns a signature that was not known here, to be replicated.
     pub(crate) fn report(
         &mut self,
         member: MemberId,
@@ -389,7 +388,7 @@ impl Coordinator {
         let chain = report.chain.clone();
         let queue = self.chain_queues.get_mut(&chain).filter(|queue| queue.key.id == report.key)?;
 
-        let is_recovering = queue.recovery.epoch == Some(self.epoch);
+        let is_recovering = queue.recovery.term == Some(self.term);
         if is_follower && !is_recovering {
             return None;
         }
@@ -467,7 +466,7 @@ impl Coordinator {
             queue.unable_to_serve.remove(&member);
             queue.on_other_generation.remove(&member);
             queue.other_generation_since.remove(&member);
-            let recovering = queue.recovery.epoch == Some(self.epoch);
+            let recovering = queue.recovery.term == Some(self.term);
             if recovering && !queue.recovery.answered.contains(&member) {
                 let chain = chain.clone();
                 let key = queue.key.id;

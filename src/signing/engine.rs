@@ -28,7 +28,7 @@ use tracing::{error, warn};
 use crate::privval::SignRequest;
 use crate::protocol::{
     ApprovalRequest, Declined, Forward, Forwarded, LinkId, Message, Misbehaviour, RawShareRequest,
-    Report, ShareRequest, SigningSet, Verdict,
+    Report, ShareRequest, SignVerdict, SigningSet,
 };
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
@@ -228,7 +228,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Generations { key, others, unsettled } => {
                 self.set_generations(&key, others, unsettled);
             }
-            Input::TakeOver { chain, records, min_generation } => {
+            Input::AdoptWatermarks { chain, records, min_generation } => {
                 cx.change_record(chain, |participant, chain| {
                     participant.adopt_holder_records(chain, records, min_generation, wall)
                 });
@@ -597,7 +597,7 @@ impl<R: TryCryptoRng> Engine<R> {
             cx.fault(peer, Misbehaviour::TooManyRequests);
             return cx.send_on(
                 link,
-                refuse(Ok(Verdict::NotNow("too many requests are waiting".to_owned()))),
+                refuse(Ok(SignVerdict::NotNow("too many requests are waiting".to_owned()))),
             );
         }
         known.forwarded = known.forwarded.saturating_add(1);
@@ -731,7 +731,7 @@ impl<R: TryCryptoRng> Engine<R> {
         // go to it first.
         if leader.is_some() || old != Some(cx.me) {
             let (coordinator, event) = cx.coordinating();
-            coordinator.new_epoch(event);
+            coordinator.on_leadership_change(event);
         }
         if leader == Some(cx.me) {
             let (coordinator, event) = cx.coordinating();

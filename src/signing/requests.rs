@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use crate::privval::{Extension, Fields, SignRequest};
 use crate::protocol::{
-    Declined, Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId, Verdict,
+    Declined, Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId, SignVerdict,
 };
 use crate::signing::coordinator::signing_session::{SigningRequest, transfer_allowance};
 use crate::signing::coordinator::{Origin, unsignable};
@@ -235,7 +235,7 @@ impl Requests {
         let chain = pending.chain.clone();
         // The peers may not know the reason yet, so the request is not forwarded either.
         if let Some(reason) = cx.participant.delays(&chain, pending.fields.hrs()) {
-            let verdict = Verdict::NotNow(reason.to_string());
+            let verdict = SignVerdict::NotNow(reason.to_string());
             return self.conclude(cx, ticket, Ok(verdict), pending.trace(), cx.me);
         }
         let candidates = self.candidates(cx, pending);
@@ -378,7 +378,7 @@ impl Requests {
         let reason = pending.failed_with.take();
         let reason = reason.unwrap_or_else(|| "no cosigner is reachable".to_owned());
         let trace = pending.trace();
-        self.conclude(cx, ticket, Ok(Verdict::NotNow(reason)), trace, cx.me);
+        self.conclude(cx, ticket, Ok(SignVerdict::NotNow(reason)), trace, cx.me);
     }
 
     // ---- answers of coordinators ----------------------------------------------------------------
@@ -400,7 +400,8 @@ impl Requests {
         }
 
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &forwarded.outcome else {
+        let Ok(SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = &forwarded.outcome
+        else {
             return self.on_answer_checked(cx, peer, forwarded, None);
         };
         let Some(key) = cx.keys.get(&pending.chain) else { return };
@@ -443,7 +444,8 @@ impl Requests {
         pending.checking.remove(&peer);
 
         let is_late = pending.forwarded.is_none_or(|sent| sent.id != id);
-        let has_signature = matches!(outcome, Ok(Verdict::Signed(_) | Verdict::Repeated(_)));
+        let has_signature =
+            matches!(outcome, Ok(SignVerdict::Signed(_) | SignVerdict::Repeated(_)));
         // Another coordinator has taken over, so only a signature from this peer is still useful.
         if is_late && !has_signature {
             return;
@@ -463,7 +465,7 @@ impl Requests {
                 }
                 return self.try_elsewhere(cx, ticket, peer);
             }
-            Ok(Verdict::Signed(_) | Verdict::Repeated(_)) => {
+            Ok(SignVerdict::Signed(_) | SignVerdict::Repeated(_)) => {
                 let chain = pending.chain.clone();
                 let step = pending.fields.hrs().step;
                 let Some(verified) = verified_vote else {
@@ -478,12 +480,12 @@ impl Requests {
                 cx.coordinator.learn(&chain, verified);
                 self.record_success(cx, peer, chain, step, at);
             }
-            Ok(Verdict::Denied(denial)) => {
+            Ok(SignVerdict::Denied(denial)) => {
                 if self.needs_second_opinion(cx, ticket, peer, denial) {
                     return self.try_elsewhere(cx, ticket, peer);
                 }
             }
-            Ok(Verdict::NotNow(reason) | Verdict::GivenUp(reason)) => {
+            Ok(SignVerdict::NotNow(reason) | SignVerdict::GivenUp(reason)) => {
                 pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {reason}"));
                 let chain = pending.chain.clone();
                 let hrs = pending.fields.hrs();
@@ -558,14 +560,14 @@ impl Requests {
         // while it retries.
         let is_unsignable = self.is_unsignable(cx, ticket);
         let verdict = match outcome {
-            Ok(Verdict::Denied(denial))
+            Ok(SignVerdict::Denied(denial))
                 if coordinator == cx.me
                     && self.needs_second_opinion(cx, ticket, cx.me, &denial) =>
             {
                 return self.try_elsewhere(cx, ticket, cx.me);
             }
             Ok(verdict) => verdict,
-            Err(Declined::NotLeader(_)) => Verdict::NotNow("no leader".to_owned()),
+            Err(Declined::NotLeader(_)) => SignVerdict::NotNow("no leader".to_owned()),
             // This does not end the request: another cosigner may be able to use the key.
             Err(Declined::KeyUnavailable(reason)) => {
                 return self.unavailable_here(cx, ticket, reason);
@@ -576,18 +578,18 @@ impl Requests {
         self.forwards.retain(|_, sent| sent.ticket != ticket);
 
         let is_conclusive = match &verdict {
-            Verdict::Denied(denial) if pending.may_be_local(cx, denial) => {
+            SignVerdict::Denied(denial) if pending.may_be_local(cx, denial) => {
                 pending.count_denier(cx, coordinator)
             }
-            Verdict::Signed(_) | Verdict::Repeated(_) | Verdict::Denied(_) => true,
-            Verdict::NotNow(_) | Verdict::GivenUp(_) => is_unsignable,
+            SignVerdict::Signed(_) | SignVerdict::Repeated(_) | SignVerdict::Denied(_) => true,
+            SignVerdict::NotNow(_) | SignVerdict::GivenUp(_) => is_unsignable,
         };
         if is_conclusive && let Some(pace) = self.let_go.get_mut(&pending.chain) {
             pace.succeeded();
         }
 
         let verdict = match verdict {
-            Verdict::NotNow(reason) if is_unsignable => Verdict::GivenUp(reason),
+            SignVerdict::NotNow(reason) if is_unsignable => SignVerdict::GivenUp(reason),
             other => self.weigh_earlier_denial(cx, &pending, other),
         };
         let verdict = self.update_failure_timer(cx, &pending.chain, verdict, is_conclusive);
@@ -595,7 +597,7 @@ impl Requests {
             return;
         }
 
-        if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
+        if matches!(verdict, SignVerdict::NotNow(_)) && cx.now + RETRY_DELAY < pending.open_until {
             self.paused.insert(ticket, (cx.now + RETRY_DELAY, pending));
         } else {
             let cause = is_unsignable.then_some(Cause::Settings);
@@ -613,12 +615,12 @@ impl Requests {
         &mut self,
         cx: &mut Context,
         pending: &PendingRequest,
-        verdict: Verdict,
-    ) -> Verdict {
+        verdict: SignVerdict,
+    ) -> SignVerdict {
         match (verdict, &pending.denied) {
             // No other coordinator has contradicted the denial.
-            (Verdict::NotNow(_), Some((_, denial))) => Verdict::Denied(denial.clone()),
-            (signed @ (Verdict::Signed(_) | Verdict::Repeated(_)), Some((denier, _))) => {
+            (SignVerdict::NotNow(_), Some((_, denial))) => SignVerdict::Denied(denial.clone()),
+            (signed @ (SignVerdict::Signed(_) | SignVerdict::Repeated(_)), Some((denier, _))) => {
                 cx.fault(*denier, Misbehaviour::Refusal);
                 self.record_failure(cx, *denier, pending.chain.clone(), pending.fields.hrs());
                 signed
@@ -632,24 +634,24 @@ impl Requests {
         &mut self,
         cx: &Context,
         chain: &ChainId,
-        verdict: Verdict,
+        verdict: SignVerdict,
         is_conclusive: bool,
-    ) -> Verdict {
+    ) -> SignVerdict {
         let Some(timer) = self.failure_timers.get_mut(chain) else { return verdict };
         match verdict {
-            Verdict::NotNow(reason) => {
+            SignVerdict::NotNow(reason) => {
                 // The missing quorum is more informative than the one coordinator that failed.
                 let reason =
                     cx.quorum_shortfall_of(chain).map_or(reason, |missing| missing.to_string());
                 timer.record_reason(&reason);
                 if timer.failed(cx.leader_lost, cx.now) {
-                    Verdict::GivenUp(reason)
+                    SignVerdict::GivenUp(reason)
                 } else {
-                    Verdict::NotNow(reason)
+                    SignVerdict::NotNow(reason)
                 }
             }
-            Verdict::GivenUp(_) => verdict,
-            Verdict::Signed(_) | Verdict::Repeated(_) | Verdict::Denied(_) => {
+            SignVerdict::GivenUp(_) => verdict,
+            SignVerdict::Signed(_) | SignVerdict::Repeated(_) | SignVerdict::Denied(_) => {
                 if is_conclusive {
                     timer.succeeded(cx.now);
                 }
@@ -664,21 +666,21 @@ impl Requests {
         cx: &Context,
         chain: &ChainId,
         vote: Hrs,
-        verdict: Verdict,
-    ) -> Verdict {
+        verdict: SignVerdict,
+    ) -> SignVerdict {
         if cx.is_standalone() {
             return verdict;
         }
 
         let pace = self.let_go.entry(chain.clone()).or_default();
         let reason = match verdict {
-            Verdict::NotNow(reason) => reason,
-            Verdict::GivenUp(reason) if pace.replaces_error(vote, cx.now) => reason,
-            Verdict::Denied(denial) if pace.replaces_error(vote, cx.now) => denial.to_string(),
+            SignVerdict::NotNow(reason) => reason,
+            SignVerdict::GivenUp(reason) if pace.replaces_error(vote, cx.now) => reason,
+            SignVerdict::Denied(denial) if pace.replaces_error(vote, cx.now) => denial.to_string(),
             error => return error,
         };
         pace.record_let_go(vote, cx.now);
-        Verdict::NotNow(reason)
+        SignVerdict::NotNow(reason)
     }
 
     pub(crate) fn next_timer(&self) -> Option<Instant> {
@@ -715,7 +717,7 @@ impl Requests {
             let reason = pending.failed_with.clone();
             self.record_late(cx, to, chain, hrs);
             let reason = reason.unwrap_or_else(|| format!("cosigner {to} did not answer in time"));
-            self.conclude(cx, ticket, Ok(Verdict::NotNow(reason)), trace, to);
+            self.conclude(cx, ticket, Ok(SignVerdict::NotNow(reason)), trace, to);
         } else if let Some(sent) = pending.forwarded
             && sent.retry_at <= cx.now
         {
@@ -741,7 +743,7 @@ impl Requests {
         let trace = pending.trace();
         let coordinator = pending.forwarded.map_or(cx.me, |sent| sent.to);
         let reason = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::last_reason);
-        let verdict = Verdict::GivenUp(format!(
+        let verdict = SignVerdict::GivenUp(format!(
             "signing for this chain is still failing. Last error: {reason}"
         ));
         let verdict = self.pace_failure(cx, &trace.chain, trace.hrs, verdict);
@@ -796,7 +798,8 @@ impl Requests {
         if self.forwards.contains_key(&answer.id) {
             return;
         }
-        let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &answer.outcome else {
+        let Ok(SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = &answer.outcome
+        else {
             return;
         };
 
@@ -813,12 +816,12 @@ impl Requests {
 fn reply(
     cx: &mut Context,
     ticket: u64,
-    verdict: Verdict,
+    verdict: SignVerdict,
     trace: RequestTrace,
     coordinator: MemberId,
     cause: Option<Cause>,
 ) {
-    let is_answered = !matches!(verdict, Verdict::NotNow(_) | Verdict::GivenUp(_));
+    let is_answered = !matches!(verdict, SignVerdict::NotNow(_) | SignVerdict::GivenUp(_));
     let deputy =
         is_answered && ![cx.leader, cx.assigned(&trace.chain)].contains(&Some(coordinator));
     let cause = match cause {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::signing::Verdict;
+use crate::signing::SignVerdict;
 
 /// A ping with an extra field, which earlier releases ignore. A relay sends one first on every
 /// connection. Any other message means that the relay is using this cosigner.
@@ -47,8 +47,8 @@ impl Relayed {
     }
 
     /// Whether another cosigner counts and records this request, so that this one must not.
-    pub fn is_duplicate(&self, verdict: &Verdict) -> bool {
-        let is_signed = matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_));
+    pub fn is_duplicate(&self, verdict: &SignVerdict) -> bool {
+        let is_signed = matches!(verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_));
         self.is_withdrawn.load(Ordering::Relaxed) || (self.is_second_opinion && !is_signed)
     }
 }

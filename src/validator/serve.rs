@@ -24,7 +24,7 @@ use crate::privval::{
     write_message,
 };
 use crate::protocol::Signed;
-use crate::signing::{NodeEvent, RawVerdict, Verdict};
+use crate::signing::{NodeEvent, RawVerdict, SignVerdict};
 use crate::types::{ChainId, Step};
 
 /// CometBFT closes the connection when it has no reply after 5 s.
@@ -211,7 +211,7 @@ impl<S: Sign> Responder<S> {
         (usage.is_relay && signal.is_none()).then(|| Relayed::new(is_second_opinion))
     }
 
-    async fn sign(&self, request: SignRequest, relayed: Option<&Relayed>) -> Verdict {
+    async fn sign(&self, request: SignRequest, relayed: Option<&Relayed>) -> SignVerdict {
         let chain = self.chain.clone();
         match relayed {
             Some(relayed) => self.signer.sign_relayed(chain, request, relayed.clone()).await,
@@ -254,12 +254,12 @@ impl<S: Sign> Responder<S> {
             Ok(Request::Sign { request, echo, .. }) => {
                 self.check_settings(dialect, &request);
                 let verdict = timeout(ANSWER_TIMEOUT, self.sign(request, relayed)).await;
-                if matches!(verdict, Ok(Verdict::Repeated(_))) {
+                if matches!(verdict, Ok(SignVerdict::Repeated(_))) {
                     self.rate_limiter.repeated().await;
                 }
                 let verdict =
-                    verdict.unwrap_or_else(|elapsed| Verdict::NotNow(elapsed.to_string()));
-                if matches!(verdict, Verdict::NotNow(_)) && self.signer.has_peers() {
+                    verdict.unwrap_or_else(|elapsed| SignVerdict::NotNow(elapsed.to_string()));
+                if matches!(verdict, SignVerdict::NotNow(_)) && self.signer.has_peers() {
                     return Err(ConnectionError::CannotSign);
                 }
                 self.reply(*echo, verdict)
@@ -346,19 +346,19 @@ impl<S: Sign> Responder<S> {
         }
     }
 
-    fn reply(&mut self, echo: Echo, verdict: Verdict) -> Reply {
+    fn reply(&mut self, echo: Echo, verdict: SignVerdict) -> Reply {
         let kind = echo.kind();
         match verdict {
-            Verdict::Signed(signed) | Verdict::Repeated(signed) => {
+            SignVerdict::Signed(signed) | SignVerdict::Repeated(signed) => {
                 let Signed { signature, timestamp, extension_signature } = signed;
                 echo.signed(signature, timestamp, extension_signature).unwrap_or_else(|error| {
                     self.connection_log.refused(error.to_string());
                     Reply::error(kind, error)
                 })
             }
-            Verdict::Denied(denial) => Reply::error(kind, denial),
-            Verdict::NotNow(_) => Reply::Empty,
-            Verdict::GivenUp(reason) => Reply::error(kind, reason),
+            SignVerdict::Denied(denial) => Reply::error(kind, denial),
+            SignVerdict::NotNow(_) => Reply::Empty,
+            SignVerdict::GivenUp(reason) => Reply::error(kind, reason),
         }
     }
 }
@@ -492,7 +492,7 @@ mod tests {
             self.has_peers
         }
 
-        async fn sign(&self, _: ChainId, _: SignRequest) -> Verdict {
+        async fn sign(&self, _: ChainId, _: SignRequest) -> SignVerdict {
             std::future::pending().await
         }
     }

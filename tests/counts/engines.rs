@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use allocation_counter::measure;
 use cosigner::protocol::{Identity, Message, SignedIncarnation};
-use cosigner::signing::{Effect, KEEP_OPEN, Verdict};
+use cosigner::signing::{Effect, KEEP_OPEN, SignVerdict};
 use cosigner::types::{Algorithm, ChainId, MemberId};
 use cosigner::watermark::Record;
 
@@ -86,7 +86,7 @@ impl Engines {
         let ticket = driver.ask_for(id(member), fields, None);
         while !driver.observer.has_replied && driver.step() {}
         let verdict = driver.reply(id(member), ticket).map(|reply| reply.verdict);
-        assert!(matches!(verdict, Some(Verdict::Signed(_))), "{verdict:?}");
+        assert!(matches!(verdict, Some(SignVerdict::Signed(_))), "{verdict:?}");
 
         let Counter { mut allocations, messages, .. } = std::mem::take(&mut driver.observer);
         let leader_allocations = allocations.remove(&id(LEADER)).unwrap();

@@ -59,7 +59,7 @@ fn methods_keep_their_0_1_0_names() {
 #[test]
 fn renamed_items_keep_their_released_names() {
     use cosigner::types::{CheckNumber, always_meet, without_mark};
-    use cosigner::watermark::{Elsewhere, Told};
+    use cosigner::watermark::{Elsewhere, Event, Told};
 
     let staged = Record::before_begin(UnixMillis(0));
 

@@ -12,7 +12,7 @@ use cosigner::privval::Fields;
 use cosigner::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Failure, Forward, Forwarded, KnownWatermark,
     Message, Part, RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare,
-    ShareRequest, Signed, SignedIncarnation, Signer, SigningSet, Standing, Verdict,
+    ShareRequest, SignVerdict, Signed, SignedIncarnation, Signer, SigningSet, Standing,
 };
 use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature, Timestamp};
 use cosigner::watermark::{Denial, Mark};
@@ -262,15 +262,15 @@ impl World {
 
     fn corrupt_forwarded(&mut self, forwarded: Forwarded) -> Forwarded {
         let outcome = match forwarded.outcome {
-            Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) => {
+            Ok(SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) => {
                 let signed = match self.rng.below(3) {
                     0 => Signed { signature: self.invalid_signature(), ..signed },
                     1 => Signed { timestamp: Timestamp::new(1, 1).unwrap(), ..signed },
                     _ => Signed { extension_signature: None, ..signed },
                 };
-                Ok(Verdict::Signed(signed))
+                Ok(SignVerdict::Signed(signed))
             }
-            Ok(Verdict::NotNow(_)) => Err(Declined::NotLeader(None)),
+            Ok(SignVerdict::NotNow(_)) => Err(Declined::NotLeader(None)),
             other => other,
         };
         Forwarded { outcome, ..forwarded }
@@ -345,7 +345,7 @@ impl World {
                     extension_signature: None,
                 };
                 let id = RequestId(self.rng.below(20));
-                let forwarded = Forwarded { id, outcome: Ok(Verdict::Signed(signed)) };
+                let forwarded = Forwarded { id, outcome: Ok(SignVerdict::Signed(signed)) };
                 self.inject_to_some(me, &links, &Message::Forwarded(forwarded));
             }
             _ => self.forward_conflicting(me, &links),

@@ -40,7 +40,8 @@ impl World {
         let member = self.random_member();
         let above = self.rng.between(1, 3);
         let height = self.highest_height() + i64::try_from(above).unwrap();
-        let event = watermark::Event::Raise(Height::new(height).unwrap(), FileCondition::Current);
+        let event =
+            watermark::KeyEvent::Raise(Height::new(height).unwrap(), FileCondition::Current);
         if self.change_watermark(member, event) {
             self.trace.log(self.now, 0, || format!("member {member} is raised to {height}"));
         }
@@ -97,9 +98,9 @@ impl World {
         };
 
         let is_set = match ceiling {
-            Some(_) => self.change_watermark(member, watermark::Event::SetCeiling(ceiling)),
+            Some(_) => self.change_watermark(member, watermark::KeyEvent::SetCeiling(ceiling)),
             None if removes_chain => self.remove_chain(member),
-            None => self.change_watermark(member, watermark::Event::HandOver),
+            None => self.change_watermark(member, watermark::KeyEvent::HandOver),
         };
         self.trace
             .log(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
@@ -120,7 +121,7 @@ impl World {
 
     /// Restarts a member without the chain in its settings.
     fn remove_chain(&mut self, member: MemberId) -> bool {
-        let is_removed = self.change_watermark(member, watermark::Event::LeaveOut);
+        let is_removed = self.change_watermark(member, watermark::KeyEvent::LeaveOut);
         let home = self.seats[self.own_seat(member)].home;
         self.homes[home].keys.is_chain_configured &= !is_removed;
         self.stats.removed_chains += u64::from(is_removed);
@@ -138,7 +139,7 @@ impl World {
     }
 
     /// Changes a watermark file as a command does, which forces a state recovery at the next start.
-    pub fn change_watermark(&mut self, member: MemberId, event: watermark::Event<'_>) -> bool {
+    pub fn change_watermark(&mut self, member: MemberId, event: watermark::KeyEvent<'_>) -> bool {
         let seat = self.own_seat(member);
         self.stop(seat);
         let now = self.wall(seat);

@@ -9,7 +9,7 @@ use cosigner::protocol::SignedIncarnation;
 use cosigner::signing::StopRecord;
 use cosigner::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use cosigner::watermark::{
-    self, Event, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
+    self, KeyEvent, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
     transition,
 };
 
@@ -244,14 +244,14 @@ impl Home {
         now: UnixMillis,
     ) -> Result<(), String> {
         let threshold = self.keys.cluster.keys()[chain()].threshold.unwrap();
-        let event = Event::JoinHolders { records, threshold, min_generation, has_share: true };
+        let event = KeyEvent::JoinHolders { records, threshold, min_generation, has_share: true };
         self.apply(|_| event, now).map_err(|error| error.to_string())
     }
 
     /// Stores the results of a state recovery for unserved chains, like `incarnation_keeper`.
     pub fn adopt(&self, unconfigured: &[(ChainId, KeyId, Transition)]) {
         for (_, _, learnt) in unconfigured {
-            let event = |is_damaged| Event::StoreUnserved { learnt, is_damaged };
+            let event = |is_damaged| KeyEvent::StoreUnserved { learnt, is_damaged };
             self.apply(event, learnt.record().at()).unwrap();
         }
     }
@@ -266,14 +266,14 @@ impl Home {
     /// Deactivates the key at a start without the chain. Mirrors `Watermarks::leave_out`.
     pub fn leave_out(&self) {
         if let Some(stored) = self.watermark().filter(|stored| stored.record.state().is_active()) {
-            self.apply(|_| Event::LeaveOut, stored.record.at()).unwrap();
+            self.apply(|_| KeyEvent::LeaveOut, stored.record.at()).unwrap();
         }
     }
 
     /// Applies an event to a file that no process has open. `event` receives whether it is damaged.
     fn apply<'e>(
         &self,
-        event: impl FnOnce(bool) -> Event<'e>,
+        event: impl FnOnce(bool) -> KeyEvent<'e>,
         now: UnixMillis,
     ) -> Result<(), Box<dyn Error>> {
         if !self.file().exists() {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cosigner::privval::Fields;
-use cosigner::signing::{Input, NodeEvent, Verdict};
+use cosigner::signing::{Input, NodeEvent, SignVerdict};
 
 use super::keys::chain;
 use super::node::{Reply, Request, Socket, SocketId};
@@ -113,16 +113,20 @@ impl World {
         });
     }
 
-    pub fn answer_node(&mut self, socket: SocketId, ticket: u64, verdict: &Verdict) {
+    pub fn answer_node(&mut self, socket: SocketId, ticket: u64, verdict: &SignVerdict) {
         let link = self.link_on(socket);
         if link.and_then(|link| link.ticket.take_if(|open| *open == ticket)).is_none() {
             return;
         }
 
         match verdict {
-            Verdict::Signed(_) | Verdict::Repeated(_) => self.send_reply(socket, Reply::Success),
-            Verdict::Denied(_) | Verdict::GivenUp(_) => self.send_reply(socket, Reply::Error),
-            Verdict::NotNow(_) => self.close_socket(socket),
+            SignVerdict::Signed(_) | SignVerdict::Repeated(_) => {
+                self.send_reply(socket, Reply::Success)
+            }
+            SignVerdict::Denied(_) | SignVerdict::GivenUp(_) => {
+                self.send_reply(socket, Reply::Error)
+            }
+            SignVerdict::NotNow(_) => self.close_socket(socket),
         }
     }
 

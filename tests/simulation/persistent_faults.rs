@@ -90,7 +90,7 @@ impl World {
                 };
                 if !self.homes.iter().any(has_ceiling) {
                     let ceiling = Height::new(self.node.height).ok();
-                    self.change_watermark(member, watermark::Event::SetCeiling(ceiling));
+                    self.change_watermark(member, watermark::KeyEvent::SetCeiling(ceiling));
                 }
             }
             PersistentFault::NoLeader => self.elect(None),

@@ -204,8 +204,12 @@ impl Vault for HomeVault {
                 .change(move |home| home.merge_watermarks(&records, min_generation, now))
                 .await;
         }
-        self.send_to_engine(Input::TakeOver { chain: chain().clone(), records, min_generation })
-            .await;
+        self.send_to_engine(Input::AdoptWatermarks {
+            chain: chain().clone(),
+            records,
+            min_generation,
+        })
+        .await;
         self.wait_for_watermark(min_generation).await.map(drop)
     }
 

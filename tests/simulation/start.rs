@@ -15,7 +15,7 @@ use cosigner::protocol::SignedIncarnation;
 use cosigner::raft::SettledSignature;
 use cosigner::signing::{
     ChainKey, DiskAtStart, Engine, EngineOptions, Holders, InitialChainState, Input, KEEP_OPEN,
-    Start, StateCurrent, UnconfiguredChain,
+    Start, StateCurrent, UnservedWatermark,
 };
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::{
@@ -205,13 +205,13 @@ impl Startup<'_> {
         Holders { me: self.home.member, present: keys.cluster.signers(), others, is_unsettled }
     }
 
-    fn unconfigured(&self, has_chain_loaded: bool) -> Vec<UnconfiguredChain> {
+    fn unconfigured(&self, has_chain_loaded: bool) -> Vec<UnservedWatermark> {
         if !has_chain_loaded && self.home.keys.has_share() {
             self.home.leave_out();
         }
 
         let found = self.home.watermark().filter(|_| !has_chain_loaded);
-        let chain = |stored: Stored| UnconfiguredChain {
+        let chain = |stored: Stored| UnservedWatermark {
             chain: stored.chain,
             key: stored.key,
             record: stored.record,

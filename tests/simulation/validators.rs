@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
-use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, Verdict};
+use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, SignVerdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
 use super::keys::chain;
@@ -293,26 +293,27 @@ impl World {
                 reply.ticket,
                 reply.verdict.name(),
                 match &reply.verdict {
-                    Verdict::Denied(reason) => reason.to_string(),
-                    Verdict::NotNow(reason) | Verdict::GivenUp(reason) => reason.clone(),
-                    Verdict::Signed(_) | Verdict::Repeated(_) => request.fields.hrs().to_string(),
+                    SignVerdict::Denied(reason) => reason.to_string(),
+                    SignVerdict::NotNow(reason) | SignVerdict::GivenUp(reason) => reason.clone(),
+                    SignVerdict::Signed(_) | SignVerdict::Repeated(_) =>
+                        request.fields.hrs().to_string(),
                 }
             )
         });
 
-        if let Verdict::Signed(signed) | Verdict::Repeated(signed) = &reply.verdict {
+        if let SignVerdict::Signed(signed) | SignVerdict::Repeated(signed) = &reply.verdict {
             self.check_signed(&request, signed);
         }
 
         match &reply.verdict {
-            Verdict::Signed(_) => {
+            SignVerdict::Signed(_) => {
                 self.stats.signed += 1;
                 self.stats.deputies += u64::from(reply.deputy);
                 self.stats.hedged += u64::from(reply.trace.sets > 1);
             }
-            Verdict::Repeated(_) => self.stats.repeated += 1,
-            Verdict::Denied(_) => self.stats.denied += 1,
-            Verdict::NotNow(_) | Verdict::GivenUp(_) => self.stats.failed += 1,
+            SignVerdict::Repeated(_) => self.stats.repeated += 1,
+            SignVerdict::Denied(_) => self.stats.denied += 1,
+            SignVerdict::NotNow(_) | SignVerdict::GivenUp(_) => self.stats.failed += 1,
         }
 
         match request.purpose {
@@ -322,7 +323,7 @@ impl World {
                 self.advance_validator(validator, turn, &request.fields, &reply.verdict);
             }
             Purpose::FreshVote { seat, since, first_asked_at } => match &reply.verdict {
-                Verdict::Signed(_) | Verdict::Repeated(_) => {
+                SignVerdict::Signed(_) | SignVerdict::Repeated(_) => {
                     self.stats.slowest_fresh = self
                         .stats
                         .slowest_fresh
@@ -331,7 +332,7 @@ impl World {
                 }
                 // A denial means that a request from before the end of the faults arrived first, so
                 // this vote was not fresh.
-                Verdict::Denied(_) | Verdict::NotNow(_) | Verdict::GivenUp(_) => {
+                SignVerdict::Denied(_) | SignVerdict::NotNow(_) | SignVerdict::GivenUp(_) => {
                     self.after(100 * MS, QueuedEvent::FreshVote { seat, since, first_asked_at });
                 }
             },
@@ -343,7 +344,7 @@ impl World {
         validator: usize,
         turn: u64,
         fields: &Fields,
-        verdict: &Verdict,
+        verdict: &SignVerdict,
     ) {
         let draw = self.rng.below(1000);
         let own = &mut self.validators.all[validator];
@@ -354,12 +355,12 @@ impl World {
         let mut wait = self.rng.below(2 * self.plan.pace);
         match verdict {
             // The cosigner closes the connection, so the node retries with any of them.
-            Verdict::NotNow(_) => {
+            SignVerdict::NotNow(_) => {
                 wait = 100 * MS;
                 self.validators.all[validator].seat = self.random_seat();
             }
-            Verdict::GivenUp(_) => wait += 100 * MS,
-            Verdict::Denied(_) | Verdict::Signed(_) | Verdict::Repeated(_) => {
+            SignVerdict::GivenUp(_) => wait += 100 * MS,
+            SignVerdict::Denied(_) | SignVerdict::Signed(_) | SignVerdict::Repeated(_) => {
                 let height = fields.hrs().height.get();
                 if height < own.height + 100 {
                     own.height = own.height.max(height);

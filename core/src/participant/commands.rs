@@ -5,7 +5,7 @@
 
 use super::Participant;
 use crate::types::{ChainId, Height, SetupHash, UnixMillis};
-use crate::watermark::{Event, FileCondition, Transition};
+use crate::watermark::{FileCondition, KeyEvent, Transition};
 
 /// What operators can do to the key of a running cosigner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,12 +40,12 @@ impl Participant {
                 None
             }
             KeyCommand::Pause(height) => {
-                self.apply_event(chain, Event::SetCeiling(Some(height)), now)
+                self.apply_event(chain, KeyEvent::SetCeiling(Some(height)), now)
             }
 
             // The other signer has signed more than this watermark shows.
             KeyCommand::HandOver if record.suspended_at().is_some() => None,
-            KeyCommand::HandOver => self.apply_event(chain, Event::HandOver, now),
+            KeyCommand::HandOver => self.apply_event(chain, KeyEvent::HandOver, now),
 
             // The raise below would activate the key.
             KeyCommand::Unpause { .. } if !record.state().is_active() => None,
@@ -56,10 +56,13 @@ impl Participant {
                     }
 
                     // The next transition includes this one, so no crash can separate them (I2).
-                    let _raised =
-                        self.apply_event(chain, Event::Raise(above, FileCondition::Current), now);
+                    let _raised = self.apply_event(
+                        chain,
+                        KeyEvent::Raise(above, FileCondition::Current),
+                        now,
+                    );
                 }
-                self.apply_event(chain, Event::SetCeiling(None), now)
+                self.apply_event(chain, KeyEvent::SetCeiling(None), now)
             }
         }
     }

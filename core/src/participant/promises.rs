@@ -11,7 +11,7 @@ use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    Event, JumpLimit, Mark, PeerReport, Record, Reports, Transition, Watermarked,
+    JumpLimit, KeyEvent, Mark, PeerReport, Record, Reports, Transition, Watermarked,
     has_unconfirmed_limit, transition,
 };
 
@@ -180,7 +180,7 @@ impl Participant {
         reports: &[PeerReport],
         now: UnixMillis,
     ) -> Option<Transition> {
-        self.apply_event(chain, Event::Activate { last, active: reports }, now)
+        self.apply_event(chain, KeyEvent::Activate { last, active: reports }, now)
     }
 
     /// Activates the key because peers with proven disks are already signing for the chain. Returns
@@ -194,7 +194,7 @@ impl Participant {
         let threshold = self.chains.get(chain)?.weakest_threshold();
         self.apply_event(
             chain,
-            Event::Follow(Reports { peer_reports: reports, threshold, min_generation: 0 }),
+            KeyEvent::Follow(Reports { peer_reports: reports, threshold, min_generation: 0 }),
             now,
         )
     }
@@ -203,7 +203,7 @@ impl Participant {
     pub(super) fn apply_event(
         &mut self,
         chain: &ChainId,
-        event: Event<'_>,
+        event: KeyEvent<'_>,
         now: UnixMillis,
     ) -> Option<Transition> {
         // A disk that may be stale could be missing other limits on the key.
@@ -230,7 +230,7 @@ impl Participant {
         let own = (!state.is_unreadable).then_some(&state.record);
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
-        let next = transition(own, Event::Recover(reports), now).ok()?;
+        let next = transition(own, KeyEvent::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.
         state.agreements.forget_through(next.record().hrs());

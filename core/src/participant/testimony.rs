@@ -10,7 +10,7 @@
 use super::Participant;
 use crate::provenance::{Claim, ForeignVote, Hold, Statement, Testimony, Withheld};
 use crate::types::{ChainId, Height, Hrs, UnixMillis};
-use crate::watermark::{Event, Transition, transition};
+use crate::watermark::{KeyEvent, Transition, transition};
 
 impl Participant {
     /// What this cosigner says about a claim. Returns `None` if it does not serve the chain.
@@ -66,7 +66,7 @@ impl Participant {
             return None;
         }
 
-        let next = transition(Some(&state.record), Event::Suspend(vote.fields()), now).ok()?;
+        let next = transition(Some(&state.record), KeyEvent::Suspend(vote.fields()), now).ok()?;
         state.record = next.record().clone();
         Some(next)
     }
@@ -84,6 +84,6 @@ impl Participant {
             return None;
         }
 
-        self.apply_event(chain, Event::Resume(above), now)
+        self.apply_event(chain, KeyEvent::Resume(above), now)
     }
 }

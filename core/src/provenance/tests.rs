@@ -8,7 +8,7 @@ use super::Testimony::{Agreed, BeforeReset, Covered, Denied, Expected, Unknown};
 use super::*;
 use crate::privval::{Vote, VoteKind};
 use crate::types::{Algorithm, Height, PublicKey, Round, Timestamp, UnixMillis};
-use crate::watermark::{Event, Mark, transition};
+use crate::watermark::{KeyEvent, Mark, transition};
 
 const SECONDS: i64 = 1_800_000_000;
 const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -36,7 +36,7 @@ fn record(at: i64) -> Record {
     Record::at_mark(Mark::signed(vote(at, 0)), NOW)
 }
 
-fn after(record: &Record, event: Event<'_>) -> Record {
+fn after(record: &Record, event: KeyEvent<'_>) -> Record {
     transition(Some(record), event, NOW).unwrap().record().clone()
 }
 
@@ -72,12 +72,12 @@ fn a_timestamp_that_is_not_signed_is_not_compared() {
 
 #[test]
 fn votes_expected_from_another_signer_are_not_denied() {
-    let limited = after(&record(5), Event::SetCeiling(Some(height(7))));
+    let limited = after(&record(5), KeyEvent::SetCeiling(Some(height(7))));
     for (record, expected) in [
         (Record::staged(NOW), [Expected, Expected]),
-        (after(&record(5), Event::HandOver), [Expected, Expected]),
-        (after(&record(5), Event::LeaveOut), [Expected, Expected]),
-        (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Expected]),
+        (after(&record(5), KeyEvent::HandOver), [Expected, Expected]),
+        (after(&record(5), KeyEvent::LeaveOut), [Expected, Expected]),
+        (after(&limited, KeyEvent::Suspend(&vote(6, 0))), [Denied, Expected]),
         (limited, [Denied, Expected]),
     ] {
         let agreements = Agreements::above(None);
@@ -89,7 +89,7 @@ fn votes_expected_from_another_signer_are_not_denied() {
 
 #[test]
 fn votes_of_the_chain_before_a_reset_are_not_denied() {
-    let reset = after(&record(900), Event::Reset);
+    let reset = after(&record(900), KeyEvent::Reset);
     let agreements = Agreements::above(None);
     let testimonies = [-5, 60, 61].map(|later| agreements.testify(&reset, &claim(900, later)));
     assert_eq!(testimonies, [BeforeReset, BeforeReset, Denied]);
@@ -194,7 +194,7 @@ fn answered_and_expected_votes_are_kept_but_not_unexplained() {
 
 #[test]
 fn suspended_key_still_waits_for_an_unexplained_vote() {
-    let suspended = after(&record(5), Event::Suspend(&vote(7, 0)));
+    let suspended = after(&record(5), KeyEvent::Suspend(&vote(7, 0)));
     let hold = Hold { unexplained: Some(height(7)), ..Hold::default() };
     assert_eq!(hold.withholds(&suspended, height(8)), Some(Withheld::Unexplained(height(7))));
     assert_eq!(Hold::default().withholds(&suspended, height(8)), None);
@@ -204,15 +204,15 @@ fn suspended_key_still_waits_for_an_unexplained_vote() {
 fn first_check_expires_with_an_activation_or_the_end_of_a_pause() {
     let checked = record(5);
     let hold = Hold { required: Some(FirstCheck(Some(checked.epochs()))), ..Hold::default() };
-    let paused = after(&checked, Event::SetCeiling(Some(height(9))));
-    let handed_over = after(&checked, Event::HandOver);
+    let paused = after(&checked, KeyEvent::SetCeiling(Some(height(9))));
+    let handed_over = after(&checked, KeyEvent::HandOver);
     for record in [&checked, &paused, &handed_over] {
         assert_eq!(hold.withholds(record, height(8)), None, "{record:?}");
     }
 
     let last = Mark::signed(vote(7, 0));
-    let activated = after(&handed_over, Event::Activate { last: &last, active: &[] });
-    for record in [after(&paused, Event::SetCeiling(None)), activated] {
+    let activated = after(&handed_over, KeyEvent::Activate { last: &last, active: &[] });
+    for record in [after(&paused, KeyEvent::SetCeiling(None)), activated] {
         assert_eq!(hold.withholds(&record, height(8)), Some(Withheld::Unchecked), "{record:?}");
     }
 }

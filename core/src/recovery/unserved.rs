@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
-use crate::watermark::{Event, PeerReport, Record, Reports, Transition, transition};
+use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
 
 /// A watermark file of a chain that this process does not serve.
-pub struct UnconfiguredChain {
+pub struct UnservedWatermark {
     /// The chain.
     pub chain: ChainId,
     /// The key.
@@ -50,7 +50,7 @@ pub struct UnservedChains {
 
 impl UnservedChains {
     /// Collects the files and keys found at startup. `members` is the size of the member list.
-    pub fn new(files: Vec<UnconfiguredChain>, keys: Vec<UnservedKey>, members: usize) -> Self {
+    pub fn new(files: Vec<UnservedWatermark>, keys: Vec<UnservedKey>, members: usize) -> Self {
         let records = files.into_iter().map(|file| ((file.chain, file.key), file.record));
         let majority = u16::try_from(members).ok().and_then(|n| Threshold::majority(n).ok());
         let majority = majority.unwrap_or(Threshold::STANDALONE);
@@ -127,7 +127,7 @@ impl UnservedChains {
             let own = self.records.get(&id);
             let reports =
                 Reports { peer_reports: &reports_for(&id.0, &id.1), threshold, min_generation: 0 };
-            if let Ok(next) = transition(own, Event::RecoverUnserved(reports), now)
+            if let Ok(next) = transition(own, KeyEvent::RecoverUnserved(reports), now)
                 && own != Some(next.record())
             {
                 self.records.insert(id.clone(), next.record().clone());

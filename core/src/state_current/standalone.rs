@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Rollback, StateCurrent, Verdict};
+use super::{DiskVerdict, Rollback, StateCurrent};
 use crate::types::{ChainId, KeyId, UnixMillis};
 use crate::watermark::{FileCondition, Stored, Unproven, file_name, sequence_at};
 
@@ -45,11 +45,11 @@ pub struct StandaloneDisk {
 
 impl StandaloneDisk {
     /// The verdict. Only the served chains count, because the others sign nothing.
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> DiskVerdict {
         match self.start() {
-            Err(stale) => Verdict::RolledBack(Rollback::Watermarks(stale)),
-            Ok(_) if self.served.keys().eq(&self.started) => Verdict::Current,
-            Ok(_) => Verdict::Unverified { except: self.started.clone() },
+            Err(stale) => DiskVerdict::RolledBack(Rollback::Watermarks(stale)),
+            Ok(_) if self.served.keys().eq(&self.started) => DiskVerdict::Current,
+            Ok(_) => DiskVerdict::Unverified { except: self.started.clone() },
         }
     }
 
@@ -129,7 +129,7 @@ impl StandaloneDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::watermark::{Event, Record, transition};
+    use crate::watermark::{KeyEvent, Record, transition};
 
     const KEY: KeyId = KeyId::from_bytes([8; 32]);
 
@@ -145,7 +145,7 @@ mod tests {
     /// handed over. Each file has 100 writes.
     fn disk() -> StandaloneDisk {
         let active = Record::never_signed(UnixMillis(1));
-        let exported = transition(Some(&active), Event::HandOver, UnixMillis(1)).unwrap();
+        let exported = transition(Some(&active), KeyEvent::HandOver, UnixMillis(1)).unwrap();
         let file = |name, record: &Record| Stored {
             chain: chain(name),
             key: KEY,
@@ -177,7 +177,7 @@ mod tests {
 
         assert!(disk().start().is_ok() && !disk().verdict().proves(&served));
         assert!(!written.verdict().proves(&served));
-        assert_eq!(started.verdict(), Verdict::Current);
+        assert_eq!(started.verdict(), DiskVerdict::Current);
         assert_eq!(disk().condition_of(&served, &KEY), FileCondition::Unverified);
         assert_eq!(written.condition_of(&served, &KEY), FileCondition::Current);
     }
@@ -192,7 +192,7 @@ mod tests {
         ] {
             let mut later = rebooted(&evidence);
             for disk in [&evidence, &later] {
-                assert!(matches!(disk.verdict(), Verdict::RolledBack(_)), "{disk:?}");
+                assert!(matches!(disk.verdict(), DiskVerdict::RolledBack(_)), "{disk:?}");
                 assert_eq!(disk.condition_of(&served, &KEY), FileCondition::RolledBack);
             }
 

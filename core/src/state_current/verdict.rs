@@ -13,7 +13,7 @@ use crate::watermark::Unproven;
 
 /// What this machine knows about the disk of a home directory, before anything is written to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum DiskVerdict {
     /// A boot record of this boot proves that the disk has every write.
     Current,
     /// Nothing proves the disk and nothing contradicts it, as after a reboot.
@@ -38,7 +38,7 @@ pub enum Rollback {
     Watermarks(BTreeMap<ChainId, Unproven>),
 }
 
-impl Verdict {
+impl DiskVerdict {
     /// Whether the watermark of a chain is known to have every write.
     pub fn proves(&self, chain: &ChainId) -> bool {
         match self {

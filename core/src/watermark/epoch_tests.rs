@@ -8,7 +8,7 @@
 
 use super::slot::{decode, encode};
 use super::{
-    Epoch, Epochs, Event, FileCondition, KeyState, PeerReport, Record, Reports, Stored,
+    Epoch, Epochs, FileCondition, KeyEvent, KeyState, PeerReport, Record, Reports, Stored,
     has_unconfirmed_limit, transition, without_limits_lifted_here,
 };
 use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
@@ -20,7 +20,7 @@ fn height(height: i64) -> Height {
 }
 
 /// The record after an event at `time`, in milliseconds.
-fn after_event(own: &Record, event: Event<'_>, time: u64) -> Record {
+fn after_event(own: &Record, event: KeyEvent<'_>, time: u64) -> Record {
     transition(Some(own), event, UnixMillis(time)).unwrap().record().clone()
 }
 
@@ -31,11 +31,11 @@ fn never_limited() -> Record {
 
 /// Pairs of a command that sets a limit and the command that lifts it. Each limit forbids height
 /// 10.
-fn limits() -> [(Event<'static>, Event<'static>); 3] {
-    let ceiling = |at| Event::SetCeiling(Some(height(at)));
+fn limits() -> [(KeyEvent<'static>, KeyEvent<'static>); 3] {
+    let ceiling = |at| KeyEvent::SetCeiling(Some(height(at)));
     [
-        (Event::HandOver, Event::Raise(height(5), FileCondition::Current)),
-        (ceiling(9), Event::SetCeiling(None)),
+        (KeyEvent::HandOver, KeyEvent::Raise(height(5), FileCondition::Current)),
+        (ceiling(9), KeyEvent::SetCeiling(None)),
         (ceiling(9), ceiling(50)),
     ]
 }
@@ -50,7 +50,7 @@ fn reports_from(peers: &[&Record]) -> Vec<PeerReport> {
 fn recovered(own: &Record, peer_reports: &[PeerReport], (t, n): (u16, u16)) -> Record {
     let reports =
         Reports { peer_reports, threshold: Threshold::new(t, n).unwrap(), min_generation: 0 };
-    after_event(own, Event::Recover(reports), NOW.0)
+    after_event(own, KeyEvent::Recover(reports), NOW.0)
 }
 
 /// Whether a cosigner of 2-of-3 signs above the limit after a state recovery.
@@ -159,7 +159,7 @@ fn start_without_waiting_ignores_only_limits_lifted_locally_later() {
 #[test]
 fn an_adopted_limit_keeps_its_epoch() {
     let adopted = |epoch| {
-        let exported = after_event(&never_limited(), Event::HandOver, 1);
+        let exported = after_event(&never_limited(), KeyEvent::HandOver, 1);
         let peer = exported.with_epochs(Epochs { handover: epoch, ..Epochs::NONE });
         let record = recovered(&never_limited(), &reports_from(&[&peer, &peer]), (2, 3));
         assert_eq!(record.state(), KeyState::HandedOver);
@@ -173,8 +173,8 @@ fn an_adopted_limit_keeps_its_epoch() {
 
 #[test]
 fn epoch_increases_even_if_the_clock_goes_backwards() {
-    let exported = after_event(&never_limited(), Event::HandOver, 50);
-    assert_eq!(after_event(&exported, Event::HandOver, 10).epochs().handover, Epoch(51));
+    let exported = after_event(&never_limited(), KeyEvent::HandOver, 50);
+    assert_eq!(after_event(&exported, KeyEvent::HandOver, 10).epochs().handover, Epoch(51));
 }
 
 #[test]
@@ -193,10 +193,10 @@ fn stored_epochs_count_only_with_the_limits_that_they_were_written_for() {
         decode(&slot).unwrap().record
     };
 
-    let limited = after_event(&never_limited(), Event::SetCeiling(Some(height(9))), 10);
-    let raised = after_event(&limited, Event::Raise(height(6), FileCondition::Current), 20);
-    let exported = after_event(&limited, Event::HandOver, 30);
-    let cleared = after_event(&limited, Event::SetCeiling(None), 30);
+    let limited = after_event(&never_limited(), KeyEvent::SetCeiling(Some(height(9))), 10);
+    let raised = after_event(&limited, KeyEvent::Raise(height(6), FileCondition::Current), 20);
+    let exported = after_event(&limited, KeyEvent::HandOver, 30);
+    let cleared = after_event(&limited, KeyEvent::SetCeiling(None), 30);
 
     assert_eq!(torn(&exported, &exported), exported);
     assert_eq!(torn(&raised, &limited), raised, "only the watermark differs");

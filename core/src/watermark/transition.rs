@@ -1,8 +1,8 @@
 //! The state machine of a key: the one function that changes a [`KeyState`](super::KeyState).
 //!
 //! Start-up, state recovery, resharing and every command describe what has happened as an
-//! [`Event`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark file
-//! takes the `Transition`. The function is pure, so the model and the simulation run it, too.
+//! [`KeyEvent`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark
+//! file takes the `Transition`. The function is pure, so the model and the simulation run it, too.
 //!
 //! Besides the key state, an event can change the record's watermark and its [limits].
 //!
@@ -27,7 +27,7 @@ use crate::types::{Height, Hrs, Threshold, UnixMillis};
 
 /// Something that can change the state of a key on one cosigner.
 #[derive(Clone, Copy, Debug)]
-pub enum Event<'a> {
+pub enum KeyEvent<'a> {
     /// `state ceiling`, `chain pause` and `resume` set or remove the ceiling.
     SetCeiling(Option<Height>),
     /// `chain export`, `state export` and `share export` give the key to another signer.
@@ -153,9 +153,9 @@ pub enum Refusal {
 ///
 /// ```
 /// # use cosigner_core::types::UnixMillis;
-/// # use cosigner_core::watermark::{Event, Record, Transition, transition};
+/// # use cosigner_core::watermark::{KeyEvent, Record, Transition, transition};
 /// let record = Record::never_signed(UnixMillis(0));
-/// let next: Transition = transition(Some(&record), Event::HandOver, UnixMillis(0)).unwrap();
+/// let next: Transition = transition(Some(&record), KeyEvent::HandOver, UnixMillis(0)).unwrap();
 /// ```
 /// ```compile_fail
 /// # use cosigner_core::types::UnixMillis;
@@ -208,15 +208,16 @@ impl Transition {
 
 /// Applies an event to the record of a key. `own` is `None` if no record can be read.
 ///
-/// Whatever the event, retired generations of shares stay retired. Only [`Event::SetCeiling`] and
-/// [`Event::Reset`] lift a ceiling, and only [`Event::Reset`] lowers the watermark. Only an
+/// Whatever the event, retired generations of shares stay retired. Only [`KeyEvent::SetCeiling`]
+/// and
+/// [`KeyEvent::Reset`] lift a ceiling, and only [`KeyEvent::Reset`] lowers the watermark. Only an
 /// operator's command ends a suspension, here or on a peer.
 ///
 /// # Errors
 /// [`Refusal`] if the event does not apply to the key in its current state.
 pub fn transition(
     own: Option<&Record>,
-    event: Event<'_>,
+    event: KeyEvent<'_>,
     now: UnixMillis,
 ) -> Result<Transition, Refusal> {
     let lifted = own.and_then(|own| suspension::lifted_by_peers(own, event));
@@ -225,37 +226,37 @@ pub fn transition(
 
     let existing = own.ok_or(Refusal::NoRecord);
     let record = match event {
-        Event::SetCeiling(ceiling) => commands::set_ceiling(existing?, ceiling)?,
-        Event::HandOver => commands::hand_over(existing?)?,
-        Event::Raise(height, file) => commands::raise(own, height, file, now)?,
-        Event::Import(last) => commands::import(existing?, last, now)?,
-        Event::Reset => commands::reset(own, now)?,
-        Event::Activate { last, active } => commands::activate(existing?, last, active, now)?,
-        Event::Suspend(vote) => suspension::suspend(existing?, vote, now)?,
-        Event::Resume(height) => suspension::resume(existing?, height, now)?,
-        Event::LeaveOut => commands::leave_out(existing?),
-        Event::Recover(reports) => peers::merge_served(own, reports, now),
-        Event::RecoverUnserved(reports) => peers::merge_unserved(own, reports, now),
-        Event::StoreUnserved { learnt, is_damaged } => {
+        KeyEvent::SetCeiling(ceiling) => commands::set_ceiling(existing?, ceiling)?,
+        KeyEvent::HandOver => commands::hand_over(existing?)?,
+        KeyEvent::Raise(height, file) => commands::raise(own, height, file, now)?,
+        KeyEvent::Import(last) => commands::import(existing?, last, now)?,
+        KeyEvent::Reset => commands::reset(own, now)?,
+        KeyEvent::Activate { last, active } => commands::activate(existing?, last, active, now)?,
+        KeyEvent::Suspend(vote) => suspension::suspend(existing?, vote, now)?,
+        KeyEvent::Resume(height) => suspension::resume(existing?, height, now)?,
+        KeyEvent::LeaveOut => commands::leave_out(existing?),
+        KeyEvent::Recover(reports) => peers::merge_served(own, reports, now),
+        KeyEvent::RecoverUnserved(reports) => peers::merge_unserved(own, reports, now),
+        KeyEvent::StoreUnserved { learnt, is_damaged } => {
             peers::store_unserved(own, learnt.record(), is_damaged)
         }
-        Event::Follow(reports) => peers::activate_from_peers(existing?, reports, now)?,
-        Event::AddChain { first, min_generation } => {
+        KeyEvent::Follow(reports) => peers::activate_from_peers(existing?, reports, now)?,
+        KeyEvent::AddChain { first, min_generation } => {
             provision::add_chain(existing?, first).with_min_generation(min_generation)
         }
-        Event::AddKey { first, is_first_generation, min_generation } => {
+        KeyEvent::AddKey { first, is_first_generation, min_generation } => {
             provision::add_key(existing?, first, is_first_generation, now)
                 .with_min_generation(min_generation)
         }
-        Event::JoinHolders { records, threshold, min_generation, has_share } => {
+        KeyEvent::JoinHolders { records, threshold, min_generation, has_share } => {
             provision::join_holders(own, records, threshold, has_share, now)
                 .with_min_generation(min_generation)
         }
     };
 
     let lifts = match event {
-        Event::SetCeiling(_) => LiftedLimits::Ceiling,
-        Event::Reset => LiftedLimits::CeilingAndWatermark,
+        KeyEvent::SetCeiling(_) => LiftedLimits::Ceiling,
+        KeyEvent::Reset => LiftedLimits::CeilingAndWatermark,
         _ => LiftedLimits::Nothing,
     };
     let mut next = Transition { record, lifts };

@@ -10,7 +10,7 @@ use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::home::{Home, lock_state};
 use crate::types::{ChainId, Height};
-use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
+use crate::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
 
 /// Set or remove the ceiling (max height)
 ///
@@ -62,7 +62,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let file_error = |error| watermark_failure(home, chain, error);
 
     let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
-    let next = match transition(Some(&record), Event::SetCeiling(args.height), now()) {
+    let next = match transition(Some(&record), KeyEvent::SetCeiling(args.height), now()) {
         Err(Refusal::Inactive) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: the key is staged, suspended or handed over, and changing the \

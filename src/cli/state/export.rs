@@ -27,11 +27,11 @@ use crate::home::{Home, LoadError, LockedState, lock_state};
 use crate::keystore::StoredKeys;
 use crate::privval::VoteEncoding;
 use crate::raft::SettledSignature;
-use crate::rollback::{StoppedDisk, Verdict};
+use crate::rollback::{DiskVerdict, StoppedDisk};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::KeyState;
 use crate::watermark::{
-    Event, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
+    KeyEvent, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
 };
 
 /// Export the watermark as CometBFT's `priv_validator_state.json`
@@ -134,7 +134,7 @@ pub(in crate::cli) fn hand_over(
     let dir = home.watermarks();
     let file_error = |error| watermark_failure(home, chain, error);
     let stored = peek(&dir, chain, &key.id()).map_err(file_error)?;
-    let next = match transition(Some(&stored.record), Event::HandOver, now()) {
+    let next = match transition(Some(&stored.record), KeyEvent::HandOver, now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: the key is still staged, so this cosigner does not know what it \
@@ -171,8 +171,10 @@ pub(in crate::cli) fn open_current<'t>(
 
     let reason = match disk.verdict() {
         verdict if verdict.proves(chain) => return Ok(disk),
-        Verdict::RolledBack(evidence) => format!("this disk was rolled back: {evidence}"),
-        Verdict::Lost => "this cosigner's state was lost and has not been recovered yet".to_owned(),
+        DiskVerdict::RolledBack(evidence) => format!("this disk was rolled back: {evidence}"),
+        DiskVerdict::Lost => {
+            "this cosigner's state was lost and has not been recovered yet".to_owned()
+        }
         _ if is_never_restored => return Ok(disk),
         _ if is_standalone => return Err(unverified_standalone_failure(chain)),
         _ => "this disk is unverified and may have been restored or copied".to_owned(),

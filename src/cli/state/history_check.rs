@@ -7,7 +7,7 @@
 
 use super::replicated::last_replicated;
 use crate::cli::Failure;
-use crate::history::Event;
+use crate::history::HistoryEvent;
 use crate::home::{Home, LockedState, SeenVotesFile};
 use crate::rollback::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
@@ -23,7 +23,7 @@ pub(super) fn check_not_below_history(
 ) -> Result<(), Failure> {
     match history_of(home, chain, key)?.written_above(chain, new_watermark) {
         // Only a standalone signer has no state database.
-        Some(Event { height, round, step, .. }) if locked.state.is_none() => {
+        Some(HistoryEvent { height, round, step, .. }) if locked.state.is_none() => {
             Err(refusal(home, chain, &format!("the key signed at {height}/{round}/{step}")))
         }
         _ => Ok(()),

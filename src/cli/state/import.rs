@@ -25,7 +25,7 @@ use crate::cli::common::files::read_text;
 use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
-    Dialect, Event, Fault, Mark, Record, Refusal, highest, list, peek, read_state, transition,
+    Dialect, Fault, KeyEvent, Mark, Record, Refusal, highest, list, peek, read_state, transition,
 };
 
 /// Tells the operator how to continue if a state file is refused.
@@ -196,8 +196,11 @@ fn import(
     };
 
     let imported_hrs = imported_mark.as_ref().map(Mark::hrs);
-    let next = match transition(Some(&stored_record), Event::Import(imported_mark.as_ref()), now())
-    {
+    let next = match transition(
+        Some(&stored_record),
+        KeyEvent::Import(imported_mark.as_ref()),
+        now(),
+    ) {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \

@@ -19,8 +19,8 @@ use crate::cli::common::script::is_interactive;
 use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
-    Event, Fault, FileCondition, FileError, Opened, Record, Refusal, Stored, WatermarkFile, list,
-    peek, transition,
+    Fault, FileCondition, FileError, KeyEvent, Opened, Record, Refusal, Stored, WatermarkFile,
+    list, peek, transition,
 };
 
 /// Raise the watermark to a height, or repair a damaged watermark
@@ -64,7 +64,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     super::warn_of_confirmers(&locked);
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
-    let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {
+    let next = match transition(before.record.as_ref(), KeyEvent::Raise(height, file), now()) {
         Err(Refusal::NotHigher(recorded)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: {}. --height {height} would not raise the watermark, and a \

@@ -10,7 +10,7 @@ use crate::cli::address::chain_id;
 use crate::home::{Home, lock_state};
 use crate::raft::remove_settled_signatures;
 use crate::types::ChainId;
-use crate::watermark::{Event, Refusal, peek, transition};
+use crate::watermark::{KeyEvent, Refusal, peek, transition};
 
 /// Erase the watermark of a test network that is restarting from its first block
 ///
@@ -47,7 +47,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
 
     let stored = peek(&dir, chain, &id);
     let current_record = stored.as_ref().ok().map(|stored| &stored.record);
-    let next = match transition(current_record, Event::Reset, now()) {
+    let next = match transition(current_record, KeyEvent::Reset, now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: there is nothing to reset, because the key is staged and has not \

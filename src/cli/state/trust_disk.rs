@@ -8,7 +8,7 @@ use super::confirm;
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::home::{Home, LockedState, lock_state};
-use crate::rollback::{StoppedDisk, Verdict};
+use crate::rollback::{DiskVerdict, StoppedDisk};
 use crate::watermark::{FileError, list, peek};
 
 const CONFIRMATION_WORD: &str = "trust";
@@ -89,16 +89,16 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
     )?;
 
     match disk.vouch()? {
-        Verdict::Current => {}
-        Verdict::RolledBack(reason) => {
+        DiskVerdict::Current => {}
+        DiskVerdict::RolledBack(reason) => {
             return Err(Failure::refused(format!(
                 "this disk was rolled back and must not be trusted: {reason}. Start the other \
                  cosigners so that this cosigner can recover its watermarks from them. Nothing was \
                  changed"
             )));
         }
-        Verdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),
-        Verdict::Unverified { .. } => {
+        DiskVerdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),
+        DiskVerdict::Unverified { .. } => {
             return Err(Failure::refused(
                 "there is no in-memory directory for the override, and on disk a restored snapshot \
                  could re-enable it. Set witness_dir under [node] in cosigner.toml to a tmpfs \

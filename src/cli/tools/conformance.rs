@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::cli::common::failure::Exit;
 use crate::cli::{Failure, note, print};
-use crate::conformance::{self, CHAIN_PREFIX, Plan, Report, Verdict};
+use crate::conformance::{self, CHAIN_PREFIX, Plan, Report, RuleVerdict};
 use crate::types::ChainId;
 
 /// Test any remote signer by acting as its node
@@ -105,7 +105,7 @@ fn report_to_result(report: &Report) -> Result<(), Failure> {
         lines.map(|line| line.rule).collect::<Vec<_>>().join(", ")
     };
 
-    match (names(Verdict::Failed), names(Verdict::NotAsked)) {
+    match (names(RuleVerdict::Failed), names(RuleVerdict::NotAsked)) {
         (failed, _) if report.was_refused => Err(Failure::refused(format!(
             "the run was aborted at rule {failed}, because this may be a production signer"
         ))),

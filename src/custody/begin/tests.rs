@@ -3,7 +3,7 @@
 use super::*;
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
 use crate::types::{Height, MemberId, Round, Timestamp, UnixMillis};
-use crate::watermark::{Event, InactiveReason, transition};
+use crate::watermark::{InactiveReason, KeyEvent, transition};
 
 const NOW: UnixMillis = UnixMillis(1);
 
@@ -149,7 +149,7 @@ fn abort_is_safe_only_if_all_keys_are_staged_unapproved_and_unused() {
 }
 
 /// A record at the end of `height`, after an event at the time `at`.
-fn after(height: i64, event: Event<'_>, at: u64) -> Record {
+fn after(height: i64, event: KeyEvent<'_>, at: u64) -> Record {
     let own = Record::floor(Height::new(height).unwrap(), NOW);
     transition(Some(&own), event, UnixMillis(at)).unwrap().record().clone()
 }
@@ -158,7 +158,7 @@ fn after(height: i64, event: Event<'_>, at: u64) -> Record {
 fn activated<const N: usize>(height: i64, times: [u64; N]) -> BeginReplies {
     let reply = |(id, at)| {
         let last = up_to(height).mark(&chain());
-        let event = Event::Activate { last: &last, active: &[] };
+        let event = KeyEvent::Activate { last: &last, active: &[] };
         let own = transition(Some(&Record::staged(NOW)), event, UnixMillis(at)).unwrap();
         let key = KeyId::from_bytes([7; 32]);
         let reply = ApprovedStates::default().reply(&chain(), key, own.record().clone(), true);
@@ -172,7 +172,8 @@ fn repeated_state_does_not_lift_a_later_handover() {
     let approve = |own: &Record, height, peers| {
         ApprovedStates::default().approve(&chain(), up_to(height), Some(own), &peers, 2).is_ok()
     };
-    let [exported, left_out] = [Event::HandOver, Event::LeaveOut].map(|event| after(7, event, 50));
+    let [exported, left_out] =
+        [KeyEvent::HandOver, KeyEvent::LeaveOut].map(|event| after(7, event, 50));
 
     for own in [&exported, &left_out] {
         assert!(!approve(own, 7, replies([])));
@@ -191,14 +192,14 @@ fn exported_state_is_rejected_by_a_cosigner_that_missed_the_last_signature() {
     let mut peers = replies([up_to(3)]);
     peers.0.values_mut().for_each(|reply| reply.last_signature = Some(exported));
 
-    let own = after(3, Event::HandOver, 50);
+    let own = after(3, KeyEvent::HandOver, 50);
     let approved = ApprovedStates::default().approve(&chain(), last, Some(&own), &peers, 2);
     assert_eq!(approved, Err(StaleStateError::OwnExport));
 }
 
 #[test]
 fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
-    let own = after(3, Event::HandOver, 50);
+    let own = after(3, KeyEvent::HandOver, 50);
     let mut states = ApprovedStates::default();
     states.approve(&chain(), up_to(7), Some(&own), &replies([]), 2).unwrap();
 

@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::{
-    CoordinationEvent, Event, EventKind, MAX_TEXT_BYTES, MemberAnswer, ReplyEvent, WriteEvent,
+    CoordinationEvent, EventKind, HistoryEvent, MAX_TEXT_BYTES, MemberAnswer, ReplyEvent,
+    WriteEvent,
 };
-use crate::signing::{Conclusion, RequestTrace, Verdict};
+use crate::signing::{Conclusion, RequestTrace, SignVerdict};
 use crate::types::{Hrs, UnixMillis, printable};
 
 /// One moment on both clocks: the monotonic clock for durations, and the wall clock for timestamps.
@@ -23,7 +24,7 @@ impl ClockReading {
     }
 }
 
-impl Event {
+impl HistoryEvent {
     fn new(hrs: Hrs, at: u64, what: EventKind) -> Self {
         Self {
             height: hrs.height.get(),
@@ -38,10 +39,14 @@ impl Event {
     pub fn from_reply(reply: &Conclusion, answered: Instant, now: ClockReading) -> Self {
         let trace = &reply.trace;
         let (outcome, reason, explanation) = match &reply.verdict {
-            Verdict::Signed(_) | Verdict::Repeated(_) => (reply.verdict.name(), "", String::new()),
-            Verdict::Denied(denial) => ("denied", denial.reason(), denial.to_string()),
-            Verdict::NotNow(explanation) => ("failed", reply.cause.code(), explanation.clone()),
-            Verdict::GivenUp(explanation) => ("given_up", reply.cause.code(), explanation.clone()),
+            SignVerdict::Signed(_) | SignVerdict::Repeated(_) => {
+                (reply.verdict.name(), "", String::new())
+            }
+            SignVerdict::Denied(denial) => ("denied", denial.reason(), denial.to_string()),
+            SignVerdict::NotNow(explanation) => ("failed", reply.cause.code(), explanation.clone()),
+            SignVerdict::GivenUp(explanation) => {
+                ("given_up", reply.cause.code(), explanation.clone())
+            }
         };
 
         let what = EventKind::Answered(ReplyEvent {

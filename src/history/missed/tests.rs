@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use super::super::blocks::tests::blocks;
 use super::super::event::tests::{answered, written};
 use super::super::explain::tests::{change, part, signed};
-use super::super::{CONTEXT_HEIGHTS, Event, HistoryResponse, RecordedEvents, explain};
+use super::super::{CONTEXT_HEIGHTS, HistoryEvent, HistoryResponse, RecordedEvents, explain};
 use super::*;
 
 /// Each gap as `FROM-TO verdict`.
@@ -14,11 +14,11 @@ fn gaps(members: &[MemberHistory], blocks: &Blocks) -> Vec<String> {
     gaps.map(|gap| format!("{}-{} {}", gap.from, gap.to, gap.verdict.unwrap())).collect()
 }
 
-fn without_quorum(height: i64, step: u32) -> Event {
+fn without_quorum(height: i64, step: u32) -> HistoryEvent {
     change(answered(height, step, "failed"), |reply| reply.reason = "no_quorum".to_owned())
 }
 
-fn nil_without_prevote(height: i64) -> Event {
+fn nil_without_prevote(height: i64) -> HistoryEvent {
     change(answered(height, 3, "signed"), |reply| (reply.nil, reply.no_prevote) = (true, true))
 }
 
@@ -66,7 +66,8 @@ fn known_blocks_override_the_history_when_finding_gaps() {
 
 #[test]
 fn heights_lost_while_catching_up_after_an_outage_have_its_verdict() {
-    let after_outage = |event: Event, delay: u64| Event { at: 40_000 + delay, ..event };
+    let after_outage =
+        |event: HistoryEvent, delay: u64| HistoryEvent { at: 40_000 + delay, ..event };
     let history = |delay| {
         let stuck = [without_quorum(5, 2), after_outage(without_quorum(5, 2), 0)];
         let catch_up = (6..=30).map(nil_without_prevote).chain(signed(31..=32));
@@ -94,7 +95,7 @@ fn nil_vote_is_not_missed_before_its_block_is_known() {
 #[test]
 fn retried_request_is_not_missed_before_the_deadline() {
     let failing_for = |millis: u64| {
-        let last = Event { at: 3000 + millis, ..without_quorum(3, 2) };
+        let last = HistoryEvent { at: 3000 + millis, ..without_quorum(3, 2) };
         let events = [signed(1..=2), vec![without_quorum(3, 2), last]].concat();
         gaps(&[part(1, events)], &Blocks::default())
     };
@@ -104,13 +105,13 @@ fn retried_request_is_not_missed_before_the_deadline() {
 
 #[test]
 fn raised_watermark_or_denied_jump_creates_no_gap() {
-    let raised = Event { round: i32::MAX, ..written(160, 3) };
+    let raised = HistoryEvent { round: i32::MAX, ..written(160, 3) };
     let events = [signed(1..=3), vec![raised, answered(900, 3, "denied")]].concat();
     assert_eq!(gaps(&[part(1, events)], &Blocks::default()), [""; 0]);
 }
 
 /// Three histories of 60 heights with every kind of event, and blocks for some of the heights.
-fn random_history(seed: u64) -> (Vec<Vec<Event>>, Blocks) {
+fn random_history(seed: u64) -> (Vec<Vec<HistoryEvent>>, Blocks) {
     let mut state = Sha256::digest(seed.to_le_bytes());
     let mut below = |limit: usize| {
         state = Sha256::digest(state);
@@ -131,7 +132,7 @@ fn random_history(seed: u64) -> (Vec<Vec<Event>>, Blocks) {
                 4 => answered(height, 2, "signed"),
                 _ => answered(height, 3, "signed"),
             };
-            histories[member].push(Event { at: at + [0, 0, 2000, 6000][below(4)], ..event });
+            histories[member].push(HistoryEvent { at: at + [0, 0, 2000, 6000][below(4)], ..event });
         }
     }
 
@@ -144,15 +145,15 @@ fn list_and_explanation_agree_on_every_height() {
     let mut listed = 0;
     for seed in 0..60 {
         let (histories, blocks) = random_history(seed);
-        let select = |is_wanted: &dyn Fn(&Event) -> bool| -> Vec<MemberHistory> {
+        let select = |is_wanted: &dyn Fn(&HistoryEvent) -> bool| -> Vec<MemberHistory> {
             let events = histories.iter().map(|all| all.iter().filter(|it| is_wanted(it)).cloned());
             (1..).zip(events).map(|(member, events)| part(member, events.collect())).collect()
         };
-        let gaps = missed(&select(&Event::is_in_summary), &blocks).gaps;
+        let gaps = missed(&select(&HistoryEvent::is_in_summary), &blocks).gaps;
         listed += gaps.len();
 
         for height in 1..=75 {
-            let is_near = |event: &Event| (event.height - height).abs() <= CONTEXT_HEIGHTS;
+            let is_near = |event: &HistoryEvent| (event.height - height).abs() <= CONTEXT_HEIGHTS;
             let members = select(&|event| event.is_in_summary() || is_near(event));
             let explained = explain("c".to_owned(), height, None, members, &blocks);
 

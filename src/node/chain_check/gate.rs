@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::WatchedChain;
 use crate::node::runtime::peer_calls;
-use crate::signing::Verdict;
+use crate::signing::SignVerdict;
 use crate::types::Height;
 use crate::watermark::Record;
 
@@ -154,7 +154,7 @@ impl Gate {
 
 impl WatchedChain {
     /// Lets a request for a vote or a proposal pass, or returns the answer for the node.
-    pub(in crate::node) async fn admit(&self, height: Height) -> Result<(), Verdict> {
+    pub(in crate::node) async fn admit(&self, height: Height) -> Result<(), SignVerdict> {
         // Requests for an inactive key pass, so that the engine denies them with the real reason.
         if self.gate.is_waiting() && !self.is_inactive().await && !self.gate.wait().await {
             let reason = self
@@ -162,13 +162,13 @@ impl WatchedChain {
                 .unchecked
                 .clone()
                 .unwrap_or_else(|| "it is still in progress".to_owned());
-            return Err(Verdict::NotNow(format!(
+            return Err(SignVerdict::NotNow(format!(
                 "the chain check has not succeeded yet: {reason}"
             )));
         }
 
         if self.gate.held() == Some(height) {
-            return Err(Verdict::GivenUp(format!(
+            return Err(SignVerdict::GivenUp(format!(
                 "not signing at height {height}: the key has already voted at this height, but the \
                  cosigners have no record of that vote. See `cosigner status`"
             )));

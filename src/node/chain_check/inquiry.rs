@@ -17,7 +17,7 @@ use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
 use crate::call::CallError;
 use crate::history::Author;
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::PeerCall;
 use crate::signing::Input;
 use crate::types::{Hrs, MemberId};
@@ -182,8 +182,9 @@ impl ChainChecker {
             }
             // The send fails only if this process is stopping. The next process finds the vote
             // again.
-            let _ =
-                self.events.send(Event::Input(Input::Suspend(chain.id.clone(), Box::new(proof))));
+            let _ = self
+                .events
+                .send(EngineEvent::Input(Input::Suspend(chain.id.clone(), Box::new(proof))));
         }
     }
 
@@ -235,7 +236,7 @@ impl ChainChecker {
 
     pub(super) async fn testify(&self, chain: &WatchedChain, claim: Claim) -> Option<Statement> {
         let (reply, statement) = oneshot::channel();
-        self.events.send(Event::Testify(chain.id.clone(), Box::new(claim), reply)).ok()?;
+        self.events.send(EngineEvent::Testify(chain.id.clone(), Box::new(claim), reply)).ok()?;
         statement.await.ok()?
     }
 }

@@ -12,7 +12,7 @@ use super::calls::ResumeKey;
 use super::{ChainChecker, WatchedChain};
 use crate::call::CallError;
 use crate::node::control::{KeyReport, KeyReports, Resume};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::not_served;
 use crate::signing::Input;
 use crate::types::Height;
@@ -45,7 +45,7 @@ impl ChainChecker {
         let Some(above) = above.and_then(|above| Height::new(above).ok()) else {
             return Some(before);
         };
-        self.events.send(Event::Input(Input::Resume(chain.id.clone(), above))).ok()?;
+        self.events.send(EngineEvent::Input(Input::Resume(chain.id.clone(), above))).ok()?;
 
         let after = self.report(chain).await?;
         if after.is_active {

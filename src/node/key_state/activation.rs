@@ -35,7 +35,7 @@ use crate::node::control::{
     Activation, ActivationProgress, ApproveActivation, Caller, Changed, WatchCutover, Withdrawal,
 };
 use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains};
 use crate::signing::{ChainSnapshot, InitialChainState, Input};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
@@ -73,7 +73,7 @@ pub(in crate::node) struct BeginKeeper {
     watches: Mutex<BTreeMap<ChainId, Arc<Mutex<CutoverWatch>>>>,
     /// The directory of the watermark files.
     watermarks: PathBuf,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     checker: Arc<ChainChecker>,
     peers: PeerCaller,
     /// Locked until an activation has been sent to the engine. A withdrawal therefore either
@@ -155,7 +155,7 @@ impl BeginKeeper {
 
                 // A key that was activated by following peers may be below the approved state (I2).
                 if let Some(last) = self.approved.lock().await.note_activated(chain) {
-                    let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), last)));
+                    let _ = self.events.send(EngineEvent::Input(Input::Raise(chain.clone(), last)));
                 }
 
                 if self.not_dialled.borrow().contains(chain) {
@@ -211,7 +211,7 @@ impl BeginKeeper {
             None => Input::Follow(chain.clone(), peer_reports),
         };
         // The send fails only if this process is stopping.
-        let _ = self.events.send(Event::Input(input));
+        let _ = self.events.send(EngineEvent::Input(input));
     }
 
     /// Whether the search for votes after the approved state permits an activation now. A later
@@ -400,7 +400,7 @@ impl BeginKeeper {
             Some(LateState::Raises(mark)) => {
                 // The send fails only if this process is stopping. Nothing is written then, so the
                 // wait below fails.
-                let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
+                let _ = self.events.send(EngineEvent::Input(Input::Raise(chain.clone(), mark)));
                 true
             }
             Some(LateState::Doubtful) | None => {

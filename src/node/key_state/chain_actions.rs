@@ -33,7 +33,7 @@ use crate::node::chains::KeyFacts;
 use crate::node::control::ChainReports;
 use crate::node::key_state::activation::BeginKeeper;
 use crate::node::lifecycle::reload::Reloader;
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
 use crate::node::shares::maker::ShareMaker;
 use crate::raft::Raft;
@@ -73,7 +73,7 @@ pub(in crate::node) struct ChainActions {
     me: MemberId,
     home: Home,
     watermarks: Watermarks,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     peers: PeerCaller,
     reloader: Reloader,
     activations: Arc<BeginKeeper>,
@@ -191,7 +191,9 @@ impl ChainActions {
         if let Some(command) = command {
             // The send fails only if this process is stopping. The next report then shows that the
             // command was not applied.
-            let _ = self.events.send(Event::Input(Input::Command(proposal.chain.clone(), command)));
+            let _ = self
+                .events
+                .send(EngineEvent::Input(Input::Command(proposal.chain.clone(), command)));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use std::sync::mpsc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::peer::Permit;
 use crate::signing::{Input, Task};
 
@@ -26,18 +26,18 @@ enum Job {
 
 impl Compute {
     /// Starts the thread, which ends with this handle. The result of each job goes to `events`.
-    pub(in crate::node) fn start(events: UnboundedSender<Event>) -> io::Result<Self> {
+    pub(in crate::node) fn start(events: UnboundedSender<EngineEvent>) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         std::thread::Builder::new().name("arithmetic".to_owned()).spawn(move || {
             for job in queue {
                 let event = match job {
-                    Job::Task(task) => Event::Input(Input::Computed(Box::new(task.run()))),
+                    Job::Task(task) => EngineEvent::Input(Input::Computed(Box::new(task.run()))),
                     Job::Input(input, permit) => {
                         if let Some(extension) = input.long_extension() {
                             // The extension and all its clones keep the digest.
                             let _ = extension.digest();
                         }
-                        Event::Prepared(input, permit)
+                        EngineEvent::Prepared(input, permit)
                     }
                 };
                 if events.send(event).is_err() {
@@ -54,7 +54,7 @@ impl Compute {
         let _ = self.jobs.send(Job::Task(task));
     }
 
-    /// Queues an input, which returns to the engine as [`Event::Prepared`]. The permit of its
+    /// Queues an input, which returns to the engine as [`EngineEvent::Prepared`]. The permit of its
     /// message is held until then.
     pub(in crate::node) fn prepare(&self, input: Box<Input>, permit: Option<Permit>) {
         // The send fails only after a panic, as in `run`.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::history::{Event, History};
+use crate::history::{History, HistoryEvent};
 use crate::node::clock::now;
 use crate::node::runtime::event::RaftCommand;
 use crate::ops::{RequestStats, write_line, write_raw_line};
@@ -107,12 +107,13 @@ impl DeferredWork {
 
         for trace in self.coordinated.drain(..) {
             self.request_stats.count_coordinated(&trace);
-            self.history.add(&trace.chain, &Event::from_coordination(&trace, now));
+            self.history.add(&trace.chain, &HistoryEvent::from_coordination(&trace, now));
         }
 
         for (reply, answered_at) in self.replies.drain(..) {
             self.request_stats.count(&reply, answered_at, &self.newest);
-            self.history.add(&reply.trace.chain, &Event::from_reply(&reply, answered_at, now));
+            self.history
+                .add(&reply.trace.chain, &HistoryEvent::from_reply(&reply, answered_at, now));
             write_line(&reply, answered_at);
         }
 

@@ -15,7 +15,7 @@ use tracing::{debug, warn};
 use crate::node::clock::wall;
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
-use crate::node::runtime::event::{EngineStatus, Event, Requester, StopReason};
+use crate::node::runtime::event::{EngineEvent, EngineStatus, Requester, StopReason};
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
 use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};
 use crate::node::runtime::steps;
@@ -23,7 +23,7 @@ use crate::node::runtime::writers::Writer;
 use crate::peer::{self, Link, Permit};
 use crate::privval::SignRequest;
 use crate::protocol::LinkId;
-use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, Verdict};
+use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, SignVerdict};
 use crate::types::{ChainId, MemberId};
 use crate::validator::Control;
 use crate::watermark::Transition;
@@ -92,12 +92,12 @@ impl EngineThread {
         self.raft_generations.subscribe()
     }
 
-    /// Runs until [`Event::Stop`], then finishes all pending writes. Stops on its own, and returns
-    /// the reason, if this process can no longer release shares.
+    /// Runs until [`EngineEvent::Stop`], then finishes all pending writes. Stops on its own, and
+    /// returns the reason, if this process can no longer release shares.
     pub(in crate::node) async fn run(
         mut self,
-        mut events: mpsc::UnboundedReceiver<Event>,
-        mut peers: mpsc::UnboundedReceiver<peer::Event>,
+        mut events: mpsc::UnboundedReceiver<EngineEvent>,
+        mut peers: mpsc::UnboundedReceiver<peer::LinkEvent>,
     ) -> Option<StopReason> {
         let mut idle_at = Instant::now() + IDLE_DELAY;
         let mut has_idle_work = true;
@@ -117,7 +117,7 @@ impl EngineThread {
                 biased;
                 Some(event) = peers.recv() => self.handle_peer_event(event),
                 Some(event) = events.recv() => match event {
-                    Event::Stop { may_reboot, stopped } => {
+                    EngineEvent::Stop { may_reboot, stopped } => {
                         self.stop(may_reboot);
                         if stopped.send(()).is_err() {
                             warn!("shutdown did not wait for the signing engine to finish its writes");
@@ -217,22 +217,22 @@ impl EngineThread {
         more
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: EngineEvent) {
         match event {
-            Event::Sign(chain, SignRequest { fields, extension }, requester) => {
+            EngineEvent::Sign(chain, SignRequest { fields, extension }, requester) => {
                 steps::reached("asked");
                 let ticket = self.issue_ticket();
                 self.requests.insert(ticket, (Instant::now(), requester));
                 self.input_or_prepare(Input::Ask { ticket, chain, fields, extension }, None);
             }
-            Event::SignRaw(chain, message, reply) => {
+            EngineEvent::SignRaw(chain, message, reply) => {
                 let ticket = self.issue_ticket();
                 self.raw_requests.insert(ticket, reply);
                 self.handle_input(Input::AskRaw { ticket, chain, message });
             }
-            Event::Input(input) => self.handle_input(input),
-            Event::Prepared(input, permit) => self.handle_prepared(*input, permit),
-            Event::EngineStatus(reply) => {
+            EngineEvent::Input(input) => self.handle_input(input),
+            EngineEvent::Prepared(input, permit) => self.handle_prepared(*input, permit),
+            EngineEvent::EngineStatus(reply) => {
                 self.deferred_work.flush();
                 let snapshot = self.engine.snapshot();
                 let request_stats = self.deferred_work.request_stats().clone();
@@ -240,19 +240,19 @@ impl EngineThread {
                 // The caller may have stopped waiting.
                 let _ = reply.send(EngineStatus { snapshot, versions, request_stats });
             }
-            Event::Testify(chain, claim, reply) => {
+            EngineEvent::Testify(chain, claim, reply) => {
                 // The inquiry may have ended.
                 let _ = reply.send(self.engine.testify(&chain, &claim));
             }
-            Event::Flush(chain, done) => {
+            EngineEvent::Flush(chain, done) => {
                 if let Some(writer) = self.threads.writers.get(&chain) {
                     writer.flush(done);
                 }
             }
-            Event::CountHomeChange(counted) => {
+            EngineEvent::CountHomeChange(counted) => {
                 self.send_to_incarnation_keeper(Task::CountChange(counted))
             }
-            Event::Stop { .. } => {}
+            EngineEvent::Stop { .. } => {}
         }
     }
 
@@ -273,9 +273,9 @@ impl EngineThread {
         ticket
     }
 
-    fn handle_peer_event(&mut self, event: peer::Event) {
+    fn handle_peer_event(&mut self, event: peer::LinkEvent) {
         match event {
-            peer::Event::Up { link, hello } => {
+            peer::LinkEvent::Up { link, hello } => {
                 let peer = link.peer;
                 let id = link.id;
                 debug!(member = %peer, "link up");
@@ -283,15 +283,15 @@ impl EngineThread {
                 self.versions.insert(peer, hello.software);
                 self.handle_input(Input::Up { peer, link: id, incarnation: hello.incarnation });
             }
-            peer::Event::Message { peer, link, message, permit } => {
+            peer::LinkEvent::Message { peer, link, message, permit } => {
                 let message = *message;
                 steps::received(&message);
                 self.input_or_prepare(Input::Message { peer, link, message }, Some(permit));
             }
-            peer::Event::Fault { peer, kind } => {
+            peer::LinkEvent::Fault { peer, kind } => {
                 self.handle_input(Input::Fault { member: peer, kind });
             }
-            peer::Event::Down { peer, link, reason } => {
+            peer::LinkEvent::Down { peer, link, reason } => {
                 debug!(member = %peer, reason, "link down");
                 self.links.remove(&link);
                 self.handle_input(Input::Down { peer, link });
@@ -434,10 +434,11 @@ impl EngineThread {
             if requester.relayed.is_some_and(|relayed| relayed.is_duplicate(&reply.verdict)) {
                 return;
             }
-            if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
+            if is_gone && matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_))
+            {
                 // The engine keeps the signature, and returns it if the node asks again.
                 let reason = "signed too late: the node had stopped waiting".to_owned();
-                reply.verdict = Verdict::NotNow(reason);
+                reply.verdict = SignVerdict::NotNow(reason);
             }
         }
         self.deferred_work.reply(reply, Instant::now());

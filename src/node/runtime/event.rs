@@ -9,12 +9,12 @@ use crate::ops::RequestStats;
 use crate::peer::Permit;
 use crate::privval::{RawMessage, SignRequest};
 use crate::raft::SettledSignature;
-use crate::signing::{Input, RawVerdict, Snapshot, Verdict};
+use crate::signing::{Input, RawVerdict, SignVerdict, Snapshot};
 use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
-pub(in crate::node) enum Event {
+pub(in crate::node) enum EngineEvent {
     Sign(ChainId, SignRequest, Requester),
     SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
     /// An input that the engine handles directly.
@@ -40,7 +40,7 @@ pub(in crate::node) enum Event {
 
 /// The connection that is waiting for the verdict on a signing request.
 pub(in crate::node) struct Requester {
-    pub(in crate::node) reply: oneshot::Sender<Verdict>,
+    pub(in crate::node) reply: oneshot::Sender<SignVerdict>,
     pub(in crate::node) relayed: Option<Relayed>,
 }
 

@@ -19,7 +19,7 @@ use tracing::{error, warn};
 
 use crate::home::IncarnationStore;
 use crate::node::error::NodeError;
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::peer::Setup;
 use crate::protocol::{Identity, SignedIncarnation};
 use crate::rollback::{BootRecordWriter, PersistError, Watermarks, next_incarnation};
@@ -69,7 +69,7 @@ impl IncarnationKeeper {
     pub(in crate::node) fn start(
         mut storage: KeeperStorage,
         start: &Start,
-        events: UnboundedSender<Event>,
+        events: UnboundedSender<EngineEvent>,
         disk_is_current: oneshot::Sender<()>,
     ) -> Result<Self, NodeError> {
         let mut sender = Some(disk_is_current);
@@ -83,13 +83,13 @@ impl IncarnationKeeper {
         }
 
         let (tasks, queue) = mpsc::channel();
-        let thread = std::thread::Builder::new().name("lives".to_owned()).spawn(move || {
+        let thread = std::thread::Builder::new().name("incarnations".to_owned()).spawn(move || {
             for task in queue {
                 let Some(input) = storage.execute(task) else { continue };
                 if matches!(input, Input::Proven) {
                     report_current();
                 }
-                if events.send(Event::Input(input)).is_err() {
+                if events.send(EngineEvent::Input(input)).is_err() {
                     break;
                 }
             }

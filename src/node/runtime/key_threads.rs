@@ -9,7 +9,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
 use crate::backend::{Approved, KeyFault, Permit, Signatures, WholeKey};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::privval::RawAllowed;
 use crate::signing::Input;
 use crate::types::ChainId;
@@ -52,7 +52,7 @@ impl KeyThread {
     pub(in crate::node) fn start(
         chain: ChainId,
         key: Box<dyn WholeKey>,
-        events: UnboundedSender<Event>,
+        events: UnboundedSender<EngineEvent>,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let inline_key = key.inline_handle();
@@ -119,13 +119,13 @@ pub(in crate::node) fn spawn_watched(
 fn watch_first_check(
     chain: ChainId,
     first_check: mpsc::Receiver<()>,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
 ) -> io::Result<()> {
-    std::thread::Builder::new().name("first-look".to_owned()).spawn(move || {
+    std::thread::Builder::new().name("key-timeout".to_owned()).spawn(move || {
         if first_check.recv_timeout(FIRST_CHECK_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
             let health = Err(KeyFault::NoAnswer { waited: FIRST_CHECK_TIMEOUT });
             // The engine may have stopped.
-            let _ = events.send(Event::Input(Input::KeyHealth { chain, health }));
+            let _ = events.send(EngineEvent::Input(Input::KeyHealth { chain, health }));
         }
     })?;
     Ok(())
@@ -135,7 +135,7 @@ fn serve(
     chain: &ChainId,
     mut key: Box<dyn WholeKey>,
     queue: &mpsc::Receiver<Job>,
-    events: &UnboundedSender<Event>,
+    events: &UnboundedSender<EngineEvent>,
     first_check: mpsc::Sender<()>,
 ) {
     let mut wait = Duration::ZERO;
@@ -161,7 +161,7 @@ fn serve(
 
         first_check.take();
         wait = if failed { FAILED_KEY_CHECK_INTERVAL } else { HEALTH_CHECK_INTERVAL };
-        if events.send(Event::Input(input)).is_err() {
+        if events.send(EngineEvent::Input(input)).is_err() {
             return;
         }
     }
@@ -203,7 +203,8 @@ mod tests {
         let chain = ChainId::new("test-chain-1").unwrap();
         let _thread = KeyThread::start(chain, key, events).unwrap();
 
-        let Some(Event::Input(Input::KeyHealth { health, .. })) = received.blocking_recv() else {
+        let Some(EngineEvent::Input(Input::KeyHealth { health, .. })) = received.blocking_recv()
+        else {
             panic!("expected a key health report")
         };
         (health, started.elapsed())

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use crate::call::{self, Call, CallError};
 use crate::custody::{self, CallReply, Peers};
-use crate::node::runtime::event::{EngineStatus, Event};
+use crate::node::runtime::event::{EngineEvent, EngineStatus};
 use crate::peer::{RaftCallError, RaftChannels};
 use crate::signing::{ChainSnapshot, Snapshot};
 use crate::types::{ChainId, Incarnation, MemberId};
@@ -52,7 +52,7 @@ pub(in crate::node) struct PeerCaller {
     pub(in crate::node) me: MemberId,
     /// `None` for a standalone signer, which has no peers.
     pub(in crate::node) channels: Option<RaftChannels>,
-    pub(in crate::node) events: UnboundedSender<Event>,
+    pub(in crate::node) events: UnboundedSender<EngineEvent>,
 }
 
 /// A call, with the incarnations of both processes (I8). A superseded process may neither call nor
@@ -176,16 +176,16 @@ pub(in crate::node) fn stopping() -> CallError {
 
 /// Queries the signing engine. Fails if it has stopped.
 pub(in crate::node) async fn status(
-    events: &UnboundedSender<Event>,
+    events: &UnboundedSender<EngineEvent>,
 ) -> Result<EngineStatus, CallError> {
     let (reply, status) = oneshot::channel();
-    let sent = events.send(Event::EngineStatus(reply)).is_ok();
+    let sent = events.send(EngineEvent::EngineStatus(reply)).is_ok();
     status.await.ok().filter(|_| sent).ok_or_else(stopping)
 }
 
 /// Returns the served chains. Fails unless the disk is proven to be current (I8).
 pub(in crate::node) async fn proven_chains(
-    events: &UnboundedSender<Event>,
+    events: &UnboundedSender<EngineEvent>,
 ) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
     let snapshot = status(events).await?.snapshot;
     if snapshot.recovery.is_some() {
@@ -199,7 +199,7 @@ pub(in crate::node) async fn proven_chains(
 
 /// Like [`proven_chains`], for one chain.
 pub(in crate::node) async fn proven_chain(
-    events: &UnboundedSender<Event>,
+    events: &UnboundedSender<EngineEvent>,
     chain: &ChainId,
 ) -> Result<ChainSnapshot, CallError> {
     proven_chains(events).await?.remove(chain).ok_or_else(|| not_served(chain))

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{debug, error, info, warn};
 
-use crate::node::runtime::event::{Event, RaftCommand};
+use crate::node::runtime::event::{EngineEvent, RaftCommand};
 use crate::raft::{Leadership, Raft, RaftError, SettledSignature};
 use crate::signing::Input;
 use crate::types::{ChainId, Cluster, MemberId};
@@ -87,7 +87,7 @@ pub(in crate::node) async fn reconcile_voters(
 /// Reports each change of leader to the engine.
 pub(in crate::node) async fn report_leader_changes(
     mut leadership: watch::Receiver<Leadership>,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
 ) {
     let mut reported_leader = None;
     let mut failed = false;
@@ -104,7 +104,7 @@ pub(in crate::node) async fn report_leader_changes(
                 Some(leader) => info!(%leader, term = current.term, "the cluster has a leader"),
                 None => info!(term = current.term, "the cluster has no leader"),
             }
-            if events.send(Event::Input(Input::Leader(current.leader))).is_err() {
+            if events.send(EngineEvent::Input(Input::Leader(current.leader))).is_err() {
                 return;
             }
         }

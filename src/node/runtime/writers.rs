@@ -18,7 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::rollback::WritableWatermark;
 use crate::signing::Input;
 use crate::types::ChainId;
@@ -48,7 +48,7 @@ impl Writer {
     pub(in crate::node) fn start(
         chain: ChainId,
         mut file: WritableWatermark,
-        events: UnboundedSender<Event>,
+        events: UnboundedSender<EngineEvent>,
         observe: impl Fn(&Record, Duration) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
@@ -80,7 +80,7 @@ impl Writer {
                     }
                 };
 
-                if events.send(Event::Input(input)).is_err() {
+                if events.send(EngineEvent::Input(input)).is_err() {
                     return;
                 }
                 if let Some(next) = next {
@@ -152,7 +152,7 @@ mod tests {
     fn a_record_that_lifts_a_ceiling_is_never_skipped() {
         let own = Record::never_signed(UnixMillis(1));
         let (jobs, queue) = mpsc::channel();
-        for event in [watermark::Event::SetCeiling(None), watermark::Event::HandOver] {
+        for event in [watermark::KeyEvent::SetCeiling(None), watermark::KeyEvent::HandOver] {
             jobs.send(Job::Write(transition(Some(&own), event, UnixMillis(1)).unwrap())).unwrap();
         }
         drop(jobs);
@@ -176,7 +176,7 @@ mod tests {
         let write = |height| {
             let own = Record::never_signed(UnixMillis(1));
             let mark = Mark::bytes_unknown(hrs(height));
-            let event = watermark::Event::Import(Some(&mark));
+            let event = watermark::KeyEvent::Import(Some(&mark));
             Job::Write(transition(Some(&own), event, UnixMillis(1)).unwrap())
         };
 

@@ -34,7 +34,7 @@ use crate::node::control::{
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::shares::requests::ShareRequest;
 use crate::node::status::source::StatusSource;
 use crate::raft::RaftError;
@@ -377,7 +377,7 @@ impl ControlHandler {
         match timeout(REQUEST_TIMEOUT, raft.transfer_leadership(to)).await {
             Ok(Ok(leader)) => {
                 // The receiver is gone if this cosigner is stopping.
-                let _ = self.node.events.send(Event::Input(Input::HoldLeader(leader)));
+                let _ = self.node.events.send(EngineEvent::Input(Input::HoldLeader(leader)));
                 let term = raft.leadership().borrow().term;
                 Ok(Leadership::Leads {
                     member: leader.get(),

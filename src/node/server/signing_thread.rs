@@ -16,19 +16,19 @@ use crate::config::ValidatorSettings;
 use crate::node::chains::KeyFacts;
 use crate::node::error::NodeError;
 use crate::node::runtime::engine_thread::EngineThread;
-use crate::node::runtime::event::{Event, Requester, StopReason};
+use crate::node::runtime::event::{EngineEvent, Requester, StopReason};
 use crate::node::runtime::tasks::run_and_log_error;
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
 use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
-use crate::signing::{Input, NodeEvent, RawVerdict, Verdict};
+use crate::signing::{Input, NodeEvent, RawVerdict, SignVerdict};
 use crate::types::{ChainId, PublicKey};
 use crate::validator::{self, Address, Control, Relayed, Sign};
 
 pub(in crate::node) struct EngineParts {
     pub(in crate::node) thread: EngineThread,
-    pub(in crate::node) events: UnboundedReceiver<Event>,
+    pub(in crate::node) events: UnboundedReceiver<EngineEvent>,
     /// `None` for a standalone signer.
     pub(in crate::node) network: Option<Network>,
     pub(in crate::node) dialling: DialConfig,
@@ -111,7 +111,7 @@ impl Network {
     fn open(
         self,
         services: &mut JoinSet<()>,
-        events: &UnboundedSender<peer::Event>,
+        events: &UnboundedSender<peer::LinkEvent>,
         stop: watch::Receiver<bool>,
     ) -> io::Result<()> {
         let Self { setup, listener, incoming } = self;
@@ -144,13 +144,18 @@ const STOPPING: &str = "this cosigner is stopping";
 /// Passes the nodes' requests to the signing engine, and waits for its verdicts.
 #[derive(Clone)]
 pub(in crate::node) struct Signer {
-    pub(in crate::node) events: UnboundedSender<Event>,
+    pub(in crate::node) events: UnboundedSender<EngineEvent>,
     pub(in crate::node) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
     pub(in crate::node) has_peers: bool,
 }
 
 impl Signer {
-    async fn ask(&self, chain: ChainId, request: SignRequest, relayed: Option<Relayed>) -> Verdict {
+    async fn ask(
+        &self,
+        chain: ChainId,
+        request: SignRequest,
+        relayed: Option<Relayed>,
+    ) -> SignVerdict {
         if let Some(facts) = self.chains.get(&chain)
             && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
         {
@@ -159,8 +164,8 @@ impl Signer {
 
         let (reply, verdict) = oneshot::channel();
         // If the engine has stopped, `reply` is dropped, which is handled below.
-        let _ = self.events.send(Event::Sign(chain, request, Requester { reply, relayed }));
-        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
+        let _ = self.events.send(EngineEvent::Sign(chain, request, Requester { reply, relayed }));
+        verdict.await.unwrap_or_else(|_| SignVerdict::NotNow(STOPPING.to_owned()))
     }
 }
 
@@ -181,20 +186,20 @@ impl Sign for Signer {
         // The receiver is gone if this cosigner is stopping.
         let _ = self
             .events
-            .send(Event::Input(Input::SettingsMismatch { chain: chain.clone(), reason }));
+            .send(EngineEvent::Input(Input::SettingsMismatch { chain: chain.clone(), reason }));
     }
 
     fn report_connection(&self, chain: &ChainId, address: &Address, event: NodeEvent) {
         let input = Input::Node { chain: chain.clone(), address: address.to_string(), event };
         // The receiver is gone if this cosigner is stopping.
-        let _ = self.events.send(Event::Input(input));
+        let _ = self.events.send(EngineEvent::Input(input));
     }
 
     fn has_peers(&self) -> bool {
         self.has_peers
     }
 
-    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> SignVerdict {
         self.ask(chain, request, None).await
     }
 
@@ -203,13 +208,13 @@ impl Sign for Signer {
         chain: ChainId,
         request: SignRequest,
         relayed: Relayed,
-    ) -> Verdict {
+    ) -> SignVerdict {
         self.ask(chain, request, Some(relayed)).await
     }
 
     async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {
         let (reply, verdict) = oneshot::channel();
-        let _ = self.events.send(Event::SignRaw(chain, message, reply));
+        let _ = self.events.send(EngineEvent::SignRaw(chain, message, reply));
         verdict.await.unwrap_or_else(|_| RawVerdict::NotNow(STOPPING.to_owned()))
     }
 }

@@ -27,7 +27,7 @@ use crate::home::{HeldGeneration, KnownShares, MemberChange, generation_of};
 use crate::key_share::KeyShare;
 use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
-use crate::node::runtime::event::{EngineStatus, Event};
+use crate::node::runtime::event::{EngineEvent, EngineStatus};
 use crate::node::runtime::peer_calls::{self, PeerCaller, stopping};
 use crate::node::shares::storage::{ChainShares, KeyShares, RunningHome};
 use crate::node::shares::unserved_key::unserved_key;
@@ -56,7 +56,7 @@ pub(in crate::node) struct HomeVault {
     me: MemberId,
     /// The chains that this process serves.
     chains: BTreeMap<ChainId, KeyFacts>,
-    events: UnboundedSender<Event>,
+    events: UnboundedSender<EngineEvent>,
     /// The lock on this cache also serialises all access to the home directory.
     known: Arc<Mutex<SharesCache>>,
     /// The settings and last signatures that the operator has supplied with imported keys, by
@@ -227,7 +227,7 @@ impl Vault for HomeVault {
             return self.change(chain, write).await;
         }
 
-        self.send_to_engine(Input::TakeOver { chain: name, records, min_generation })?;
+        self.send_to_engine(Input::AdoptWatermarks { chain: name, records, min_generation })?;
         // The engine writes this with its next record, in the same way as a vote.
         self.wait_until_written(chain, min_generation).await.map(drop)
     }
@@ -293,7 +293,7 @@ impl HomeVault {
         home: RunningHome,
         me: MemberId,
         chains: BTreeMap<ChainId, KeyFacts>,
-        events: UnboundedSender<Event>,
+        events: UnboundedSender<EngineEvent>,
     ) -> Self {
         let (known, imported, announced) = Default::default();
         Self { home, me, chains, events, known, imported, announced }
@@ -393,13 +393,13 @@ impl HomeVault {
     /// before the change has to run state recovery (I8).
     pub(in crate::node) async fn count_change(&self) -> Result<(), CallError> {
         let (counted, done) = oneshot::channel();
-        let sent = self.events.send(Event::CountHomeChange(counted)).is_ok();
+        let sent = self.events.send(EngineEvent::CountHomeChange(counted)).is_ok();
         let reason = "the cosigner could not record the change on its disk. Check its log";
         done.await.map_err(|_| if sent { CallError::failed(reason) } else { stopping() })
     }
 
     fn send_to_engine(&self, input: Input) -> Result<(), CallError> {
-        self.events.send(Event::Input(input)).map_err(|_| stopping())
+        self.events.send(EngineEvent::Input(input)).map_err(|_| stopping())
     }
 
     /// Waits until a chain's watermark file durably covers everything that the engine has agreed

@@ -25,7 +25,7 @@ use crate::rollback::Watermarks;
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, quorums_intersect,
 };
-use crate::watermark::{Event, Fault, Record, Stored, file_name, peek, transition};
+use crate::watermark::{Fault, KeyEvent, Record, Stored, file_name, peek, transition};
 
 /// This cosigner's shares of one chain's key.
 pub(in crate::node) struct ChainShares {
@@ -381,7 +381,7 @@ impl KeyShares<'_> {
 
         let own = read_watermark(self.home, chain, &key)?.map(|stored| stored.record);
         let has_share = self.keystore.has_share(chain)?;
-        let event = Event::JoinHolders { records, threshold, min_generation, has_share };
+        let event = KeyEvent::JoinHolders { records, threshold, min_generation, has_share };
         let next = transition(own.as_ref(), event, now)?;
 
         match own {

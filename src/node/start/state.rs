@@ -15,7 +15,7 @@ use crate::node::listen;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::changes::{ChangeContext, ChangeKeeper};
 use crate::node::membership::members::MemberListUpdater;
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::incarnation_keeper::sign_incarnation;
 use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::server::peer_dispatch::{CallDispatcher, PeerCalls};
@@ -104,7 +104,7 @@ impl StartupState {
         home: &Home,
         origin: &Origin,
         parts: &ChainParts,
-        events: &UnboundedSender<Event>,
+        events: &UnboundedSender<EngineEvent>,
         control: &Control,
     ) -> Result<Keepers, NodeError> {
         let me = self.options.me;
@@ -161,7 +161,7 @@ impl StartupState {
             let unsettled = member.shares.unsettled.remove(&key.chain);
             if !others.is_empty() || unsettled.is_some() {
                 let input = Input::Generations { key, others, unsettled };
-                let _ = events.send(Event::Input(input));
+                let _ = events.send(EngineEvent::Input(input));
             }
         }
 

@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::history::{
-    CONTEXT_HEIGHTS, Event, Explanation, History, HistoryQuery, HistoryResponse, LiveReport,
+    CONTEXT_HEIGHTS, Explanation, History, HistoryEvent, HistoryQuery, HistoryResponse, LiveReport,
     MemberHistory, MissedVotes, RecordedEvents, explain, missed,
 };
 use crate::peer::{RaftCallError, RaftChannels, count_fields};
@@ -183,7 +183,7 @@ fn decode_answer(answer: &[u8], from: i64, to: i64) -> HistoryResponse {
     match RecordedEvents::decode(answer) {
         Ok(mut answer) => {
             answer.events.retain(|event| (from..=to).contains(&event.height));
-            answer.events.iter_mut().for_each(Event::sanitize);
+            answer.events.iter_mut().for_each(HistoryEvent::sanitize);
             HistoryResponse::Remembered(answer)
         }
         Err(error) => unreachable(&error),

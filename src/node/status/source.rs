@@ -18,7 +18,7 @@ use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{ClusterHealth, with_findings};
-use crate::node::runtime::event::{EngineStatus, Event};
+use crate::node::runtime::event::{EngineEvent, EngineStatus};
 use crate::node::service::ServiceView;
 use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
@@ -43,7 +43,7 @@ pub(in crate::node) struct StatusSource {
     /// `None` for a standalone signer.
     pub(in crate::node) cluster: Option<watch::Receiver<Arc<Cluster>>>,
     pub(in crate::node) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
-    pub(in crate::node) events: UnboundedSender<Event>,
+    pub(in crate::node) events: UnboundedSender<EngineEvent>,
     pub(in crate::node) control: Control,
     pub(in crate::node) raft: watch::Receiver<Option<Raft>>,
     pub(in crate::node) service: Option<ServiceView>,
@@ -114,7 +114,7 @@ impl ClusterHealth for StatusSource {
 impl StatusSource {
     pub(in crate::node) async fn engine_status(&self) -> Option<EngineStatus> {
         let (sender, status) = oneshot::channel();
-        self.events.send(Event::EngineStatus(sender)).ok()?;
+        self.events.send(EngineEvent::EngineStatus(sender)).ok()?;
         status.await.ok()
     }
 

@@ -163,7 +163,7 @@ fn labels_are_escaped() {
 
 #[test]
 fn replies_are_counted_by_kind_result_and_reason() {
-    use crate::signing::{Conclusion, RequestTrace, Verdict};
+    use crate::signing::{Conclusion, RequestTrace, SignVerdict};
     use crate::types::{Height, Hrs, MemberId, Round, Step};
 
     let chain = ChainId::new("c").unwrap();
@@ -196,14 +196,14 @@ fn replies_are_counted_by_kind_result_and_reason() {
     };
 
     for _ in 0..3 {
-        let reply = reply(Verdict::NotNow("no".to_owned()), 3);
+        let reply = reply(SignVerdict::NotNow("no".to_owned()), 3);
         request_stats.count(&reply, received, |_| None);
         request_stats.count_coordinated(&reply.trace);
     }
-    request_stats.count(&reply(Verdict::GivenUp("no".to_owned()), 0), received, |_| None);
+    request_stats.count(&reply(SignVerdict::GivenUp("no".to_owned()), 0), received, |_| None);
 
     // A request from a peer's node.
-    let mut trace = reply(Verdict::NotNow(String::new()), 1).trace;
+    let mut trace = reply(SignVerdict::NotNow(String::new()), 1).trace;
     (trace.ordered, trace.settled) = (Some(received), Some(received));
     request_stats.count_coordinated(&trace);
 

@@ -9,7 +9,7 @@ use crate::frost::RawCommitment;
 async fn faults(cosigner: &mut TestCosigner) -> Vec<(MemberId, Misbehaviour)> {
     let quiet = Duration::from_millis(200);
     while let Ok(Some(event)) = timeout(quiet, cosigner.events.recv()).await {
-        if let Event::Fault { peer, kind } = event {
+        if let LinkEvent::Fault { peer, kind } = event {
             cosigner.faults.push((peer, kind));
         }
     }
@@ -122,9 +122,9 @@ async fn rapidly_reconnecting_peer_is_rate_limited_and_reported() {
     let mut found = false;
     while let Ok(Some(event)) = timeout(Duration::from_millis(500), three.events.recv()).await {
         match event {
-            Event::Up { link, .. } if link.peer == id(1) => ups += 1,
-            Event::Message { peer, .. } => found |= peer == id(2),
-            Event::Fault { peer, kind } => three.faults.push((peer, kind)),
+            LinkEvent::Up { link, .. } if link.peer == id(1) => ups += 1,
+            LinkEvent::Message { peer, .. } => found |= peer == id(2),
+            LinkEvent::Fault { peer, kind } => three.faults.push((peer, kind)),
             _ => {}
         }
     }

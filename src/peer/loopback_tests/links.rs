@@ -10,7 +10,7 @@ use crate::peer::close_reason::CloseReason;
 use crate::peer::connection_log::ConnectionLog;
 use crate::peer::serve;
 
-fn sink() -> (EventSink, mpsc::UnboundedReceiver<Event>) {
+fn sink() -> (EventSink, mpsc::UnboundedReceiver<LinkEvent>) {
     mpsc::unbounded_channel()
 }
 

@@ -15,7 +15,7 @@ use crate::bls::SignatureShare;
 use crate::frost::RawCommitment;
 use crate::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, Certificates, Declined, Forward, Forwarded,
-    Hello, Message, Part, Report, RequestId, ShareRequest, Signed, Verdict,
+    Hello, Message, Part, Report, RequestId, ShareRequest, SignVerdict, Signed,
 };
 use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
 use pb::envelope::Body;
@@ -149,10 +149,10 @@ fn forward(forward: pb::Forward) -> Result<Forward, WireError> {
 fn forwarded(forwarded: pb::Forwarded) -> Result<Forwarded, WireError> {
     use pb::forwarded::Outcome as Wire;
     let outcome = match forwarded.outcome.ok_or(WireError::Missing("outcome"))? {
-        Wire::Signed(message) => Ok(Verdict::Signed(signed(message)?)),
-        Wire::RepeatedSignature(message) => Ok(Verdict::Repeated(signed(message)?)),
-        Wire::Denied(denial) => Ok(Verdict::Denied(decode_denial(denial)?)),
-        Wire::Failed(reason) => Ok(Verdict::NotNow(text("reason", MAX_REASON_BYTES, reason)?)),
+        Wire::Signed(message) => Ok(SignVerdict::Signed(signed(message)?)),
+        Wire::RepeatedSignature(message) => Ok(SignVerdict::Repeated(signed(message)?)),
+        Wire::Denied(denial) => Ok(SignVerdict::Denied(decode_denial(denial)?)),
+        Wire::Failed(reason) => Ok(SignVerdict::NotNow(text("reason", MAX_REASON_BYTES, reason)?)),
         Wire::NotLeader(message) => {
             Err(Declined::NotLeader(message.leader.map(|id| MemberId::new(id.into())).transpose()?))
         }

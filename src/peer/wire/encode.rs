@@ -13,7 +13,7 @@ use super::{
 use crate::frost::RawCommitment;
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, Hello, Message, Part,
-    Report, ShareRequest, Signed, Verdict,
+    Report, ShareRequest, SignVerdict, Signed,
 };
 use crate::types::printable;
 use pb::envelope::Body;
@@ -148,10 +148,10 @@ fn forward(forward: Forward) -> Result<pb::Forward, WireError> {
 fn forwarded(forwarded: Forwarded) -> Result<pb::Forwarded, WireError> {
     use pb::forwarded::Outcome as Wire;
     let outcome = match forwarded.outcome {
-        Ok(Verdict::Signed(message)) => Wire::Signed(signed(&message)?),
-        Ok(Verdict::Repeated(message)) => Wire::RepeatedSignature(signed(&message)?),
-        Ok(Verdict::Denied(denial)) => Wire::Denied(encode_denial(denial)),
-        Ok(Verdict::NotNow(reason) | Verdict::GivenUp(reason)) => {
+        Ok(SignVerdict::Signed(message)) => Wire::Signed(signed(&message)?),
+        Ok(SignVerdict::Repeated(message)) => Wire::RepeatedSignature(signed(&message)?),
+        Ok(SignVerdict::Denied(denial)) => Wire::Denied(encode_denial(denial)),
+        Ok(SignVerdict::NotNow(reason) | SignVerdict::GivenUp(reason)) => {
             Wire::Failed(printable(&reason, MAX_REASON_BYTES))
         }
         Err(Declined::NotLeader(leader)) => {

@@ -16,8 +16,8 @@ use crate::privval::{
 };
 use crate::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, CarriedExtension, Declined, Forward, Forwarded,
-    Part, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
-    SigningSet, Verdict,
+    Part, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, SignVerdict, Signed,
+    Signer, SigningSet,
 };
 use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{
@@ -190,15 +190,15 @@ fn denials() -> Vec<Denial> {
 
 fn every_outcome() -> Vec<Message> {
     let mut outcomes = vec![
-        Ok(Verdict::Signed(signed(false))),
-        Ok(Verdict::Repeated(signed(true))),
-        Ok(Verdict::Signed(signed_both())),
-        Ok(Verdict::NotNow("no quorum".into())),
+        Ok(SignVerdict::Signed(signed(false))),
+        Ok(SignVerdict::Repeated(signed(true))),
+        Ok(SignVerdict::Signed(signed_both())),
+        Ok(SignVerdict::NotNow("no quorum".into())),
         Err(Declined::KeyUnavailable("throttled".into())),
         Err(Declined::NotLeader(None)),
         Err(Declined::NotLeader(Some(id(15)))),
     ];
-    outcomes.extend(denials().into_iter().map(|denial| Ok(Verdict::Denied(denial))));
+    outcomes.extend(denials().into_iter().map(|denial| Ok(SignVerdict::Denied(denial))));
     let forwarded = |outcome| Message::Forwarded(Forwarded { id: RequestId(u64::MAX), outcome });
     outcomes.into_iter().map(forwarded).collect()
 }
@@ -557,9 +557,10 @@ fn encoder_enforces_the_limits_of_the_decoder() {
     let long = ShareRequest { extension: whole(MAX_EXTENSION_BYTES + 1), ..share_request() };
     assert!(matches!(encode(Message::ShareRequest(long)), Err(WireError::TooMany { .. })));
 
-    let outcome = Ok(Verdict::NotNow(format!("two\nlines {}", "ä".repeat(2000))));
+    let outcome = Ok(SignVerdict::NotNow(format!("two\nlines {}", "ä".repeat(2000))));
     let arrived = round_trip(Message::Forwarded(Forwarded { id: RequestId(1), outcome }));
-    let Ok(Message::Forwarded(Forwarded { outcome: Ok(Verdict::NotNow(reason)), .. })) = arrived
+    let Ok(Message::Forwarded(Forwarded { outcome: Ok(SignVerdict::NotNow(reason)), .. })) =
+        arrived
     else {
         panic!("expected NotNow");
     };

@@ -16,7 +16,7 @@ use super::signing_session::{OpenApprovals, measures_latency};
 use super::{Action, Content, Coordinator, EventContext, backoff_factor, find_session};
 use crate::backend::{ApprovalSet, ApprovalSubject, KeyFault};
 use crate::protocol::{
-    Approval, ApprovalRequest, Declined, Message, Misbehaviour, SessionId, Verdict,
+    Approval, ApprovalRequest, Declined, Message, Misbehaviour, SessionId, SignVerdict,
 };
 use crate::signing::verified;
 use crate::signing::verified::VerifiedSignatures;
@@ -273,7 +273,7 @@ impl Coordinator {
 
         let reason = format!("the key's backend {fault}");
         let outcome = if fault.is_request_error() {
-            Ok(Verdict::NotNow(reason))
+            Ok(SignVerdict::NotNow(reason))
         } else {
             Err(Declined::KeyUnavailable(reason))
         };

@@ -1,11 +1,11 @@
 //! One chain at the coordinator: its open and waiting requests, its highest signature, and the
 //! watermarks that peers have reported.
 //!
-//! After each leadership change (a new [epoch]), new votes wait until enough peers have reported
+//! After each leadership change (a new [term]), new votes wait until enough peers have reported
 //! their watermarks, so that the coordinator learns what its predecessor has signed. The
 //! coordinator calls that *recovery*. It is unrelated to state recovery after a reboot (I8).
 //!
-//! [epoch]: super::Coordinator::epoch
+//! [term]: super::Coordinator::term
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub(crate) struct WrongSignature;
 
 /// The progress of collecting the peers' watermarks since the last leadership change.
 pub(crate) struct WatermarkRecovery {
-    /// The epoch that these reports belong to.
-    pub(crate) epoch: Option<u64>,
+    /// The term that these reports belong to.
+    pub(crate) term: Option<u64>,
     pub(crate) answered: BTreeSet<MemberId>,
 }
 
@@ -77,7 +77,7 @@ impl ChainQueue {
             settled: None,
             sessions: Vec::new(),
             waiting: Vec::new(),
-            recovery: WatermarkRecovery { epoch: None, answered: BTreeSet::new() },
+            recovery: WatermarkRecovery { term: None, answered: BTreeSet::new() },
             unable_to_serve: BTreeSet::new(),
             on_other_generation: BTreeSet::new(),
             other_generation_since: BTreeMap::new(),
@@ -95,7 +95,7 @@ impl ChainQueue {
 
     /// Decides what to do with a request: repeat a signature, join an open session, wait, or start
     /// a new session.
-    pub(crate) fn next_step(&mut self, request: SigningRequest, epoch: u64) -> NextStep {
+    pub(crate) fn next_step(&mut self, request: SigningRequest, term: u64) -> NextStep {
         if let Some(settled) = self.repeat_of(&request.fields).cloned() {
             return match request.extension {
                 None => NextStep::Repeat(request, settled),
@@ -104,7 +104,7 @@ impl ChainQueue {
             };
         }
 
-        if !self.is_recovered(epoch) {
+        if !self.is_recovered(term) {
             return self.hold(request);
         }
 
@@ -156,18 +156,18 @@ impl ChainQueue {
 
     /// Whether n − t + 1 cosigners, including the local one, have reported their watermarks. That
     /// many overlap with every group of t signers.
-    pub(crate) fn is_recovered(&self, epoch: u64) -> bool {
+    pub(crate) fn is_recovered(&self, term: u64) -> bool {
         let needed = usize::from(self.key.threshold.intersecting());
-        self.recovery.epoch == Some(epoch) && self.recovery.answered.len() >= needed
+        self.recovery.term == Some(term) && self.recovery.answered.len() >= needed
     }
 
     /// Starts the recovery that a change of leadership requires. `false` if it is under way or
     /// done.
-    pub(crate) fn begin_recovery(&mut self, epoch: u64, me: MemberId) -> bool {
-        if self.recovery.epoch == Some(epoch) {
+    pub(crate) fn begin_recovery(&mut self, term: u64, me: MemberId) -> bool {
+        if self.recovery.term == Some(term) {
             return false;
         }
-        self.recovery = WatermarkRecovery { epoch: Some(epoch), answered: BTreeSet::from([me]) };
+        self.recovery = WatermarkRecovery { term: Some(term), answered: BTreeSet::from([me]) };
         self.hints.clear();
         true
     }

@@ -10,7 +10,7 @@ use std::time::Instant;
 use super::chain_queue::ChainQueue;
 use super::signing_session::{SigningRequest, SigningSession};
 use super::{Action, Coordinator, EventContext, Origin, find_session};
-use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed, Verdict};
+use crate::protocol::{Misbehaviour, Outcome, SessionId, SignVerdict, Signed};
 use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::verified;
@@ -38,7 +38,7 @@ impl Coordinator {
         let denial = session.refusals.get(&me).or_else(|| session.refusals.values().next());
         let Some(denial) = denial.cloned() else { return };
         if let Some(session) = self.remove(chain, id) {
-            self.finish_all(session, &Ok(Verdict::Denied(denial)));
+            self.finish_all(session, &Ok(SignVerdict::Denied(denial)));
         }
 
         self.resume_waiting(chain, event);
@@ -71,9 +71,9 @@ impl Coordinator {
             let Some((signature, timestamp)) = vote.answer_for(&request.fields) else { continue };
             let signed = Signed { signature, timestamp, extension_signature };
             let outcome = if index == 0 && !session.is_repeat {
-                Ok(Verdict::Signed(signed))
+                Ok(SignVerdict::Signed(signed))
             } else {
-                Ok(Verdict::Repeated(signed))
+                Ok(SignVerdict::Repeated(signed))
             };
             self.finish(request.origin, outcome, session.trace.clone());
         }
@@ -98,12 +98,12 @@ impl Coordinator {
         let mut trace = RequestTrace::new(chain, &request.fields, request.received);
         trace.settled = Some(now);
         let signed = Signed { signature, timestamp, extension_signature: None };
-        self.finish(request.origin, Ok(Verdict::Repeated(signed)), trace);
+        self.finish(request.origin, Ok(SignVerdict::Repeated(signed)), trace);
     }
 
     pub(crate) fn resume_waiting(&mut self, chain: &ChainId, event: EventContext<'_>) {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
-        if !queue.is_recovered(self.epoch) {
+        if !queue.is_recovered(self.term) {
             return;
         }
         for request in std::mem::take(&mut queue.waiting) {
@@ -120,7 +120,7 @@ impl Coordinator {
         let abandoned = session.requests.is_empty();
 
         for request in expired {
-            let outcome = Ok(Verdict::NotNow(reason.clone()));
+            let outcome = Ok(SignVerdict::NotNow(reason.clone()));
             self.finish(request.origin, outcome, trace.clone());
         }
 
@@ -135,7 +135,7 @@ impl Coordinator {
             queue.waiting.extract_if(.., |request| request.deadline <= now).collect();
         for request in expired {
             let trace = RequestTrace::new(chain, &request.fields, request.received);
-            let outcome = Ok(Verdict::NotNow(
+            let outcome = Ok(SignVerdict::NotNow(
                 "no quorum: too few cosigners have reported their last sign state".to_owned(),
             ));
             self.finish(request.origin, outcome, trace);

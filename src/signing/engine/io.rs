@@ -13,7 +13,7 @@ use super::quorum_shortfall::QuorumShortfall;
 use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
-use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
+use crate::protocol::{LinkId, Message, Misbehaviour, SignVerdict, SignedIncarnation};
 use crate::raft::SettledSignature;
 use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::placement::handover::{Misplacement, NodeEvent};
@@ -27,7 +27,7 @@ use cosigner_core::key::ChainKey;
 use cosigner_core::participant::InitialChainState;
 use cosigner_core::participant::KeyCommand;
 use cosigner_core::provenance::{ForeignVote, Hold};
-use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
+use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 use cosigner_core::state_current::Start;
 
 pub struct EngineOptions {
@@ -43,7 +43,7 @@ pub struct EngineOptions {
     pub keep_open: Duration,
     pub raft_generation: u64,
     /// Watermark files of chains that are not among `chains`.
-    pub unconfigured_chains: Vec<UnconfiguredChain>,
+    pub unconfigured_chains: Vec<UnservedWatermark>,
     /// The keys of the member list whose chains are not among `chains`.
     pub unserved_keys: Vec<UnservedKey>,
     pub members: BTreeSet<MemberId>,
@@ -148,7 +148,7 @@ pub enum Input {
     },
     /// Adopts what peers have signed, including with earlier share generations, and stops signing
     /// with those generations.
-    TakeOver {
+    AdoptWatermarks {
         chain: ChainId,
         /// The peers' records.
         records: Vec<Record>,
@@ -282,8 +282,8 @@ pub enum Effect {
 pub struct Conclusion {
     /// The ticket from [`Input::Ask`].
     pub ticket: u64,
-    /// In a cluster, the node's connection is closed instead of passing on [`Verdict::NotNow`].
-    pub verdict: Verdict,
+    /// In a cluster, the node's connection is closed instead of passing on [`SignVerdict::NotNow`].
+    pub verdict: SignVerdict,
     /// For the log line.
     pub trace: RequestTrace,
     pub coordinator: MemberId,

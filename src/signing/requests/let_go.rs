@@ -2,8 +2,8 @@
 //!
 //! A node uses one signer at a time, and the peers wait in its backlog. A cosigner that cannot get a
 //! vote signed therefore closes the connection, and the node retries the vote with the next cosigner.
-//! It does so for every [`Verdict::NotNow`](crate::protocol::Verdict::NotNow), because it cannot know
-//! whether its peers can sign.
+//! It does so for every [`SignVerdict::NotNow`](crate::protocol::SignVerdict::NotNow), because it
+//! cannot know whether its peers can sign.
 //!
 //! Each close uses up one of the node's 50 tries. Only the first close of an outage is quick, so
 //! that the tries still last for minutes when no cosigner can sign. A close in place of an error

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, prevote};
-use crate::signing::Verdict;
+use crate::signing::SignVerdict;
 
 /// Requests go to a deputy without delay if the leader does not serve the chain.
 #[test]
@@ -19,7 +19,7 @@ fn leader_that_does_not_serve_a_chain_is_bypassed_immediately() {
         for at in [2, 3] {
             let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
             assert!(
-                matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)),
+                matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_)),
                 "{:?}",
                 reply.verdict
             );
@@ -41,7 +41,7 @@ fn peer_that_does_not_serve_a_chain_is_asked_only_once() {
 
     let mut sets = |height| {
         let reply = cluster.answer(id(2), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.trace.signers, [id(2), id(3)]);
         reply.trace.sets
     };

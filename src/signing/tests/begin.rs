@@ -3,10 +3,11 @@
 //! `Input::Begin` activates the key at its previous signer's last vote, and `Input::Follow`
 //! activates it because peers are signing.
 //!
-//! The tests make a key inactive with `Input::TakeOver`, which adopts the given watermark records.
+//! The tests make a key inactive with `Input::AdoptWatermarks`, which adopts the given watermark
+//! records.
 
 use super::cluster::{Cluster, chain, id, precommit};
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::{InactiveReason, Mark, PeerReport, Record};
 
@@ -18,7 +19,7 @@ fn staged_cluster(t: u16, n: u16) -> Cluster {
         let records = vec![Record::staged(NOW); usize::from(n) - 1];
         cluster.input(
             id(member.into()),
-            Input::TakeOver { chain: chain(), records, min_generation: 0 },
+            Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 },
         );
     }
     cluster.run();
@@ -46,7 +47,7 @@ fn activate(cluster: &mut Cluster, member: u64, height: i64, reports: Vec<PeerRe
 fn activated_key_repeats_the_last_vote_and_signs_only_above_it() {
     let mut cluster = staged_cluster(2, 3);
     let is_denied = |cluster: &mut Cluster, vote| {
-        matches!(cluster.answer(id(1), vote, None).verdict, Verdict::Denied(_))
+        matches!(cluster.answer(id(1), vote, None).verdict, SignVerdict::Denied(_))
     };
     assert!(is_denied(&mut cluster, precommit(900_001, 1, 6)));
 
@@ -96,7 +97,7 @@ fn active_peers_do_not_undo_a_local_handover() {
     let mut cluster = Cluster::new(2, 3);
     let records =
         vec![signing_at(7).record.with_inactive_reason(Some(InactiveReason::HandedOver)); 2];
-    cluster.input(id(1), Input::TakeOver { chain: chain(), records, min_generation: 0 });
+    cluster.input(id(1), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
     cluster.input(id(1), Input::Follow(chain(), vec![signing_at(9); 2]));
     cluster.run();
     assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::HandedOver));
@@ -109,7 +110,7 @@ fn state_recovery_does_not_reactivate_a_key() {
     let mut cluster = Cluster::all_leaders(2, 3);
     let left_out = Record::never_signed(NOW).with_inactive_reason(Some(InactiveReason::LeftOut));
     let records = vec![left_out; 2];
-    cluster.input(id(1), Input::TakeOver { chain: chain(), records, min_generation: 0 });
+    cluster.input(id(1), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
     cluster.run();
 
     cluster.reboot(id(1));

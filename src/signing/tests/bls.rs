@@ -13,7 +13,7 @@ use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Failure, Message, Misbehaviour, RawAnswer, RawAnswerBody,
     SessionId,
 };
-use crate::signing::{RawVerdict, Verdict};
+use crate::signing::{RawVerdict, SignVerdict};
 use crate::types::{BlsSecret, Incarnation, MemberId};
 
 fn cluster(t: u16, n: u16) -> Cluster {
@@ -48,7 +48,7 @@ fn bls_threshold_signs_without_waiting_for_silent_peers() {
         cluster.unresponsive.extend(silent.iter().copied().map(id));
 
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        let Verdict::Signed(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
+        let SignVerdict::Signed(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
         assert_eq!(
             signed.signature.as_bytes(),
             whole_key_signature(&sign_bytes(&chain(), &prevote(5, 1, 6)))
@@ -94,7 +94,7 @@ fn too_few_valid_bls_shares_produce_no_signature() {
     cluster.run();
     cluster.advance(Duration::from_secs(4));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-    assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::NotNow(_)), "{verdict:?}");
 }
 
 #[test]

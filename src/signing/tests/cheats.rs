@@ -17,7 +17,7 @@ use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Failure, Forward, Forwarded, Message, Misbehaviour, Part,
     RawAnswer, RawAnswerBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
 };
-use crate::signing::{RawVerdict, Verdict};
+use crate::signing::{RawVerdict, SignVerdict};
 use crate::types::{Algorithm, MemberId, Signature, Timestamp};
 
 type Faults = BTreeMap<Misbehaviour, u64>;
@@ -49,8 +49,8 @@ pub(super) fn assert_blamed_for(
 }
 
 #[track_caller]
-pub(super) fn assert_is_signed(verdict: &Verdict) {
-    assert!(matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_)), "{verdict:?}");
+pub(super) fn assert_is_signed(verdict: &SignVerdict) {
+    assert!(matches!(verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_)), "{verdict:?}");
 }
 
 /// Delivers a message, and runs until the cluster is idle.
@@ -165,7 +165,8 @@ fn unsolicited_answers_do_not_affect_a_vote() {
         let body = RawAnswerBody::Shares(vec![]);
         Message::RawAnswer(RawAnswer { session, sets: vec![], body })
     };
-    let forwarded = Forwarded { id: RequestId(77), outcome: Ok(Verdict::NotNow(String::new())) };
+    let forwarded =
+        Forwarded { id: RequestId(77), outcome: Ok(SignVerdict::NotNow(String::new())) };
 
     for message in [
         shares(unknown_session, 0),
@@ -253,7 +254,7 @@ fn forwarded_answer_from_the_wrong_peer_is_rejected() {
         _ => None,
     });
 
-    let outcome = Ok(Verdict::NotNow("made up".to_owned()));
+    let outcome = Ok(SignVerdict::NotNow("made up".to_owned()));
     let forgery = Message::Forwarded(Forwarded { id: forward.unwrap(), outcome });
     inject(&mut cluster, 3, 2, forgery);
     assert_eq!(assert_blamed_for(&cluster, 2, 3, Misbehaviour::UnaskedAnswer), 1);
@@ -407,7 +408,7 @@ fn leader_returning_invalid_signatures_is_temporarily_bypassed() {
     cluster.tamper = Some(|message, from, _| {
         if from == id(1)
             && let Message::Forwarded(forwarded) = message
-            && let Ok(Verdict::Signed(Signed { timestamp, .. })) = &mut forwarded.outcome
+            && let Ok(SignVerdict::Signed(Signed { timestamp, .. })) = &mut forwarded.outcome
         {
             *timestamp = Timestamp::GO_ZERO;
         }
@@ -440,7 +441,7 @@ fn duplicate_invalid_signatures_cause_only_one_retry() {
 
     let (_, _, mut answer) = cluster.held.pop().unwrap();
     let Message::Forwarded(forwarded) = &mut answer else { panic!("{answer:?}") };
-    let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome else { panic!("{forwarded:?}") };
+    let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome else { panic!("{forwarded:?}") };
     signed.timestamp = Timestamp::GO_ZERO;
 
     for _ in 0..5 {
@@ -477,7 +478,7 @@ fn peer_report_cannot_replace_the_requested_content() {
         inject(&mut cluster, 2, 1, Message::Watermark(report));
 
         let verdict = cluster.answer(id(1), asked.clone(), None).verdict;
-        let Verdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
+        let SignVerdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
         assert_eq!(signed.timestamp, asked.timestamp());
         let signature = signed.signature.as_bytes().try_into().unwrap();
         cluster.assert_verifies(&sign_bytes(&chain(), &asked), signature);
@@ -647,7 +648,7 @@ fn request_is_denied_only_by_more_than_n_minus_t_cosigners() {
         assert_is_signed(&cluster.answer(id(1), prevote(5, 1, 6), None).verdict);
         cluster.tamper = Some(|message, from, _| deny(message, from, 4));
         let verdict = cluster.answer(id(1), prevote(6, 1, 6), None).verdict;
-        assert!(matches!(verdict, Verdict::Denied(_)), "{verdict:?}");
+        assert!(matches!(verdict, SignVerdict::Denied(_)), "{verdict:?}");
     }
 }
 
@@ -665,7 +666,7 @@ fn honest_cosigners_are_never_blamed() {
                 assert_is_signed(&reply.verdict);
             }
             let reply = cluster.answer(id(2), prevote(height, 2, 6), None);
-            assert!(matches!(reply.verdict, Verdict::Denied(_)));
+            assert!(matches!(reply.verdict, SignVerdict::Denied(_)));
             cluster.set_leader(Some(id(1 + u64::try_from(height).unwrap() % 3)));
             cluster.advance(Duration::from_millis(300));
         }

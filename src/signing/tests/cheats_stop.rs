@@ -20,7 +20,7 @@ use crate::protocol::{
     RequestId,
 };
 use crate::raft::SettledSignature;
-use crate::signing::{RawVerdict, Verdict};
+use crate::signing::{RawVerdict, SignVerdict};
 use crate::types::MemberId;
 use crate::watermark::Denial;
 
@@ -164,7 +164,7 @@ fn unsigned_heights(cluster: &mut Cluster, seconds: i64) -> Vec<i64> {
         cluster.advance(Duration::from_millis(1000));
         cluster.fill_pools();
         let reply = cluster.reply(id(3), ticket).expect("no reply in time");
-        !matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_))
+        !matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_))
     });
     unsigned.collect()
 }
@@ -175,7 +175,7 @@ fn deny_all(message: &mut Message, from: MemberId, _: MemberId) {
         && let Message::Forwarded(forwarded) = message
     {
         let hrs = prevote(5, 1, 6).hrs();
-        forwarded.outcome = Ok(Verdict::Denied(Denial::BytesUnknown { hrs }));
+        forwarded.outcome = Ok(SignVerdict::Denied(Denial::BytesUnknown { hrs }));
     }
 }
 
@@ -184,7 +184,7 @@ fn fail_all(message: &mut Message, from: MemberId, _: MemberId) {
     if from == id(1)
         && let Message::Forwarded(forwarded) = message
     {
-        forwarded.outcome = Ok(Verdict::NotNow("no".to_owned()));
+        forwarded.outcome = Ok(SignVerdict::NotNow("no".to_owned()));
     }
 }
 
@@ -208,7 +208,7 @@ fn denying_leader_cannot_block_most_votes_at_two_per_second() {
         let ticket = cluster.ask(id(3), current_prevote(height, 1), None);
         cluster.advance(Duration::from_millis(500));
         let verdict = cluster.reply(id(3), ticket).expect("no reply in time").verdict;
-        unsigned += i32::from(matches!(verdict, Verdict::Denied(_)));
+        unsigned += i32::from(matches!(verdict, SignVerdict::Denied(_)));
     }
 
     assert!(unsigned <= 8, "{unsigned}");
@@ -222,7 +222,7 @@ fn denial_confirmed_by_raft_does_not_count_against_the_leader() {
         // Each time, another node with the same key has had a different block signed first.
         assert_is_signed(&cluster.answer(id(1), current_prevote(height, 1), None).verdict);
         let reply = cluster.answer(id(3), current_prevote(height, 2), None);
-        assert!(matches!(reply.verdict, Verdict::Denied(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Denied(_)), "{:?}", reply.verdict);
         // The replicated signature that confirms the denial may arrive a little later.
         if height % 4 == 0 {
             replicate(&mut cluster, 3);
@@ -341,7 +341,7 @@ fn empty_watermark_checks_height_jumps_against_raft() {
         cluster.set_leader(Some(id(3)));
         for height in [100 + 10_001, 9_000_000_000, i64::MAX] {
             let reply = cluster.answer(id(3), current_prevote(height, 1), None);
-            let Verdict::Denied(Denial::HeightJump { .. }) = reply.verdict else {
+            let SignVerdict::Denied(Denial::HeightJump { .. }) = reply.verdict else {
                 panic!("{:?}", reply.verdict)
             };
         }
@@ -398,7 +398,7 @@ fn stale_watermark_checks_height_jumps_against_raft() {
 
     let reply = cluster.answer(id(3), today(1_000_000), None);
     assert!(
-        matches!(reply.verdict, Verdict::Denied(Denial::HeightJump { .. })),
+        matches!(reply.verdict, SignVerdict::Denied(Denial::HeightJump { .. })),
         "{:?}",
         reply.verdict
     );

@@ -18,8 +18,8 @@ use crate::privval::{Fields, RawMessage};
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, KnownWatermark, Message,
     Misbehaviour, Outcome, Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer,
-    RecoveryBody, Report, RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
-    Verdict,
+    RecoveryBody, Report, RequestId, SessionId, SetShare, SignVerdict, Signed, SignedIncarnation,
+    Standing,
 };
 use crate::types::{Algorithm, Hrs, Incarnation, MemberId, Signature, Timestamp, UnixMillis};
 use crate::watermark::{Denial, Mark, Record};
@@ -111,11 +111,11 @@ impl Walk {
 
     fn outcome(&mut self) -> Outcome {
         match self.random_below(5) {
-            0 => Ok(Verdict::NotNow("no".to_owned())),
-            1 => Ok(Verdict::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() })),
+            0 => Ok(SignVerdict::NotNow("no".to_owned())),
+            1 => Ok(SignVerdict::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() })),
             2 => Err(Declined::NotLeader(Some(self.any_member()))),
             3 => Err(Declined::KeyUnavailable("no".to_owned())),
-            _ => Ok(Verdict::Signed(Signed {
+            _ => Ok(SignVerdict::Signed(Signed {
                 signature: Signature::new(Algorithm::Ed25519, [5; 64]),
                 timestamp: Timestamp::GO_ZERO,
                 extension_signature: None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::cheats::assert_is_signed;
 use super::cluster::{Cluster, id, precommit, prevote};
 use crate::protocol::Message;
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::{Hrs, MemberId};
 
 /// Holds back the requests forwarded to cosigner 1. All other messages reach it.
@@ -181,14 +181,14 @@ fn vote_with_two_coordinators_gets_one_signature() {
     cluster.advance(Duration::from_millis(250));
     let first = cluster.reply(id(3), ticket).expect("no reply");
     assert_eq!(first.coordinator, id(2));
-    let Verdict::Signed(first) = first.verdict else { panic!("{:?}", first.verdict) };
+    let SignVerdict::Signed(first) = first.verdict else { panic!("{:?}", first.verdict) };
 
     cluster.deliver_held();
     // The leader answers requests again.
     cluster.connect(id(1), id(3));
     cluster.run();
     let again = cluster.answer(id(3), prevote(1, 1, 6), None);
-    assert_eq!(again.verdict, Verdict::Repeated(first));
+    assert_eq!(again.verdict, SignVerdict::Repeated(first));
     assert_eq!(cluster.answer(id(3), prevote(2, 1, 6), None).coordinator, id(1));
 }
 
@@ -198,12 +198,12 @@ fn deputy_signature_reaches_every_other_cosigner() {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(None);
         let first = cluster.answer(id(1), precommit(5, 1, 6), None).verdict;
-        let Verdict::Signed(first) = first else { panic!("{first:?}") };
+        let SignVerdict::Signed(first) = first else { panic!("{first:?}") };
 
         cluster.kill(id(1));
         cluster.kill(id(offline));
         let again = cluster.answer(id(other), precommit(5, 1, 66), None).verdict;
-        assert_eq!(again, Verdict::Repeated(first));
+        assert_eq!(again, SignVerdict::Repeated(first));
     }
 }
 

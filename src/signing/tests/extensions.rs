@@ -10,7 +10,7 @@ use crate::privval::{Extension, ExtensionSignature, Fields, VoteKind, sign_bytes
 use crate::protocol::{
     AnswerBody, ApprovalRequest, CarriedExtension, Failure, Message, Part, ShareRequest,
 };
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::{Algorithm, ChainId, MemberId, Signature};
 use crate::watermark::Denial;
 
@@ -25,7 +25,7 @@ fn large_extension(byte: u8) -> Extension {
     Extension::new(vec![byte; MEGABYTE]).with_non_rp(vec![byte ^ 1; MEGABYTE])
 }
 
-fn answer(cluster: &mut Cluster, at: u64, fields: Fields, extension: &Extension) -> Verdict {
+fn answer(cluster: &mut Cluster, at: u64, fields: Fields, extension: &Extension) -> SignVerdict {
     let ticket = cluster.ask_for(id(at), fields, Some(extension.clone()));
     cluster.run();
     cluster.reply(id(at), ticket).expect("no reply").verdict
@@ -35,11 +35,11 @@ fn answer(cluster: &mut Cluster, at: u64, fields: Fields, extension: &Extension)
 /// signature.
 fn verify_signatures(
     cluster: &Cluster,
-    verdict: &Verdict,
+    verdict: &SignVerdict,
     fields: &Fields,
     extension: &Extension,
 ) -> Signature {
-    let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else {
+    let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = verdict else {
         panic!("{verdict:?}")
     };
 
@@ -81,7 +81,7 @@ fn both_extension_parts_are_signed_even_if_empty() {
         // A request without an extension gets no extension signature. A v1 request gets only the
         // replay-protected one.
         let verdict = cluster.answer(id(2), precommit(5, 1, 6), None).verdict;
-        let Verdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
+        let SignVerdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
         assert_eq!(signed.extension_signature, None);
 
         let fields = precommit(6, 1, 6);
@@ -101,7 +101,7 @@ fn repeat_with_a_new_non_rp_extension_reuses_the_vote_signature() {
         let first = verify_signatures(&cluster, &verdict, &fields, &one);
 
         let verdict = answer(&mut cluster, 3, precommit(5, 1, 66), &two);
-        assert!(matches!(verdict, Verdict::Repeated(_)));
+        assert!(matches!(verdict, SignVerdict::Repeated(_)));
         assert_eq!(verify_signatures(&cluster, &verdict, &fields, &two), first);
     }
 }
@@ -185,7 +185,8 @@ fn distinct_non_rp_parts_count_towards_the_extension_limit() {
     }
 
     let verdict = answer(&mut cluster, 1, precommit(5, 1, 6), &two_part_extension("same", "16"));
-    let denied = matches!(verdict, Verdict::Denied(Denial::TooManyExtensions { limit: 16, .. }));
+    let denied =
+        matches!(verdict, SignVerdict::Denied(Denial::TooManyExtensions { limit: 16, .. }));
     assert!(denied, "{verdict:?}");
 }
 
@@ -277,7 +278,7 @@ fn disabled_non_rp_extensions_are_refused_despite_the_coordinator() {
 fn disabled_non_rp_extension_error_names_the_setting() {
     for mut cluster in [Cluster::new(2, 3), Cluster::whole(3)] {
         let verdict = answer(&mut cluster, 2, precommit(5, 1, 6), &two_part_extension("", ""));
-        let Verdict::GivenUp(reason) = verdict else { panic!("{verdict:?}") };
+        let SignVerdict::GivenUp(reason) = verdict else { panic!("{verdict:?}") };
         assert!(reason.contains("non_rp_extensions = true"), "{reason}");
         assert_eq!(cluster.cosigners[&id(1)].file.record().mark(), None);
     }
@@ -298,7 +299,7 @@ fn non_rp_extension_resembling_a_consensus_message_is_refused() {
         for mut cluster in clusters() {
             let extension = Extension::new("").with_non_rp(raw.clone());
             let verdict = answer(&mut cluster, 1, precommit(5, 1, 6), &extension);
-            assert!(matches!(verdict, Verdict::GivenUp(_)), "{verdict:?}");
+            assert!(matches!(verdict, SignVerdict::GivenUp(_)), "{verdict:?}");
 
             // A malicious coordinator substitutes the bytes into a harmless request.
             let (to, request) =
@@ -340,7 +341,7 @@ fn missing_or_invalid_non_rp_signature_is_not_relayed() {
     type Tamper = fn(&mut Message, MemberId, MemberId);
     fn signature(message: &mut Message, from: MemberId) -> Option<&mut ExtensionSignature> {
         let Message::Forwarded(forwarded) = message else { return None };
-        let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome else { return None };
+        let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome else { return None };
         (from == id(1)).then_some(signed.extension_signature.as_mut()?)
     }
 
@@ -378,7 +379,7 @@ fn whole_key_result_without_the_non_rp_signature_is_rejected() {
         cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour =
             super::cluster::KeyBehaviour::OmitsNonRp;
         let verdict = answer(&mut cluster, 1, precommit(height, 1, 6), &extension);
-        assert!(!matches!(verdict, Verdict::Signed(_)), "{verdict:?}");
+        assert!(!matches!(verdict, SignVerdict::Signed(_)), "{verdict:?}");
 
         cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour =
             super::cluster::KeyBehaviour::Healthy;
@@ -601,7 +602,7 @@ fn large_extension_is_signed_in_the_background_without_delaying_votes() {
     assert!(cluster.reply(id(1), ticket).is_none());
 
     let next = cluster.answer(id(1), prevote(6, 1, 6), None).verdict;
-    assert!(matches!(next, Verdict::Signed(_)), "{next:?}");
+    assert!(matches!(next, SignVerdict::Signed(_)), "{next:?}");
 
     for cosigner in cluster.cosigners.values_mut() {
         cosigner.slow_tasks = false;
@@ -645,7 +646,7 @@ fn coordinator_outside_the_set_aggregates_in_the_background() {
     assert!(cluster.reply(id(1), ticket).is_none(), "the engine itself does not compute it");
 
     let short = cluster.answer(id(1), prevote(6, 1, 6), None).verdict;
-    assert!(matches!(short, Verdict::Signed(_)), "{short:?}");
+    assert!(matches!(short, SignVerdict::Signed(_)), "{short:?}");
 
     cluster.compute_all(id(1));
     let reply = cluster.reply(id(1), ticket).expect("signed by the others");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, chain, id, incarnation, link, precommit, prevote};
 use crate::protocol::{AnswerBody, Failure, Message, Part, Standing};
 use crate::signing::coordinator::member_table::MemberTable;
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::Incarnation;
 
 #[test]
@@ -17,7 +17,7 @@ fn vote_is_signed_with_one_follower_down() {
     let mut cluster = Cluster::new(2, 3);
     cluster.kill(id(2));
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::Signed(_)));
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn survives_n_minus_t_dead_members() {
             cluster.kill(id(u64::from(n - dead)));
         }
         let reply = cluster.answer(id(2), prevote(5, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{t} of {n}");
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{t} of {n}");
     }
 }
 
@@ -44,7 +44,7 @@ fn hung_peer_is_replaced_within_the_same_vote_request() {
         let ticket = cluster.ask(id(1), prevote(10 + i64::try_from(hung).unwrap(), 1, 6), None);
         cluster.advance(Duration::from_millis(120));
         let reply = cluster.reply(id(1), ticket).unwrap();
-        assert!(matches!(reply.verdict, Verdict::Signed(_)));
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
         assert!(!reply.trace.signers.contains(&id(hung)));
     }
 }
@@ -150,7 +150,7 @@ fn next_set_excludes_a_peer_reported_as_superseded() {
     let mut cluster = Cluster::new(3, 4);
     cluster.ask_recovery(id(2), Incarnation { number: 7, id: [0; 16] }, id(3));
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.trace.signers, [1, 3, 4].map(id));
 }
 
@@ -179,7 +179,7 @@ fn approval_session_does_not_wait_for_a_superseded_peer() {
 
         cluster.unresponsive = [id(3)].into();
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.coordinator, id(1));
     }
 }
@@ -230,7 +230,7 @@ fn leader_with_a_hung_disk_signs_with_its_peers_shares() {
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(120));
     let reply = cluster.reply(id(1), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)));
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
     assert_eq!(reply.trace.signers, [id(2), id(3)]);
 }
 
@@ -239,7 +239,7 @@ fn lowest_id_coordinates_without_a_leader() {
     let mut cluster = Cluster::new(2, 3);
     cluster.kill(id(1));
     let reply = cluster.answer(id(3), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::Signed(_)));
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
     assert_eq!(reply.coordinator, id(2));
 }
 
@@ -253,7 +253,7 @@ fn request_is_rerouted_immediately_when_the_leader_dies() {
     cluster.kill(id(1));
     cluster.run();
     let reply = cluster.reply(id(3), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)));
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn request_is_rerouted_in_time_when_the_leader_hangs() {
     let ticket = cluster.ask(id(3), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(3), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 /// A new leader completes the previous leader's unfinished vote with the original timestamp.
@@ -283,7 +283,7 @@ fn new_leader_completes_an_unfinished_vote_with_its_timestamp() {
 
     let reply = cluster.answer(id(at), prevote(5, 1, 60), None);
     match reply.verdict {
-        Verdict::Signed(signed) => assert_eq!(signed.timestamp.seconds(), 6),
+        SignVerdict::Signed(signed) => assert_eq!(signed.timestamp.seconds(), 6),
         other => panic!("{other:?}"),
     }
 }
@@ -302,7 +302,7 @@ fn reelected_leader_collects_watermarks_before_signing() {
         cluster.input(id(at), Input::Leader(Some(id(2))));
     }
     let verdict = cluster.answer(id(2), prevote(5, 1, 60), None).verdict;
-    let Verdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
+    let SignVerdict::Signed(signed) = verdict else { panic!("{verdict:?}") };
     assert_eq!(signed.timestamp.seconds(), 6);
 }
 
@@ -310,12 +310,12 @@ fn reelected_leader_collects_watermarks_before_signing() {
 fn new_leader_repeats_a_signature_that_it_relayed_as_follower() {
     let mut cluster = Cluster::new(2, 3);
     let first = cluster.answer(id(2), precommit(5, 1, 6), None).verdict;
-    let Verdict::Signed(first) = first else { panic!("{first:?}") };
+    let SignVerdict::Signed(first) = first else { panic!("{first:?}") };
 
     cluster.kill(id(1));
     cluster.set_leader(Some(id(2)));
     let again = cluster.answer(id(3), precommit(5, 1, 66), None).verdict;
-    assert_eq!(again, Verdict::Repeated(first));
+    assert_eq!(again, SignVerdict::Repeated(first));
 }
 
 /// Without a quorum, requests first get `NotNow` and later `GivenUp`. Signing resumes with the
@@ -333,9 +333,9 @@ fn requests_without_a_quorum_get_not_now_then_given_up() {
         verdicts.push(cluster.reply(id(1), ticket).unwrap().verdict);
     }
 
-    assert!(matches!(verdicts[0], Verdict::NotNow(_)), "{verdicts:?}");
-    assert!(matches!(verdicts[1], Verdict::NotNow(_)));
-    assert!(matches!(verdicts[4], Verdict::GivenUp(_)));
+    assert!(matches!(verdicts[0], SignVerdict::NotNow(_)), "{verdicts:?}");
+    assert!(matches!(verdicts[1], SignVerdict::NotNow(_)));
+    assert!(matches!(verdicts[4], SignVerdict::GivenUp(_)));
 
     let peers = [id(2), id(3)];
     for cosigner in peers {
@@ -343,7 +343,7 @@ fn requests_without_a_quorum_get_not_now_then_given_up() {
     }
     cluster.connect_all();
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::Signed(_)));
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)));
 }
 
 #[test]
@@ -357,7 +357,7 @@ fn quorum_failure_names_the_silent_or_offline_cosigners() {
         cluster.advance(Duration::from_millis(1100));
         let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
         assert!(
-            matches!(&verdict, Verdict::NotNow(reason) if reason.contains(expected)),
+            matches!(&verdict, SignVerdict::NotNow(reason) if reason.contains(expected)),
             "{verdict:?}"
         );
         cluster.kill(id(2));
@@ -380,7 +380,7 @@ fn nearly_empty_nonce_pool_is_refilled_while_signing() {
         let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
         cluster.advance(Duration::from_millis(50));
         let reply = cluster.reply(id(1), ticket).unwrap();
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "height {height}");
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "height {height}");
     }
 }
 
@@ -390,7 +390,7 @@ fn used_nonces_are_replenished_without_a_request() {
     cluster.hold_back(|_, _, message| matches!(message, Message::NeedCommitments(_)));
     for height in 1..80 {
         let reply = cluster.answer(id(1), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "height {height}");
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "height {height}");
     }
 
     assert_eq!(cluster.take_held(), []);
@@ -414,7 +414,7 @@ fn peer_withholding_its_extension_share_is_replaced() {
         let ticket = cluster.ask(id(1), precommit(height, 1, 6), Some(b"extension"));
         cluster.advance(Duration::from_millis(300));
         let reply = cluster.reply(id(1), ticket).expect("answered in time");
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     }
 }
 
@@ -433,7 +433,7 @@ fn late_peers_that_finally_answer_form_a_new_set() {
     cluster.wire.extend(held);
     cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(1), ticket).expect("three of five are a quorum");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
@@ -455,7 +455,7 @@ fn undecodable_commitments_do_not_block_a_request() {
         cluster.wire.push_back((id(1), id(2), Message::Commitments(list)));
         cluster.run();
         let reply = cluster.answer(id(2), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "height {height}");
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "height {height}");
     }
 }
 
@@ -476,7 +476,7 @@ fn given_up_chain_recovers_even_if_every_signature_is_late() {
     let given_up = cluster.ask(id(3), prevote(6, 1, 6), None);
     cluster.advance(Duration::from_millis(150));
     let reply = cluster.reply(id(3), given_up).expect("answered at once");
-    assert!(matches!(reply.verdict, Verdict::GivenUp(_)));
+    assert!(matches!(reply.verdict, SignVerdict::GivenUp(_)));
 
     cluster.unresponsive.clear();
     let held = std::mem::take(&mut cluster.held);
@@ -494,7 +494,7 @@ fn given_up_chain_recovers_even_if_every_signature_is_late() {
     cluster.wire.extend(held);
     cluster.run();
     let reply = cluster.reply(id(3), next).expect("signed");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
@@ -514,7 +514,7 @@ fn given_up_chain_accepts_a_prompt_signature() {
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.run();
     let reply = cluster.reply(id(3), ticket).expect("no reply");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
@@ -524,7 +524,7 @@ fn unanswered_request_times_out_with_not_now() {
     let ticket = cluster.ask(id(5), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1001));
     let verdict = cluster.reply(id(5), ticket).expect("no reply").verdict;
-    let Verdict::NotNow(reason) = verdict else { panic!("{verdict:?}") };
+    let SignVerdict::NotNow(reason) = verdict else { panic!("{verdict:?}") };
     assert!(reason.contains("did not answer in time"), "{reason}");
 }
 
@@ -535,7 +535,7 @@ fn concurrent_forwarded_requests_are_each_answered() {
     cluster.run();
     for ticket in tickets {
         let reply = cluster.reply(id(2), ticket).expect("no reply");
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     }
 }
 
@@ -554,7 +554,7 @@ fn a_request_that_waits_for_watermarks_survives_a_change_of_leader() {
     cluster.wire.extend(std::mem::take(&mut cluster.held));
     cluster.advance(Duration::from_millis(300));
     let reply = cluster.reply(id(2), ticket).expect("answered within 300 ms");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]

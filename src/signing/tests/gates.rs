@@ -14,7 +14,7 @@ use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes
 use crate::protocol::{AnswerBody, CarriedExtension, Failure, Message, Part, ShareRequest, Signed};
 use crate::raft::SettledSignature;
 use crate::signing::coordinator::chain_queue::ChainQueue;
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::{Algorithm, Height, MemberId, Signature};
 use crate::watermark::Denial;
 use cosigner_core::key::ChainKey;
@@ -25,8 +25,8 @@ fn forged() -> Signature {
 }
 
 /// Asserts that the verdict is a new, valid signature, and not a repeated one.
-fn assert_newly_signed(cluster: &Cluster, verdict: &Verdict, fields: &Fields) {
-    let Verdict::Signed(Signed { signature, .. }) = verdict else { panic!("{verdict:?}") };
+fn assert_newly_signed(cluster: &Cluster, verdict: &SignVerdict, fields: &Fields) {
+    let SignVerdict::Signed(Signed { signature, .. }) = verdict else { panic!("{verdict:?}") };
     let signature = signature.as_bytes().try_into().unwrap();
     cluster.assert_verifies(&sign_bytes(&chain(), fields), signature);
 }
@@ -90,7 +90,7 @@ fn leader_share_is_aggregated_only_after_its_watermark_is_durable() {
     cluster.flush_watermark_writes(id(1));
     cluster.run();
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-    assert!(matches!(verdict, Verdict::Signed(_)));
+    assert!(matches!(verdict, SignVerdict::Signed(_)));
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn vote_is_signed_without_the_sender_of_an_invalid_share() {
     let mut blamed = 0;
     for height in 1..10 {
         let reply = cluster.answer(id(1), precommit(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert!(reply.trace.culprits.iter().all(|&culprit| culprit == id(2)));
         blamed += reply.trace.culprits.len();
     }
@@ -324,7 +324,7 @@ fn invalid_signature_from_the_leader_is_not_relayed() {
     cluster.tamper = Some(|message, from, _| {
         if from == id(1)
             && let Message::Forwarded(forwarded) = message
-            && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
+            && let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome
         {
             signed.timestamp = crate::types::Timestamp::GO_ZERO;
         }
@@ -332,7 +332,7 @@ fn invalid_signature_from_the_leader_is_not_relayed() {
 
     let reply = cluster.answer(id(2), prevote(5, 1, 6), None);
     match reply.verdict {
-        Verdict::Signed(signed) | Verdict::Repeated(signed) => {
+        SignVerdict::Signed(signed) | SignVerdict::Repeated(signed) => {
             assert_ne!(signed.timestamp, crate::types::Timestamp::GO_ZERO);
             assert_eq!(reply.coordinator, id(2), "an honest coordinator must take over");
         }
@@ -383,7 +383,7 @@ fn missing_or_invalid_extension_signature_is_not_relayed() {
         (|message, from, _| {
             if from == id(1)
                 && let Message::Forwarded(forwarded) = message
-                && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
+                && let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome
             {
                 let replay_protected = forged();
                 let non_rp = None;
@@ -393,7 +393,7 @@ fn missing_or_invalid_extension_signature_is_not_relayed() {
         |message, from, _| {
             if from == id(1)
                 && let Message::Forwarded(forwarded) = message
-                && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
+                && let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome
             {
                 signed.extension_signature = None;
             }
@@ -404,7 +404,7 @@ fn missing_or_invalid_extension_signature_is_not_relayed() {
         let fields = precommit(5, 1, 6);
         let reply = cluster.answer(id(2), fields.clone(), Some(b"x"));
         assert_eq!(reply.coordinator, id(2), "an honest coordinator must take over");
-        let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = reply.verdict else {
+        let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = reply.verdict else {
             panic!("{:?}", reply.verdict)
         };
 
@@ -430,7 +430,7 @@ fn cluster_denies_requests_above_a_shared_ceiling() {
     for at in 1..=3 {
         let reply = cluster.answer(id(at), prevote(6, 1, 7), None);
         let denial = Denial::CeilingReached { asked: height(6), ceiling: height(5) };
-        assert_eq!(reply.verdict, Verdict::Denied(denial), "asked at member {at}");
+        assert_eq!(reply.verdict, SignVerdict::Denied(denial), "asked at member {at}");
     }
 
     for cosigner in cluster.cosigners.values() {
@@ -455,7 +455,7 @@ fn replicated_signature_above_the_ceiling_is_not_repeated() {
 
     let verdict = cluster.answer(id(1), fields, None).verdict;
     let denial = Denial::CeilingReached { asked: height(6), ceiling: height(5) };
-    assert_eq!(verdict, Verdict::Denied(denial));
+    assert_eq!(verdict, SignVerdict::Denied(denial));
 }
 
 #[test]
@@ -477,7 +477,7 @@ fn one_cosigners_ceiling_excludes_only_that_cosigner() {
     let ticket = cluster.ask(id(1), prevote(20, 1, 6), None);
     cluster.advance(Duration::from_secs(2));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-    assert!(!matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_)), "{verdict:?}");
+    assert!(!matches!(verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_)), "{verdict:?}");
 }
 
 #[test]
@@ -528,7 +528,7 @@ fn a_replicated_signature_is_repeated_after_it_was_verified() {
         *second.cosigners[&id(2)].replica.lock().unwrap() = Some(settled.clone());
 
         let reply = second.answer(id(2), prevote(5, 1, 60), None);
-        let Verdict::Repeated(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
+        let SignVerdict::Repeated(signed) = reply.verdict else { panic!("{:?}", reply.verdict) };
         assert_eq!(signed.signature, settled.signature);
         assert_eq!(signed.timestamp.seconds(), 6);
     }

@@ -1,7 +1,7 @@
 //! Resharing: cosigners that hold several generations of shares of one key.
 //!
 //! All generations have the same public key, and requests tell them apart by their `SetupHash`.
-//! `Input::TakeOver` adopts watermarks from peers, and retires the generations below
+//! `Input::AdoptWatermarks` adopts watermarks from peers, and retires the generations below
 //! `min_generation`.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use rand_core::TryRng as _;
 use super::cluster::{Cluster, TestRng, chain, id, precommit, prevote};
 use crate::frost::deal::deal;
 use crate::protocol::{Failure, KnownSigners, RecoveryBody};
-use crate::signing::{ChainKey, Input, Verdict};
+use crate::signing::{ChainKey, Input, SignVerdict};
 use crate::types::{ClusterKey, Incarnation, MemberId, SetupHash, Threshold};
 
 type Keys = BTreeMap<MemberId, Arc<ChainKey>>;
@@ -115,7 +115,8 @@ fn share_generations_use_one_watermark_and_cannot_double_sign() {
         cluster.run();
 
         let replies = tickets.into_iter().filter_map(|(at, ticket)| cluster.reply(at, ticket));
-        let signed = replies.filter(|reply| matches!(reply.verdict, Verdict::Signed(_))).count();
+        let signed =
+            replies.filter(|reply| matches!(reply.verdict, SignVerdict::Signed(_))).count();
         assert!(signed <= 1, "{signed} contents at height {height}");
         cluster.advance(Duration::from_secs(2));
     }
@@ -154,7 +155,7 @@ fn request_in_flight_during_a_reshare_is_retried_with_new_shares() {
         "the old shares must be refused"
     );
     let reply = cluster.reply(id(1), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(1), "the request must not fail over");
 
     cluster.advance(Duration::from_secs(2));
@@ -201,7 +202,7 @@ fn leader_with_a_stale_share_lets_a_peer_coordinate() {
     for (height, at) in [(1, 1), (2, 2), (3, 1), (4, 3)] {
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
         assert!(
-            matches!(reply.verdict, Verdict::Signed(_)),
+            matches!(reply.verdict, SignVerdict::Signed(_)),
             "height {height}: {:?}",
             reply.verdict
         );
@@ -209,7 +210,7 @@ fn leader_with_a_stale_share_lets_a_peer_coordinate() {
 
     // It needs no share to repeat a signature that it knows.
     let repeated = cluster.answer(id(1), prevote(4, 1, 6), None).verdict;
-    assert!(matches!(repeated, Verdict::Repeated(_)), "{repeated:?}");
+    assert!(matches!(repeated, SignVerdict::Repeated(_)), "{repeated:?}");
 
     cluster.advance(Duration::from_secs(2));
     let view = &cluster.cosigners[&id(3)].engine.snapshot().reachable[&id(1)];
@@ -305,7 +306,7 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
         cluster.set_generations(id(member), &new, &[&old]);
     }
     let records = vec![record(&cluster, 1)];
-    cluster.input(id(3), Input::TakeOver { chain: chain(), records, min_generation: 2 });
+    cluster.input(id(3), Input::AdoptWatermarks { chain: chain(), records, min_generation: 2 });
     cluster.run();
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
     assert_eq!(record(&cluster, 3).min_generation(), 2);
@@ -313,7 +314,7 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
     // At the adopted watermark, cosigner 3 signs only the same content.
     assert!(cluster.signs(id(3), precommit(7, 1, 6)));
     let other = cluster.answer(id(3), precommit(7, 2, 6), None);
-    assert!(!matches!(other.verdict, Verdict::Signed(_)), "{:?}", other.verdict);
+    assert!(!matches!(other.verdict, SignVerdict::Signed(_)), "{:?}", other.verdict);
 
     // It also refuses a coordinator that still uses the first generation.
     cluster.observer.failures.clear();
@@ -337,15 +338,17 @@ fn clustered_whole_key_stops_signing_after_a_holder_change() {
 
         for member in 1..=u64::from(members.min(2)) {
             let records = Vec::new();
-            cluster
-                .input(id(member), Input::TakeOver { chain: chain(), records, min_generation: 2 });
+            cluster.input(
+                id(member),
+                Input::AdoptWatermarks { chain: chain(), records, min_generation: 2 },
+            );
         }
         cluster.run();
 
         let ticket = cluster.ask(id(1), precommit(8, 1, 6), None);
         cluster.advance(Duration::from_secs(2));
         let verdict = cluster.reply(id(1), ticket).map(|reply| reply.verdict);
-        assert_eq!(matches!(verdict, Some(Verdict::Signed(_))), signs, "{verdict:?}");
+        assert_eq!(matches!(verdict, Some(SignVerdict::Signed(_))), signs, "{verdict:?}");
         let unable = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
         assert_eq!(unable.is_some_and(|reason| reason.contains("has since been split")), !signs);
     }

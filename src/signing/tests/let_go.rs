@@ -1,17 +1,17 @@
-//! Tests of letting go of a node. In a cluster, `Verdict::NotNow` closes the node's connection.
+//! Tests of letting go of a node. In a cluster, `SignVerdict::NotNow` closes the node's connection.
 
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, precommit, prevote};
 use crate::protocol::Message;
-use crate::signing::{Input, KEEP_OPEN, Verdict};
+use crate::signing::{Input, KEEP_OPEN, SignVerdict};
 use crate::types::{Height, Hrs, Round, Step};
 use crate::watermark::{Denial, Mark};
 
 const STEP: Duration = Duration::from_millis(50);
 
 /// Asks cosigner `at` for a prevote, and returns its verdict and how long that took.
-fn timed(cluster: &mut Cluster, at: u64, height: i64) -> (Verdict, Duration) {
+fn timed(cluster: &mut Cluster, at: u64, height: i64) -> (SignVerdict, Duration) {
     cluster.cosigners.get_mut(&id(at)).unwrap().engine.keep_open(KEEP_OPEN);
     let began = cluster.now;
     let ticket = cluster.ask(id(at), prevote(height, 1, 6), None);
@@ -39,12 +39,12 @@ fn cut_off_cosigner_lets_go_quickly_at_first_and_then_spares_the_tries_of_the_no
     cluster.advance(Duration::from_secs(60));
 
     let (verdict, took) = timed(&mut cluster, 3, 5);
-    assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::NotNow(_)), "{verdict:?}");
     assert!(took < Duration::from_millis(2200), "{took:?}");
 
     for _ in 0..49 {
         let (verdict, took) = timed(&mut cluster, 3, 5);
-        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+        assert!(matches!(verdict, SignVerdict::NotNow(_)), "{verdict:?}");
         assert!(took >= KEEP_OPEN, "{took:?}");
     }
 }
@@ -56,10 +56,13 @@ fn next_outage_after_a_signature_is_again_left_quickly() {
         cluster.drop_filter =
             Some(|message| matches!(message, Message::Forward(_) | Message::ShareRequest(_)));
         let (verdict, took) = timed(&mut cluster, 3, height);
-        assert!(matches!(verdict, Verdict::NotNow(_)) && took < KEEP_OPEN, "{verdict:?} {took:?}");
+        assert!(
+            matches!(verdict, SignVerdict::NotNow(_)) && took < KEEP_OPEN,
+            "{verdict:?} {took:?}"
+        );
 
         cluster.drop_filter = None;
-        assert!(matches!(timed(&mut cluster, 3, height + 1).0, Verdict::Signed(_)));
+        assert!(matches!(timed(&mut cluster, 3, height + 1).0, SignVerdict::Signed(_)));
     }
 }
 
@@ -75,8 +78,8 @@ fn cosigner_whose_links_pass_only_small_messages_lets_go_every_time() {
 
     for height in 1..=5 {
         let (verdict, _) = timed(&mut cluster, 3, height);
-        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
-        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Signed(_)));
+        assert!(matches!(verdict, SignVerdict::NotNow(_)), "{verdict:?}");
+        assert!(matches!(timed(&mut cluster, 1, height).0, SignVerdict::Signed(_)));
     }
 }
 
@@ -89,8 +92,8 @@ fn cosigner_that_has_given_up_still_lets_go_regularly() {
     let (mut errors, mut let_go) = (0, 0);
     for height in 1..=30 {
         match timed(&mut cluster, 3, height).0 {
-            Verdict::GivenUp(_) => errors += 1,
-            Verdict::NotNow(_) => let_go += 1,
+            SignVerdict::GivenUp(_) => errors += 1,
+            SignVerdict::NotNow(_) => let_go += 1,
             other => panic!("{other:?}"),
         }
         cluster.advance(Duration::from_secs(1));
@@ -103,18 +106,21 @@ fn standalone_signer_keeps_even_its_first_request_open() {
     let mut cluster = Cluster::whole(1);
     cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
     let (verdict, took) = timed(&mut cluster, 1, 5);
-    assert!(matches!(verdict, Verdict::GivenUp(_)) && took > Duration::from_secs(3), "{verdict:?}");
+    assert!(
+        matches!(verdict, SignVerdict::GivenUp(_)) && took > Duration::from_secs(3),
+        "{verdict:?}"
+    );
 }
 
 #[test]
 fn leftover_ceilings_on_a_minority_do_not_stop_signing() {
     let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 4)]);
-    assert!(matches!(timed(&mut cluster, 1, 5).0, Verdict::Signed(_)));
+    assert!(matches!(timed(&mut cluster, 1, 5).0, SignVerdict::Signed(_)));
 
     let mut cluster = Cluster::with_ceilings(3, 5, &[(id(1), 4), (id(2), 4)]);
     for (at, height) in [(1, 5), (2, 6), (5, 7)] {
         let (verdict, _) = timed(&mut cluster, at, height);
-        assert!(matches!(verdict, Verdict::Signed(_)), "at {at}: {verdict:?}");
+        assert!(matches!(verdict, SignVerdict::Signed(_)), "at {at}: {verdict:?}");
     }
 }
 
@@ -132,12 +138,12 @@ fn watermark_that_was_raised_on_the_leader_alone_does_not_stop_signing() {
         let ticket = cluster.ask(id(1), vote, None);
         cluster.run();
         let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-        assert!(matches!(verdict, Verdict::Signed(_)), "{verdict:?}");
+        assert!(matches!(verdict, SignVerdict::Signed(_)), "{verdict:?}");
     }
 
     raise(&mut cluster, 2);
     let (verdict, took) = timed(&mut cluster, 1, 7);
-    assert!(matches!(verdict, Verdict::Denied(_)) && took.is_zero(), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::Denied(_)) && took.is_zero(), "{verdict:?}");
 }
 
 #[test]
@@ -152,12 +158,12 @@ fn height_to_which_the_leader_alone_was_raised_is_signed_by_its_peers() {
 
     raise(&mut cluster, 1, 5);
     let (verdict, _) = timed(&mut cluster, 1, 5);
-    assert!(matches!(verdict, Verdict::Signed(_)), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::Signed(_)), "{verdict:?}");
 
     raise(&mut cluster, 1, 6);
     raise(&mut cluster, 2, 6);
     let (verdict, took) = timed(&mut cluster, 1, 6);
-    assert!(matches!(verdict, Verdict::Denied(_)) && took.is_zero(), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::Denied(_)) && took.is_zero(), "{verdict:?}");
 }
 
 #[test]
@@ -167,7 +173,7 @@ fn ceiling_that_leaves_no_signing_set_is_denied_without_letting_go() {
         let mut cluster = Cluster::with_ceilings(2, 3, &ceilings);
         for at in 1..=3 {
             let (verdict, took) = timed(&mut cluster, at, 5);
-            let is_denied = matches!(verdict, Verdict::Denied(Denial::CeilingReached { .. }));
+            let is_denied = matches!(verdict, SignVerdict::Denied(Denial::CeilingReached { .. }));
             assert!(is_denied && took.is_zero(), "{limited:?}, at {at}: {verdict:?}");
         }
     }
@@ -181,9 +187,12 @@ fn cut_off_cosigner_with_a_ceiling_lets_go_before_it_denies() {
 
     for height in [5, 7] {
         let (verdict, took) = timed(&mut cluster, 1, height);
-        assert!(matches!(verdict, Verdict::NotNow(_)) && took.is_zero(), "{verdict:?} {took:?}");
-        assert!(matches!(timed(&mut cluster, 1, height).0, Verdict::Denied(_)));
-        assert!(matches!(timed(&mut cluster, 1, height + 1).0, Verdict::Denied(_)));
+        assert!(
+            matches!(verdict, SignVerdict::NotNow(_)) && took.is_zero(),
+            "{verdict:?} {took:?}"
+        );
+        assert!(matches!(timed(&mut cluster, 1, height).0, SignVerdict::Denied(_)));
+        assert!(matches!(timed(&mut cluster, 1, height + 1).0, SignVerdict::Denied(_)));
         cluster.advance(KEEP_OPEN);
     }
 }
@@ -195,9 +204,9 @@ fn node_that_returns_with_the_same_vote_gets_the_denial_however_late() {
     (3..=5).for_each(|member| cluster.kill(id(member)));
 
     for at in [1, 2] {
-        assert!(matches!(timed(&mut cluster, at, 5).0, Verdict::NotNow(_)));
+        assert!(matches!(timed(&mut cluster, at, 5).0, SignVerdict::NotNow(_)));
         cluster.advance(KEEP_OPEN);
     }
     let (verdict, _) = timed(&mut cluster, 1, 5);
-    assert!(matches!(verdict, Verdict::Denied(Denial::CeilingReached { .. })), "{verdict:?}");
+    assert!(matches!(verdict, SignVerdict::Denied(Denial::CeilingReached { .. })), "{verdict:?}");
 }

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, SimCosigner, chain, id, incarnation, link, prevote
 use crate::protocol::{
     ChainReport, ConnectionReport, Message, NodeId, NodeReport, PlacementReport,
 };
-use crate::signing::{Input, NodeEvent, Obstacle, Verdict};
+use crate::signing::{Input, NodeEvent, Obstacle, SignVerdict};
 use crate::types::MemberId;
 
 const NODE: &str = "tcp://10.0.0.1:26659";
@@ -104,7 +104,7 @@ impl Sites {
         self.cluster.id_counter += 1;
         let height = i64::try_from(self.cluster.id_counter).unwrap();
         let reply = self.cluster.answer(id(holder), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         reply.coordinator.get()
     }
 

@@ -12,7 +12,7 @@ pub(super) use super::driver::{Damage, Disk};
 use super::starts;
 use crate::privval::Fields;
 use crate::protocol::{Message, RecoveryAnswer, SignedIncarnation};
-use crate::signing::{Input, PlannedStop, Start, Verdict};
+use crate::signing::{Input, PlannedStop, SignVerdict, Start};
 use crate::types::{Incarnation, MemberId};
 
 impl Cluster {
@@ -214,7 +214,7 @@ impl Cluster {
         let ticket = self.ask(at, fields, None);
         self.advance(Duration::from_millis(1100));
         let verdict = self.reply(at, ticket).expect("no reply").verdict;
-        matches!(verdict, Verdict::Signed(_) | Verdict::Repeated(_))
+        matches!(verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_))
     }
 
     /// Makes the cosigner write `fields` to its watermark, and discards its messages so that no

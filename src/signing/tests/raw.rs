@@ -15,7 +15,7 @@ use crate::protocol::{
     AnswerBody, Failure, Message, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
     ShareRequest, Signer, SigningSet,
 };
-use crate::signing::{Input, RawReply, RawVerdict, Verdict};
+use crate::signing::{Input, RawReply, RawVerdict, SignVerdict};
 use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
@@ -176,7 +176,8 @@ fn raw_bytes_get_not_now_if_an_offline_peer_might_allow_them() {
 /// Makes a cosigner adopt `record`, as if both of its peers had reported it.
 fn adopt_record(cluster: &mut Cluster, member: u64, record: &Record) {
     let records = vec![record.clone(); 2];
-    cluster.input(id(member), Input::TakeOver { chain: chain(), records, min_generation: 0 });
+    cluster
+        .input(id(member), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
     cluster.run();
 }
 
@@ -560,7 +561,7 @@ fn raw_bytes_cannot_use_the_nonces_reserved_for_votes() {
     assert!(signed > 8 && reason.contains("nonces"), "{signed}: {reason}");
     for height in 1..=8 {
         let reply = cluster.answer(id(1), precommit(height, 1, 6), Some(b"extension"));
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, KeyBehaviour, chain, id, prevote};
 use crate::privval::{Dialect, RawBytes, RawMessage, sign_bytes};
-use crate::signing::{RawReply, RawVerdict, Verdict};
+use crate::signing::{RawReply, RawVerdict, SignVerdict};
 
 const RAW_ENABLED: Dialect = Dialect {
     version: crate::privval::Version::V1,
@@ -103,7 +103,7 @@ fn vote_takes_priority_over_raw_bytes_queued_for_the_key() {
     // When the first call ends, the vote goes ahead of the second request for raw bytes.
     let order = key_call_order(&mut cluster);
     assert_eq!(order, ["raw", "vote", "raw"]);
-    assert!(matches!(cluster.reply(id(1), vote).unwrap().verdict, Verdict::Signed(_)));
+    assert!(matches!(cluster.reply(id(1), vote).unwrap().verdict, SignVerdict::Signed(_)));
     for ticket in raw {
         let reply = cluster.raw_reply(id(1), ticket).unwrap();
         assert_signed(&cluster, &reply);
@@ -140,7 +140,7 @@ fn vote_fails_over_when_the_key_hangs_on_raw_bytes() {
         matches!(&reply.verdict, RawVerdict::NotNow(reason) if reason.contains("not responded"))
     );
     let reply = cluster.reply(id(1), vote).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]

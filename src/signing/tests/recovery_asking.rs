@@ -14,7 +14,7 @@ use super::cluster::{Cluster, START_TIME, chain, id, prevote};
 use super::process::{Damage, clone_of};
 use crate::privval::{Dialect, RawBytes, RawMessage, Version};
 use crate::protocol::{AnswerBody, Failure, Message, RawAnswerBody, RecoveryAnswer, RecoveryBody};
-use crate::signing::{Input, RawVerdict, Verdict};
+use crate::signing::{Input, RawVerdict, SignVerdict};
 use crate::types::{Incarnation, MemberId};
 use crate::watermark::{Mark, Record};
 
@@ -145,7 +145,7 @@ fn pending_request_is_signed_once_a_quorum_is_proven() {
 
     cluster.join(b, &[y]);
     let reply = cluster.reply(x, ticket).expect("expected an immediate reply");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 /// If two processes start with the same incarnation number, the one with the lower ID moves to a
@@ -376,7 +376,7 @@ fn late_recovery_request_does_not_exclude_a_proven_peer() {
         cluster.run();
         cluster.kill(y);
         let reply = cluster.answer(x, prevote(5, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     }
 }
 

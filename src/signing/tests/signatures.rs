@@ -6,26 +6,26 @@
 use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::privval::{extension_sign_bytes, sign_bytes};
 use crate::protocol::Signed;
-use crate::signing::{Conclusion, Verdict};
+use crate::signing::{Conclusion, SignVerdict};
 use crate::watermark::Denial;
 
 fn signed(reply: Conclusion) -> Signed {
     match reply.verdict {
-        Verdict::Signed(signed) => signed,
+        SignVerdict::Signed(signed) => signed,
         other => panic!("not signed: {other:?}"),
     }
 }
 
 fn repeated(reply: Conclusion) -> Signed {
     match reply.verdict {
-        Verdict::Repeated(signed) => signed,
+        SignVerdict::Repeated(signed) => signed,
         other => panic!("not repeated: {other:?}"),
     }
 }
 
 fn denied(reply: Conclusion) -> Denial {
     match reply.verdict {
-        Verdict::Denied(denial) => denial,
+        SignVerdict::Denied(denial) => denial,
         other => panic!("not denied: {other:?}"),
     }
 }
@@ -98,8 +98,8 @@ fn concurrent_conflicting_requests_sign_exactly_one_block() {
         let mut winners = 0;
         for (at, ticket) in tickets {
             match cluster.reply(id(u64::from(at)), ticket).unwrap().verdict {
-                Verdict::Signed(_) => winners += 1,
-                Verdict::Denied(Denial::ConflictingData { .. }) => {}
+                SignVerdict::Signed(_) => winners += 1,
+                SignVerdict::Denied(Denial::ConflictingData { .. }) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -116,7 +116,7 @@ fn concurrent_requests_for_one_vote_get_the_same_signature() {
 
     let answers =
         tickets.map(|(at, ticket)| match cluster.reply(id(at), ticket).unwrap().verdict {
-            Verdict::Signed(signed) | Verdict::Repeated(signed) => signed,
+            SignVerdict::Signed(signed) | SignVerdict::Repeated(signed) => signed,
             other => panic!("{other:?}"),
         });
     assert_eq!(answers[0], answers[1]);

@@ -84,8 +84,10 @@ fn restored_cosigner_never_denies_a_vote_lost_in_the_rollback() {
 fn an_activated_key_does_not_deny_the_votes_of_its_previous_signer() {
     let mut cluster = Cluster::new(2, 3);
     let records = vec![Record::staged(UnixMillis(1)); 2];
-    let staged =
-        state_after(&mut cluster, Input::TakeOver { chain: chain(), records, min_generation: 0 });
+    let staged = state_after(
+        &mut cluster,
+        Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 },
+    );
     assert_eq!(staged, KeyState::Staged);
 
     let begin = Input::Begin(chain(), Mark::signed(precommit(50, 1, 6)), Vec::new());

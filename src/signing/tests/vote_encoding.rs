@@ -10,14 +10,14 @@ use crate::privval::VoteEncoding::{NoTimestamp, Standard};
 use crate::privval::{Fields, VoteEncoding};
 use crate::protocol::{Message, Signed};
 use crate::raft::SettledSignature;
-use crate::signing::Verdict;
+use crate::signing::SignVerdict;
 use crate::types::{Algorithm, Signature, Timestamp};
 
 /// FROST, threshold BLS and a whole key.
 const KEYS: [Option<Algorithm>; 3] = [Some(Algorithm::Ed25519), Some(Algorithm::Bls12381), None];
 
 /// Requests a signature at a cosigner, and advances the clock until there is a verdict.
-fn ask(cluster: &mut Cluster, member: u64, fields: &Fields) -> Verdict {
+fn ask(cluster: &mut Cluster, member: u64, fields: &Fields) -> SignVerdict {
     let ticket = cluster.ask(id(member), fields.clone(), None);
     for _ in 0..100 {
         cluster.run();
@@ -29,10 +29,10 @@ fn ask(cluster: &mut Cluster, member: u64, fields: &Fields) -> Verdict {
     panic!("member {member} gave no verdict");
 }
 
-fn signed(verdict: Verdict) -> Option<Signed> {
+fn signed(verdict: SignVerdict) -> Option<Signed> {
     match verdict {
-        Verdict::Signed(signed) | Verdict::Repeated(signed) => Some(signed),
-        Verdict::Denied(_) | Verdict::NotNow(_) | Verdict::GivenUp(_) => None,
+        SignVerdict::Signed(signed) | SignVerdict::Repeated(signed) => Some(signed),
+        SignVerdict::Denied(_) | SignVerdict::NotNow(_) | SignVerdict::GivenUp(_) => None,
     }
 }
 
@@ -56,7 +56,7 @@ fn a_coordinator_cannot_put_an_unsigned_timestamp_into_a_reply() {
     cluster.tamper = Some(|message, from, _| {
         if let Message::Forwarded(forwarded) = message
             && from == id(1)
-            && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
+            && let Ok(SignVerdict::Signed(signed)) = &mut forwarded.outcome
         {
             signed.timestamp = Timestamp::new(99, 0).unwrap();
         }
@@ -112,6 +112,6 @@ fn a_replicated_signature_in_the_previous_encoding_still_rules_out_another_block
         }
 
         let verdict = ask(&mut cluster, 1, &prevote(5, 2, 6));
-        assert!(matches!(verdict, Verdict::Denied(_)), "{verdict:?}");
+        assert!(matches!(verdict, SignVerdict::Denied(_)), "{verdict:?}");
     }
 }

@@ -13,13 +13,13 @@ use crate::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, CarriedExtension, Declined, Failure, Forward,
     Message, Outcome, RequestId, Signed, Standing,
 };
-use crate::signing::{Input, Verdict};
+use crate::signing::{Input, SignVerdict};
 use crate::types::{Incarnation, MemberId, SetupHash};
 use crate::watermark::Denial;
 
 /// Verifies the vote's signature in the verdict, and returns its bytes.
-fn verified_signature(cluster: &Cluster, verdict: &Verdict, fields: &Fields) -> Vec<u8> {
-    let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else {
+fn verified_signature(cluster: &Cluster, verdict: &SignVerdict, fields: &Fields) -> Vec<u8> {
+    let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = verdict else {
         panic!("{verdict:?}")
     };
     let Signed { signature, timestamp, .. } = signed;
@@ -62,7 +62,7 @@ fn whole_key_signs_standalone_and_in_clusters() {
         for (height, at) in [(5, 1), (6, u64::from(n))] {
             let fields = prevote(height, 1, 6);
             let reply = cluster.answer(id(at), fields.clone(), None);
-            assert!(matches!(reply.verdict, Verdict::Signed(_)), "{n}: {:?}", reply.verdict);
+            assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{n}: {:?}", reply.verdict);
             verified_signature(&cluster, &reply.verdict, &fields);
         }
     }
@@ -76,13 +76,13 @@ fn whole_key_cluster_signs_only_with_a_majority() {
             cluster.kill(id(n - dead));
         }
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{dead} of {n}");
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{dead} of {n}");
 
         cluster.kill(id(n - dead));
         let ticket = cluster.ask(id(1), prevote(6, 1, 6), None);
         cluster.advance(Duration::from_millis(1100));
         let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-        assert!(matches!(verdict, Verdict::NotNow(_)), "{n}: {verdict:?}");
+        assert!(matches!(verdict, SignVerdict::NotNow(_)), "{n}: {verdict:?}");
     }
 }
 
@@ -90,8 +90,8 @@ fn whole_key_cluster_signs_only_with_a_majority() {
 fn whole_key_signs_a_new_extension_for_a_repeated_precommit() {
     let mut cluster = Cluster::whole(3);
     let fields = precommit(5, 1, 6);
-    let verify = |cluster: &Cluster, verdict: &Verdict, extension: &[u8]| {
-        let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else {
+    let verify = |cluster: &Cluster, verdict: &SignVerdict, extension: &[u8]| {
+        let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = verdict else {
             panic!("{verdict:?}")
         };
         let hrs = fields.hrs();
@@ -105,7 +105,7 @@ fn whole_key_signs_a_new_extension_for_a_repeated_precommit() {
 
     let again = cluster.answer(id(3), fields.clone(), Some(b"two")).verdict;
     verify(&cluster, &again, b"two");
-    assert!(matches!(again, Verdict::Repeated(_)));
+    assert!(matches!(again, SignVerdict::Repeated(_)));
     let vote = verified_signature(&cluster, &first, &fields);
     assert_eq!(vote, verified_signature(&cluster, &again, &fields));
 }
@@ -114,7 +114,7 @@ fn whole_key_signs_a_new_extension_for_a_repeated_precommit() {
 fn extension_over_the_backend_limit_is_refused_before_any_write() {
     let mut cluster = Cluster::whole(3);
     let reply = cluster.answer(id(1), precommit(5, 1, 6), Some(&[7; 4097]));
-    let Verdict::GivenUp(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+    let SignVerdict::GivenUp(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
     assert!(reason.contains("at most 4096 bytes"), "{reason}");
     let snapshot = cluster.cosigners[&id(1)].engine.snapshot();
     assert_eq!(snapshot.chains[&chain()].watermark, None);
@@ -132,7 +132,7 @@ fn extension_exactly_at_the_backend_limit_is_signed() {
     assert_eq!(length(&longest), 4096);
 
     let reply = cluster.answer(id(1), fields, Some(longest.as_slice()));
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn whole_key_signing_fails_over_when_the_disk_hangs() {
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(400));
     let reply = cluster.reply(id(1), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(2));
 }
 
@@ -192,7 +192,7 @@ fn slow_disk_gets_more_time_on_a_standalone_signer() {
         cluster.flush_watermark_writes(id(1));
         cluster.run();
         let reply = cluster.reply(id(1), ticket).expect("no reply");
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.coordinator, id(1));
     }
 }
@@ -212,7 +212,7 @@ fn approval_request_is_retried_soon_after_a_busy_answer() {
     cluster.tamper = None;
     cluster.advance(Duration::from_millis(100));
     let reply = cluster.reply(id(1), ticket).expect("no reply");
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn approval_request_for_a_split_key_is_malformed() {
 fn verdict_with_tampering(
     cluster: &mut Cluster,
     tamper: fn(&mut Message, MemberId, MemberId),
-) -> Verdict {
+) -> SignVerdict {
     cluster.tamper = Some(tamper);
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1100));
@@ -331,7 +331,7 @@ fn mismatched_approvals_do_not_count() {
         let mut cluster = Cluster::whole(3);
         cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
         let verdict = verdict_with_tampering(&mut cluster, corruption);
-        assert!(matches!(verdict, Verdict::NotNow(_)), "{verdict:?}");
+        assert!(matches!(verdict, SignVerdict::NotNow(_)), "{verdict:?}");
         assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "the key was used");
     }
 }
@@ -374,7 +374,7 @@ fn invalid_vote_signature_from_a_whole_key_is_not_released() {
     let mut standalone = Cluster::whole(1);
     standalone.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::SignsWrongBytes;
     let reply = standalone.answer(id(1), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::NotNow(_)), "{:?}", reply.verdict);
     let fault = standalone.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
     assert_eq!(fault.unwrap().reason_code(), "bad_signature");
 
@@ -392,7 +392,7 @@ fn leader_with_a_broken_key_fails_over_and_steps_down() {
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Broken;
     for (height, at) in [(5, 1), (6, 2), (7, 3)] {
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert_ne!(reply.coordinator, id(1));
     }
 
@@ -416,7 +416,7 @@ fn reply_gives_the_cause_when_every_key_backend_is_broken() {
             cluster.cosigners.get_mut(&id(member)).unwrap().key_behaviour = KeyBehaviour::Broken;
         }
         let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-        let Verdict::NotNow(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
+        let SignVerdict::NotNow(reason) = reply.verdict else { panic!("{:?}", reply.verdict) };
         assert!(reason.contains("cannot be reached: gone"), "{reason}");
 
         cluster.advance(Duration::from_secs(3));
@@ -432,7 +432,9 @@ fn repeated_request_joins_the_running_key_call() {
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1100));
-    let Verdict::NotNow(reason) = cluster.reply(id(1), first).unwrap().verdict else { panic!() };
+    let SignVerdict::NotNow(reason) = cluster.reply(id(1), first).unwrap().verdict else {
+        panic!()
+    };
     assert!(reason.contains("did not answer in time"), "expected a timeout: {reason}");
 
     let second = cluster.ask(id(1), prevote(5, 1, 9), None);
@@ -454,7 +456,7 @@ fn only_the_highest_vote_waits_for_a_busy_key() {
     cluster.run();
 
     let overtaken = cluster.reply(id(1), tickets[1]).expect("no reply").verdict;
-    let Verdict::NotNow(reason) = overtaken else { panic!("{overtaken:?}") };
+    let SignVerdict::NotNow(reason) = overtaken else { panic!("{overtaken:?}") };
     assert!(reason.contains("a later request overtook"), "{reason}");
 
     cluster.run_key_calls(id(1));
@@ -625,11 +627,11 @@ fn late_whole_key_signature_answers_the_repeated_request() {
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(1100));
-    assert!(matches!(cluster.reply(id(1), first).unwrap().verdict, Verdict::NotNow(_)));
+    assert!(matches!(cluster.reply(id(1), first).unwrap().verdict, SignVerdict::NotNow(_)));
 
     cluster.run_key_calls(id(1));
     let reply = cluster.answer(id(1), prevote(5, 1, 6), None);
-    assert!(matches!(reply.verdict, Verdict::Repeated(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Repeated(_)), "{:?}", reply.verdict);
 }
 
 /// A new leader signs the vote that its predecessor had approvals for, with the original timestamp.
@@ -644,10 +646,13 @@ fn new_leader_signs_the_vote_approved_for_its_predecessor() {
     cluster.kill(id(1));
     cluster.set_leader(Some(id(2)));
     let conflict = cluster.answer(id(3), prevote(5, 2, 6), None).verdict;
-    assert!(matches!(conflict, Verdict::Denied(Denial::ConflictingData { .. })), "{conflict:?}");
+    assert!(
+        matches!(conflict, SignVerdict::Denied(Denial::ConflictingData { .. })),
+        "{conflict:?}"
+    );
 
     let verdict = cluster.answer(id(3), prevote(5, 1, 9), None).verdict;
-    let Verdict::Signed(signed) = &verdict else { panic!("{verdict:?}") };
+    let SignVerdict::Signed(signed) = &verdict else { panic!("{verdict:?}") };
     assert_eq!(signed.timestamp, prevote(5, 1, 6).timestamp());
 }
 
@@ -656,15 +661,15 @@ fn whole_key_applies_the_same_watermark_rules_as_shares() {
     for n in [1, 3] {
         let mut cluster = Cluster::whole(n);
         let first = cluster.answer(id(1), proposal(5, 1, 6), None).verdict;
-        assert!(matches!(first, Verdict::Signed(_)));
+        assert!(matches!(first, SignVerdict::Signed(_)));
         let again = cluster.answer(id(1), proposal(5, 1, 6), None).verdict;
-        assert!(matches!(again, Verdict::Repeated(_)));
+        assert!(matches!(again, SignVerdict::Repeated(_)));
         let conflict = cluster.answer(id(1), proposal(5, 2, 6), None).verdict;
-        assert!(matches!(conflict, Verdict::Denied(Denial::ConflictingData { .. })));
+        assert!(matches!(conflict, SignVerdict::Denied(Denial::ConflictingData { .. })));
         let lower = cluster.answer(id(1), prevote(4, 1, 6), None).verdict;
-        assert!(matches!(lower, Verdict::Denied(Denial::HeightRegression { .. })));
+        assert!(matches!(lower, SignVerdict::Denied(Denial::HeightRegression { .. })));
         let far = cluster.answer(id(1), prevote(1_000_000, 1, 6), None).verdict;
-        assert!(matches!(far, Verdict::Denied(Denial::HeightJump { .. })));
+        assert!(matches!(far, SignVerdict::Denied(Denial::HeightJump { .. })));
     }
 }
 
@@ -688,7 +693,7 @@ fn leader_with_a_failed_watermark_write_fails_over_and_steps_down() {
     cluster.input(id(1), Input::WriteFailed { chain: chain() });
     for (height, at) in [(5, 1), (6, 2), (7, 1)] {
         let reply = cluster.answer(id(at), prevote(height, 1, 6), None);
-        assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
         assert_eq!(reply.coordinator, id(2));
     }
     cluster.advance(Duration::from_millis(2500));
@@ -758,7 +763,7 @@ fn hung_key_times_out_early_enough_for_a_peer_to_sign() {
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(600));
     let reply = cluster.reply(id(1), ticket).unwrap();
-    assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "{:?}", reply.verdict);
     assert_eq!(reply.coordinator, id(2));
     let fault = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].key_fault.clone();
     assert_eq!(fault.unwrap().reason_code(), "no_answer");
@@ -788,7 +793,7 @@ fn late_extension_signature_answers_the_retry() {
             let ticket = request(&mut cluster, extension);
             cluster.advance(Duration::from_secs(2));
             let reply = cluster.reply(id(1), ticket).unwrap();
-            assert!(matches!(reply.verdict, Verdict::NotNow(_)), "{:?}", reply.verdict);
+            assert!(matches!(reply.verdict, SignVerdict::NotNow(_)), "{:?}", reply.verdict);
             cluster.run_key_calls(id(1));
             cluster.run();
 
@@ -797,7 +802,7 @@ fn late_extension_signature_answers_the_retry() {
             let ticket = request(&mut cluster, extension);
             assert!(cluster.cosigners[&id(1)].key_calls.is_empty(), "{n} members");
             let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-            let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = &verdict else {
+            let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = &verdict else {
                 panic!("{n} members: {verdict:?}")
             };
 
@@ -826,11 +831,17 @@ fn given_up_verdict_reports_the_last_failure_during_a_retry() {
     cluster.answer(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_secs(3));
     let verdict = cluster.answer(id(1), prevote(5, 1, 6), None).verdict;
-    assert!(matches!(&verdict, Verdict::GivenUp(reason) if reason.contains("gone")), "{verdict:?}");
+    assert!(
+        matches!(&verdict, SignVerdict::GivenUp(reason) if reason.contains("gone")),
+        "{verdict:?}"
+    );
 
     cluster.cosigners.get_mut(&id(1)).unwrap().key_behaviour = KeyBehaviour::Slow;
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.advance(Duration::from_millis(150));
     let verdict = cluster.reply(id(1), ticket).unwrap().verdict;
-    assert!(matches!(&verdict, Verdict::GivenUp(reason) if reason.contains("gone")), "{verdict:?}");
+    assert!(
+        matches!(&verdict, SignVerdict::GivenUp(reason) if reason.contains("gone")),
+        "{verdict:?}"
+    );
 }

@@ -15,7 +15,7 @@ mod world;
 use std::time::Duration;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
-use cosigner::signing::Verdict;
+use cosigner::signing::SignVerdict;
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
 use crate::support::driver::id;
@@ -174,6 +174,6 @@ fn assert_signs(world: &mut World, at: MemberId, height: i64) {
     let ticket = world.ask(at, vote(VoteKind::Precommit, height, 1, 0));
     world.advance_clock(Duration::from_secs(1));
     let verdict = world.verdict(ticket);
-    let is_signed = matches!(verdict, Some(Verdict::Signed(_) | Verdict::Repeated(_)));
+    let is_signed = matches!(verdict, Some(SignVerdict::Signed(_) | SignVerdict::Repeated(_)));
     assert!(is_signed, "{at} without member {ATTACKER} at {height}: {verdict:?}");
 }

@@ -14,7 +14,7 @@ mod steps;
 
 use crate::key::{self, Height, Key, apply, peer_reports_of, reports};
 use cosigner_core::types::Threshold;
-use cosigner_core::watermark::Event;
+use cosigner_core::watermark::KeyEvent;
 
 type Member = usize;
 
@@ -119,7 +119,7 @@ impl AnotherSigner {
             return vec![honest];
         }
 
-        let forged_reports = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
+        let forged_reports = [Key::NEW.after(KeyEvent::HandOver).unwrap(), Key::NEW];
         forged_reports.map(|forged| honest.iter().copied().chain([forged]).collect()).to_vec()
     }
 
@@ -160,6 +160,6 @@ impl AnotherSigner {
         keeps_limits: bool,
     ) -> Key {
         let keys = peer_reports_of(&self.reports_for_product(keys, list, keeps_limits));
-        apply(own, Event::Recover(reports(&keys, list.threshold()))).unwrap()
+        apply(own, KeyEvent::Recover(reports(&keys, list.threshold()))).unwrap()
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use cosigner_core::privval::{Fields, Vote, VoteKind};
 use cosigner_core::types::{self, ChainId, Round, Threshold, Timestamp, UnixMillis};
 use cosigner_core::watermark::{
-    Decision, Event, InactiveReason, JumpLimit, KeyState, KeyUse, Mark, PeerReport, Record,
+    Decision, InactiveReason, JumpLimit, KeyEvent, KeyState, KeyUse, Mark, PeerReport, Record,
     Reports, decide, transition,
 };
 
@@ -67,7 +67,7 @@ pub const fn reports(peer_reports: &[PeerReport], threshold: Threshold) -> Repor
 }
 
 /// The key after an event, or `None` if the product refuses it. `own` is `None` if it is lost.
-pub fn apply(own: Option<Key>, event: Event<'_>) -> Option<Key> {
+pub fn apply(own: Option<Key>, event: KeyEvent<'_>) -> Option<Key> {
     let next = transition(own.map(Key::record).as_ref(), event, NOW).ok()?;
     Some(Key::from_record(next.record()))
 }
@@ -91,7 +91,7 @@ impl Key {
         Self { ceiling: None, activity: Activity::Active, ..self }
     }
 
-    pub fn after(self, event: Event<'_>) -> Option<Self> {
+    pub fn after(self, event: KeyEvent<'_>) -> Option<Self> {
         apply(Some(self), event)
     }
 

@@ -11,7 +11,7 @@ use std::fmt;
 
 use cosigner_core::protocol::KnownWatermark;
 use cosigner_core::types::{self, ChainId, KeyId, UnixMillis};
-use cosigner_core::watermark::{Event, PeerReport, Record, transition};
+use cosigner_core::watermark::{KeyEvent, PeerReport, Record, transition};
 use stateright::{Model, Property};
 
 use crate::key::{Height, Key, height, reports, subsets, threshold, vote};
@@ -59,7 +59,7 @@ impl Disk {
     }
 }
 
-fn apply(own: Option<Disk>, event: Event<'_>) -> Option<Disk> {
+fn apply(own: Option<Disk>, event: KeyEvent<'_>) -> Option<Disk> {
     let next = transition(own.map(Disk::record).as_ref(), event, NOW).ok()?;
     let record = next.record();
     Some(Disk {
@@ -148,12 +148,12 @@ impl Model for Suspension {
                 state.transitions += 1;
                 let foreign = vote(state.height());
                 for at in set {
-                    state.disks[at] = apply(Some(before.disks[at]), Event::Suspend(&foreign))?;
+                    state.disks[at] = apply(Some(before.disks[at]), KeyEvent::Suspend(&foreign))?;
                 }
             }
             Step::Resume(set) => {
                 state.transitions += 1;
-                let event = Event::Resume(height(state.height()));
+                let event = KeyEvent::Resume(height(state.height()));
                 for at in set {
                     let disk = before.disks[at];
                     if !disk.key.is_active() || self.enforces(Condition::ActiveRecordsLifting) {
@@ -165,7 +165,7 @@ impl Model for Suspension {
                 let answers: Vec<PeerReport> =
                     peers.iter().map(|peer| self.report(before.disks[*peer])).collect();
                 let answers = reports(&answers, threshold(self.threshold, self.members));
-                state.disks[at] = apply(image, Event::Recover(answers))?;
+                state.disks[at] = apply(image, KeyEvent::Recover(answers))?;
                 state.faults += 1;
             }
         }

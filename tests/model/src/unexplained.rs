@@ -13,7 +13,7 @@ use cosigner_core::provenance::{
     Agreements, Claim, Hold, Provenance, SeenVotes, Statement, Testimony, judge,
 };
 use cosigner_core::types::MemberId;
-use cosigner_core::watermark::Event;
+use cosigner_core::watermark::KeyEvent;
 use stateright::{Model, Property};
 
 use crate::key::{Height, Key, height, subsets, vote};
@@ -203,7 +203,7 @@ impl Model for Unexplained {
         };
         let mut members = vec![member; self.members];
         if self.last_member == LastMember::Inactive {
-            members[self.members - 1].key = Key::NEW.after(Event::LeaveOut).unwrap();
+            members[self.members - 1].key = Key::NEW.after(KeyEvent::LeaveOut).unwrap();
         }
         vec![State { members, is_foreign: Vec::new(), restarts: 0 }]
     }

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
-use cosigner::watermark::{Event, WatermarkFile, transition};
+use cosigner::watermark::{KeyEvent, WatermarkFile, transition};
 
 use crate::support::cli::{run, run_ok, terminal_command};
 use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
@@ -179,7 +179,7 @@ fn export_of_an_earlier_handover_is_refused_to_a_script() {
     let directory = cluster.home(1).join("state/watermarks");
     let (chain, key) = (ChainId::new(CHAIN).unwrap(), cluster.public_key().id());
     let (mut file, own, _) = WatermarkFile::open(&directory, &chain, &key).unwrap();
-    file.commit(&transition(Some(&own), Event::HandOver, UnixMillis(1)).unwrap()).unwrap();
+    file.commit(&transition(Some(&own), KeyEvent::HandOver, UnixMillis(1)).unwrap()).unwrap();
     drop(file);
     cluster.start(1);
     wait_recovered(&cluster, 1);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cosigner::privval::noise::Identity;
 use cosigner::privval::{ExtensionSignature, Fields, SignRequest, VoteKind, proto, sign_bytes};
 use cosigner::protocol::Signed;
-use cosigner::signing::Verdict;
+use cosigner::signing::SignVerdict;
 use cosigner::types::{Algorithm, ChainId, PublicKey, Signature};
 use cosigner::validator::{Connection, ConnectionState, Control, Sign};
 use cosigner::watermark::Denial;
@@ -29,7 +29,7 @@ const CHAIN: &str = "test-chain-1";
 #[derive(Clone)]
 struct FakeSigner {
     key: SigningKey,
-    script: Arc<Mutex<VecDeque<Verdict>>>,
+    script: Arc<Mutex<VecDeque<SignVerdict>>>,
     requests: Arc<Mutex<Vec<(ChainId, SignRequest)>>>,
     /// Gains a permit for each request that arrives.
     arrivals: Arc<Semaphore>,
@@ -53,7 +53,7 @@ impl FakeSigner {
         Self { gate: Arc::new(Semaphore::new(0)), ..Self::new(seed) }
     }
 
-    fn with_verdicts(self, verdicts: impl IntoIterator<Item = Verdict>) -> Self {
+    fn with_verdicts(self, verdicts: impl IntoIterator<Item = SignVerdict>) -> Self {
         self.script.lock().unwrap().extend(verdicts);
         self
     }
@@ -81,7 +81,7 @@ impl Sign for FakeSigner {
         (chain == CHAIN).then(|| self.public())
     }
 
-    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> SignVerdict {
         self.requests.lock().unwrap().push((chain.clone(), request.clone()));
         self.arrivals.add_permits(1);
         self.gate.acquire().await.unwrap().forget();
@@ -92,7 +92,7 @@ impl Sign for FakeSigner {
 
         let SignRequest { fields, extension } = request;
         let hrs = fields.hrs();
-        Verdict::Signed(Signed {
+        SignVerdict::Signed(Signed {
             signature: self.signature(&sign_bytes(&chain, &fields)),
             timestamp: fields.timestamp(),
             extension_signature: extension.map(|extension| ExtensionSignature {
@@ -346,7 +346,7 @@ async fn garbage_closes_only_its_own_connection() {
 async fn temporary_failure_is_an_empty_reply() {
     let mut node = node().await;
     let signer = FakeSigner::new(1)
-        .with_verdicts(std::iter::repeat_n(Verdict::NotNow("not now".to_owned()), 3));
+        .with_verdicts(std::iter::repeat_n(SignVerdict::NotNow("not now".to_owned()), 3));
     let run = start(&node, &signer, &Control::new());
 
     let fields = prevote(5);
@@ -368,11 +368,11 @@ async fn temporary_failure_is_an_empty_reply() {
 async fn refusals_use_cometbft_wording_and_keep_the_connection_open() {
     let mut node = node().await;
     let hrs = prevote(5).hrs();
-    let conflict = || Verdict::Denied(Denial::ConflictingData { hrs, recorded: Vec::new() });
+    let conflict = || SignVerdict::Denied(Denial::ConflictingData { hrs, recorded: Vec::new() });
     let signer = FakeSigner::new(1).with_verdicts([
         conflict(),
         conflict(),
-        Verdict::GivenUp("no quorum for 3 s".to_owned()),
+        SignVerdict::GivenUp("no quorum for 3 s".to_owned()),
     ]);
 
     let run = start(&node, &signer, &Control::new());
@@ -400,7 +400,7 @@ async fn unexpected_or_missing_extension_signature_becomes_a_refusal() {
         let signature = signature.clone();
         let extension_signature = extension_signature
             .map(|replay_protected| ExtensionSignature { replay_protected, non_rp: None });
-        Verdict::Repeated(Signed { signature, timestamp, extension_signature })
+        SignVerdict::Repeated(Signed { signature, timestamp, extension_signature })
     };
 
     let prevote = prevote(5);
@@ -620,7 +620,7 @@ async fn mock_node_rejects_an_invalid_signature_or_a_wrong_key() {
                     ExtensionSignature { replay_protected, non_rp: None }
                 });
                 let signed = Signed { signature, timestamp, extension_signature };
-                signer.script.lock().unwrap().push_back(Verdict::Signed(signed));
+                signer.script.lock().unwrap().push_back(SignVerdict::Signed(signed));
                 signer.gate.add_permits(1);
             }
         });

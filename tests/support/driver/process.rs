@@ -11,7 +11,7 @@ use cosigner::privval::RawAllowed;
 use cosigner::raft::SettledSignature;
 use cosigner::signing::{
     ChainKey, Conclusion, Engine, EngineOptions, InitialChainState, RawReply, Start, Task,
-    UnconfiguredChain,
+    UnservedWatermark,
 };
 use cosigner::types::{Incarnation, MemberId};
 use cosigner::watermark::{JumpLimit, Record, Transition, WatermarkFile};
@@ -119,7 +119,7 @@ impl<O> Driver<O> {
         let replica = Arc::new(Mutex::new(None));
         let read = Arc::clone(&replica);
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
-            UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
+            UnservedWatermark { chain: chain.clone(), key: *key, record: record.clone() }
         });
         let announces_incarnation =
             matches!(start, Start::StateRecovery(plan) if plan.is_operator_trusted());

@@ -198,11 +198,11 @@ impl WatermarkFile {
         }
     }
 
-    /// Replaces an intact or damaged file with the result of [`Event::Raise`] or [`Event::Reset`].
-    /// A raised file gets sequence numbers above `after`.
+    /// Replaces an intact or damaged file with the result of [`KeyEvent::Raise`] or
+    /// [`KeyEvent::Reset`]. A raised file gets sequence numbers above `after`.
     ///
-    /// [`Event::Raise`]: crate::watermark::Event::Raise
-    /// [`Event::Reset`]: crate::watermark::Event::Reset
+    /// [`KeyEvent::Raise`]: crate::watermark::KeyEvent::Raise
+    /// [`KeyEvent::Reset`]: crate::watermark::KeyEvent::Reset
     ///
     /// # Errors
     /// [`FileError`] as for [`Self::raise`] and [`Self::reset`].

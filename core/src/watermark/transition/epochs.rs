@@ -3,7 +3,7 @@
 //!
 //! [epoch]: crate::watermark::Epoch
 
-use super::Event;
+use super::KeyEvent;
 use crate::types::UnixMillis;
 use crate::watermark::epoch::Epochs;
 use crate::watermark::rule::{InactiveReason, Record};
@@ -12,14 +12,14 @@ use crate::watermark::rule::{InactiveReason, Record};
 pub(super) fn after_event(
     own: Option<&Record>,
     next: &Record,
-    event: Event<'_>,
+    event: KeyEvent<'_>,
     now: UnixMillis,
 ) -> Epochs {
     let mut epochs = own.map_or(Epochs::NONE, Record::epochs);
     let peers = peer_records(event);
 
     // A command counts even if it repeats the current state, because it is a new decision.
-    if matches!(event, Event::SetCeiling(_)) {
+    if matches!(event, KeyEvent::SetCeiling(_)) {
         epochs.ceiling = epochs.ceiling.next(now);
     } else if next.configured_ceiling() != own.and_then(Record::configured_ceiling) {
         let holders =
@@ -30,7 +30,7 @@ pub(super) fn after_event(
     let is_activated = own
         .is_some_and(|own| !own.state().is_active() && !may_be_repeat(own, event))
         && next.state().is_active();
-    if matches!(event, Event::HandOver) || is_activated {
+    if matches!(event, KeyEvent::HandOver) || is_activated {
         epochs.handover = epochs.handover.next(now);
     } else if is_handed_over(next) && !own.is_some_and(is_handed_over) {
         let holders = peers.iter().filter(|peer| is_handed_over(peer));
@@ -41,9 +41,9 @@ pub(super) fn after_event(
 
 /// Whether `event` ends a suspension with a state that the watermark already had. An earlier `begin`
 /// may have supplied the same state, so this must not count as lifting a peer's later handover.
-fn may_be_repeat(own: &Record, event: Event<'_>) -> bool {
+fn may_be_repeat(own: &Record, event: KeyEvent<'_>) -> bool {
     own.suspended_at().is_some()
-        && matches!(event, Event::Activate { last, .. } if own.hrs() >= Some(last.hrs()))
+        && matches!(event, KeyEvent::Activate { last, .. } if own.hrs() >= Some(last.hrs()))
 }
 
 fn is_handed_over(record: &Record) -> bool {
@@ -51,13 +51,15 @@ fn is_handed_over(record: &Record) -> bool {
 }
 
 /// The records from which an event can adopt a limit.
-pub(super) fn peer_records(event: Event<'_>) -> Vec<&Record> {
+pub(super) fn peer_records(event: KeyEvent<'_>) -> Vec<&Record> {
     match event {
-        Event::Recover(reports) | Event::RecoverUnserved(reports) | Event::Follow(reports) => {
+        KeyEvent::Recover(reports)
+        | KeyEvent::RecoverUnserved(reports)
+        | KeyEvent::Follow(reports) => {
             reports.peer_reports.iter().map(|peer| &peer.record).collect()
         }
-        Event::StoreUnserved { learnt, .. } => vec![learnt.record()],
-        Event::JoinHolders { records, .. } => records.iter().collect(),
+        KeyEvent::StoreUnserved { learnt, .. } => vec![learnt.record()],
+        KeyEvent::JoinHolders { records, .. } => records.iter().collect(),
         _ => Vec::new(),
     }
 }

@@ -10,7 +10,7 @@
 //! [foreign vote]: crate::provenance::ForeignVote
 
 use super::epochs::peer_records;
-use super::{Event, Refusal, Reports};
+use super::{KeyEvent, Refusal, Reports};
 use crate::privval::Fields;
 use crate::types::{Height, UnixMillis};
 use crate::watermark::epoch::without_lifted_suspensions;
@@ -46,8 +46,10 @@ pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Re
 
 /// The record without its suspension, if a peer that signs for the chain has seen it lifted. The
 /// recovery then merges that peer's watermark and all limits, as for any active key.
-pub(super) fn lifted_by_peers(own: &Record, event: Event<'_>) -> Option<Record> {
-    let (Event::Recover(reports), Some(height)) = (event, own.suspended_at()) else { return None };
+pub(super) fn lifted_by_peers(own: &Record, event: KeyEvent<'_>) -> Option<Record> {
+    let (KeyEvent::Recover(reports), Some(height)) = (event, own.suspended_at()) else {
+        return None;
+    };
     let has_lifted = |peer: &PeerReport| {
         peer.is_served
             && peer.record.state().is_active()
@@ -60,13 +62,13 @@ pub(super) fn lifted_by_peers(own: &Record, event: Event<'_>) -> Option<Record> 
 pub(super) fn resumed_through(
     own: Option<&Record>,
     next: &Record,
-    event: Event<'_>,
+    event: KeyEvent<'_>,
 ) -> Option<Height> {
     let ended = own.and_then(Record::suspended_at).filter(|_| next.state().is_active());
     let continues_at = match event {
-        Event::Reset => return None,
-        Event::Resume(height) => Some(height),
-        Event::Raise(..) | Event::Import(_) | Event::Activate { .. } => {
+        KeyEvent::Reset => return None,
+        KeyEvent::Resume(height) => Some(height),
+        KeyEvent::Raise(..) | KeyEvent::Import(_) | KeyEvent::Activate { .. } => {
             ended.and(next.hrs()).map(|hrs| hrs.height)
         }
         _ => None,
@@ -90,18 +92,18 @@ pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Opt
 
 /// Carries a suspension over to the next record, unless an operator has activated the key or it was
 /// handed over.
-pub(super) fn carry_over(own: &Record, next: Record, event: Event<'_>) -> Record {
+pub(super) fn carry_over(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
     let Some(own_height) = own.suspended_at() else { return next };
     // Keep the latest suspension, so that the lifting of an earlier one cannot end it.
     let reported = peer_records(event).into_iter().filter_map(Record::suspended_at);
     let height = reported.fold(own_height, Height::max);
     let is_command = matches!(
         event,
-        Event::Resume(_)
-            | Event::Raise(..)
-            | Event::Import(_)
-            | Event::Activate { .. }
-            | Event::Reset
+        KeyEvent::Resume(_)
+            | KeyEvent::Raise(..)
+            | KeyEvent::Import(_)
+            | KeyEvent::Activate { .. }
+            | KeyEvent::Reset
     );
 
     match next.inactive_reason() {
@@ -132,23 +134,23 @@ mod tests {
         Fields::Vote(Vote { kind, height: height(at), round, block_id: None, timestamp })
     }
 
-    fn after(own: &Record, event: Event<'_>) -> Result<Record, Refusal> {
+    fn after(own: &Record, event: KeyEvent<'_>) -> Result<Record, Refusal> {
         transition(Some(own), event, NOW).map(|next| next.record().clone())
     }
 
     fn suspended() -> Record {
-        after(&Record::floor(height(5), NOW), Event::Suspend(&vote(9))).unwrap()
+        after(&Record::floor(height(5), NOW), KeyEvent::Suspend(&vote(9))).unwrap()
     }
 
     #[test]
     fn a_suspension_raises_the_watermark_and_a_resumption_never_lowers_it() {
         let own = suspended();
         assert_eq!((own.state(), own.hrs()), (KeyState::Suspended(height(9)), Some(vote(9).hrs())));
-        let behind = after(&Record::floor(height(20), NOW), Event::Suspend(&vote(9))).unwrap();
+        let behind = after(&Record::floor(height(20), NOW), KeyEvent::Suspend(&vote(9))).unwrap();
         assert_eq!(behind.hrs().unwrap().height, height(20));
 
         for (requested, floor) in [(3, 9), (30, 30)] {
-            let resumed = after(&own, Event::Resume(height(requested))).unwrap();
+            let resumed = after(&own, KeyEvent::Resume(height(requested))).unwrap();
             assert_eq!(resumed.state(), KeyState::Active);
             assert_eq!(resumed.hrs(), Record::floor(height(floor), NOW).hrs());
         }
@@ -158,17 +160,17 @@ mod tests {
     fn only_a_suspended_key_resumes_and_only_an_active_one_is_suspended() {
         let active = Record::floor(height(5), NOW);
         let inactive =
-            [Event::HandOver, Event::LeaveOut].map(|event| after(&active, event).unwrap());
+            [KeyEvent::HandOver, KeyEvent::LeaveOut].map(|event| after(&active, event).unwrap());
         for own in inactive.iter().chain([&Record::staged(NOW)]) {
-            assert_eq!(after(own, Event::Resume(height(30))), Err(Refusal::NotSuspended));
-            assert_eq!(after(own, Event::Suspend(&vote(9))), Err(Refusal::Inactive));
+            assert_eq!(after(own, KeyEvent::Resume(height(30))), Err(Refusal::NotSuspended));
+            assert_eq!(after(own, KeyEvent::Suspend(&vote(9))), Err(Refusal::Inactive));
         }
     }
 
     #[test]
     fn a_recovery_adopts_a_suspension_only_if_nothing_else_stops_the_key() {
         let active = Record::floor(height(5), NOW);
-        let left_out = after(&active, Event::LeaveOut).unwrap();
+        let left_out = after(&active, KeyEvent::LeaveOut).unwrap();
         let recovered_state = |own: Option<&Record>, other: &Record| {
             let peer_reports = [suspended().into(), other.clone().into()];
             let reports = Reports {
@@ -176,7 +178,7 @@ mod tests {
                 threshold: Threshold::new(2, 3).unwrap(),
                 min_generation: 0,
             };
-            transition(own, Event::Recover(reports), NOW).unwrap().record().state()
+            transition(own, KeyEvent::Recover(reports), NOW).unwrap().record().state()
         };
 
         assert_eq!(recovered_state(Some(&active), &suspended()), KeyState::Suspended(height(9)));
@@ -189,13 +191,13 @@ mod tests {
         let peer_reports = peers.map(PeerReport::from);
         let threshold = Threshold::new(2, 3).unwrap();
         let reports = Reports { peer_reports: &peer_reports, threshold, min_generation: 0 };
-        transition(own, Event::Recover(reports), NOW).unwrap().record().clone()
+        transition(own, KeyEvent::Recover(reports), NOW).unwrap().record().clone()
     }
 
     #[test]
     fn restored_disk_adopts_a_suspension_that_one_peer_has_missed() {
         let active = Record::floor(height(5), NOW);
-        let resumed_earlier = after(&active, Event::Resume(height(8))).unwrap();
+        let resumed_earlier = after(&active, KeyEvent::Resume(height(8))).unwrap();
         let has_signed_on = Record::floor(height(12), NOW);
         for other in [active.clone(), resumed_earlier, has_signed_on] {
             let state = recovered(Some(&active), [suspended(), other]).state();
@@ -208,9 +210,9 @@ mod tests {
         let active = Record::floor(height(5), NOW);
         let last = Mark::bytes_unknown(vote(9).hrs());
         let lifters = [
-            after(&suspended(), Event::Resume(height(20))).unwrap(),
-            after(&suspended(), Event::Import(Some(&last))).unwrap(),
-            after(&active, Event::Resume(height(20))).unwrap(),
+            after(&suspended(), KeyEvent::Resume(height(20))).unwrap(),
+            after(&suspended(), KeyEvent::Import(Some(&last))).unwrap(),
+            after(&active, KeyEvent::Resume(height(20))).unwrap(),
         ];
 
         for lifter in lifters {
@@ -224,8 +226,8 @@ mod tests {
 
     #[test]
     fn earlier_suspension_is_replaced_by_a_later_one() {
-        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
-        let again = after(&resumed, Event::Suspend(&vote(30))).unwrap();
+        let resumed = after(&suspended(), KeyEvent::Resume(height(20))).unwrap();
+        let again = after(&resumed, KeyEvent::Suspend(&vote(30))).unwrap();
         for other in [suspended(), resumed] {
             let state = recovered(Some(&suspended()), [again.clone(), other]).state();
             assert_eq!(state, KeyState::Suspended(height(30)));
@@ -234,8 +236,8 @@ mod tests {
 
     #[test]
     fn lifted_suspension_does_not_hide_that_the_chain_was_left_out() {
-        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
-        let left_out = after(&resumed, Event::LeaveOut).unwrap();
+        let resumed = after(&suspended(), KeyEvent::Resume(height(20))).unwrap();
+        let left_out = after(&resumed, KeyEvent::LeaveOut).unwrap();
         let stale = Record::floor(height(5), NOW);
         assert!(!recovered(Some(&suspended()), [left_out, stale]).state().is_active());
     }
@@ -243,15 +245,15 @@ mod tests {
     #[test]
     fn resume_does_not_cost_a_signing_key_its_current_height() {
         let signing = Record::at_mark(Mark::signed(vote(20)), NOW);
-        assert_eq!(after(&signing, Event::Resume(height(20))).unwrap().mark(), signing.mark());
+        assert_eq!(after(&signing, KeyEvent::Resume(height(20))).unwrap().mark(), signing.mark());
     }
 
     #[test]
     fn suspension_at_the_height_of_a_repeated_resume_is_not_lost() {
-        let resume = Event::Resume(height(20));
+        let resume = KeyEvent::Resume(height(20));
         let signing = after(&Record::at_mark(Mark::bytes_unknown(vote(20).hrs()), NOW), resume);
         let signing = signing.unwrap();
-        let again = after(&signing, Event::Suspend(&vote(20))).unwrap();
+        let again = after(&signing, KeyEvent::Suspend(&vote(20))).unwrap();
 
         let state =
             recovered(Some(&signing), [again, after(&suspended(), resume).unwrap()]).state();
@@ -263,12 +265,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let chain = ChainId::new("c").unwrap();
         let key = KeyId::from_bytes([1; 32]);
-        let resumed = after(&suspended(), Event::Resume(height(20))).unwrap();
+        let resumed = after(&suspended(), KeyEvent::Resume(height(20))).unwrap();
         WatermarkFile::create(dir.path(), &chain, &key, &resumed).unwrap();
 
         let stored = peek(dir.path(), &chain, &key).unwrap().record;
         assert_eq!(stored.resumed_through(), Some(height(19)));
-        assert_eq!(after(&stored, Event::Reset).unwrap().resumed_through(), None);
+        assert_eq!(after(&stored, KeyEvent::Reset).unwrap().resumed_through(), None);
     }
 
     #[test]
@@ -280,15 +282,15 @@ mod tests {
         let records = vec![ahead.clone(); 2];
         let reports = Reports { peer_reports: &peer_reports, threshold, min_generation: 0 };
 
-        assert_eq!(after(&own, Event::Follow(reports)), Err(Refusal::Inactive));
+        assert_eq!(after(&own, KeyEvent::Follow(reports)), Err(Refusal::Inactive));
         for event in [
-            Event::Recover(reports),
-            Event::RecoverUnserved(reports),
-            Event::LeaveOut,
-            Event::Raise(height(50), FileCondition::RolledBack),
-            Event::AddChain { first: Some(&ahead), min_generation: 0 },
-            Event::AddKey { first: &ahead, is_first_generation: true, min_generation: 0 },
-            Event::JoinHolders {
+            KeyEvent::Recover(reports),
+            KeyEvent::RecoverUnserved(reports),
+            KeyEvent::LeaveOut,
+            KeyEvent::Raise(height(50), FileCondition::RolledBack),
+            KeyEvent::AddChain { first: Some(&ahead), min_generation: 0 },
+            KeyEvent::AddKey { first: &ahead, is_first_generation: true, min_generation: 0 },
+            KeyEvent::JoinHolders {
                 records: &records,
                 threshold,
                 min_generation: 0,
@@ -303,10 +305,10 @@ mod tests {
     fn the_commands_that_activate_a_key_also_end_a_suspension() {
         let last = Mark::bytes_unknown(vote(12).hrs());
         for event in [
-            Event::Raise(height(12), FileCondition::Current),
-            Event::Import(Some(&last)),
-            Event::Activate { last: &last, active: &[] },
-            Event::Reset,
+            KeyEvent::Raise(height(12), FileCondition::Current),
+            KeyEvent::Import(Some(&last)),
+            KeyEvent::Activate { last: &last, active: &[] },
+            KeyEvent::Reset,
         ] {
             assert_eq!(after(&suspended(), event).unwrap().state(), KeyState::Active, "{event:?}");
         }
@@ -316,7 +318,7 @@ mod tests {
     fn only_a_new_state_lets_a_suspended_key_supersede_a_handover() {
         let epoch_after = |at| {
             let last = Mark::bytes_unknown(vote(at).hrs());
-            after(&suspended(), Event::Activate { last: &last, active: &[] }).unwrap().epochs()
+            after(&suspended(), KeyEvent::Activate { last: &last, active: &[] }).unwrap().epochs()
         };
 
         assert_eq!(epoch_after(9), suspended().epochs());
@@ -328,11 +330,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let chain = ChainId::new("c").unwrap();
         let key = KeyId::from_bytes([1; 32]);
-        let reset = after(&Record::never_signed(NOW), Event::Reset).unwrap();
+        let reset = after(&Record::never_signed(NOW), KeyEvent::Reset).unwrap();
         WatermarkFile::create(dir.path(), &chain, &key, &reset).unwrap();
         let (mut file, own, _) = WatermarkFile::open(dir.path(), &chain, &key).unwrap();
 
-        file.commit(&transition(Some(&own), Event::Suspend(&vote(9)), NOW).unwrap()).unwrap();
+        file.commit(&transition(Some(&own), KeyEvent::Suspend(&vote(9)), NOW).unwrap()).unwrap();
 
         let stored = peek(dir.path(), &chain, &key).unwrap();
         assert_eq!(stored.record.state(), KeyState::Suspended(height(9)));

@@ -1,7 +1,7 @@
 //! Tests the state diagram of docs/internals/design.md, and exhaustively checks on small values
 //! what every event preserves.
 
-use super::{Event, FileCondition, Refusal, Reports, transition};
+use super::{FileCondition, KeyEvent, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
 use crate::types::{ChainId, Height, Round, Threshold, Timestamp, UnixMillis};
 use crate::watermark::{InactiveReason, JumpLimit, KeyState, Mark, PeerReport, Record, decide};
@@ -89,7 +89,7 @@ fn in_each_state() -> [Record; 5] {
 
 /// Applies `event` to each record of [`in_each_state`], and compares the outcomes in that order.
 #[track_caller]
-fn assert_leads_to(event: Event<'_>, expected: [Result<KeyState, Refusal>; 5]) {
+fn assert_leads_to(event: KeyEvent<'_>, expected: [Result<KeyState, Refusal>; 5]) {
     let next = |own: Record| transition(Some(&own), event, NOW).map(|next| next.record().state());
     assert_eq!(in_each_state().map(next), expected, "{event:?}");
 }
@@ -110,29 +110,29 @@ fn commands_change_key_state_as_in_the_diagram() {
     let is_staged = Err(Refusal::Staged);
     let is_inactive = Err(Refusal::Inactive);
 
-    let set_ceiling = Event::SetCeiling(Some(height(7)));
+    let set_ceiling = KeyEvent::SetCeiling(Some(height(7)));
     assert_leads_to(set_ceiling, [is_inactive, lower, lower, is_inactive, is_inactive]);
     assert_leads_to(
-        Event::SetCeiling(None),
+        KeyEvent::SetCeiling(None),
         [is_inactive, ACTIVE, ACTIVE, is_inactive, is_inactive],
     );
     assert_leads_to(
-        Event::HandOver,
+        KeyEvent::HandOver,
         [is_staged, HANDED_OVER, HANDED_OVER, HANDED_OVER, HANDED_OVER],
     );
-    assert_leads_to(Event::LeaveOut, [STAGED, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER]);
-    assert_leads_to(Event::Reset, [is_staged, ACTIVE, ACTIVE, ACTIVE, ACTIVE]);
+    assert_leads_to(KeyEvent::LeaveOut, [STAGED, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER]);
+    assert_leads_to(KeyEvent::Reset, [is_staged, ACTIVE, ACTIVE, ACTIVE, ACTIVE]);
 
     let last = vote(6, 1);
     let is_active = Err(Refusal::AlreadyActive);
-    assert_leads_to(Event::Import(Some(&last)), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
-    let begin = Event::Activate { last: &last, active: &[] };
+    assert_leads_to(KeyEvent::Import(Some(&last)), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
+    let begin = KeyEvent::Activate { last: &last, active: &[] };
     assert_leads_to(begin, [ACTIVE, is_active, is_active, ACTIVE, ACTIVE]);
 }
 
 #[test]
 fn raising_a_stale_or_damaged_file_does_not_activate_the_key() {
-    let raise = |file| Event::Raise(height(6), file);
+    let raise = |file| KeyEvent::Raise(height(6), file);
     let limited = Ok(up_to(9));
 
     assert_leads_to(raise(FileCondition::Current), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
@@ -154,34 +154,34 @@ fn peer_reports_change_key_state_as_in_the_diagram() {
     let is_active = Err(Refusal::AlreadyActive);
     let too_few = Err(Refusal::TooFewActive);
     assert_leads_to(
-        Event::Follow(reports(&all_active)),
+        KeyEvent::Follow(reports(&all_active)),
         [ACTIVE, is_active, is_active, ACTIVE, too_few],
     );
 
     let one_left_out = [active.clone(), left_out.clone()];
     assert_leads_to(
-        Event::Recover(reports(&one_left_out)),
+        KeyEvent::Recover(reports(&one_left_out)),
         [LEFT_OUT, ACTIVE, limited, LEFT_OUT, HANDED_OVER],
     );
     let all_left_out = [left_out.clone(), left_out];
     assert_leads_to(
-        Event::Recover(reports(&all_left_out)),
+        KeyEvent::Recover(reports(&all_left_out)),
         [LEFT_OUT, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER],
     );
-    assert_leads_to(Event::Recover(reports(&[active, handed_over])), [HANDED_OVER; 5]);
+    assert_leads_to(KeyEvent::Recover(reports(&[active, handed_over])), [HANDED_OVER; 5]);
 }
 
 /// Returns the next record, unless the event is refused.
 #[track_caller]
-fn assert_only_tightens(own: &Record, event: Event<'_>) -> Option<Record> {
+fn assert_only_tightens(own: &Record, event: KeyEvent<'_>) -> Option<Record> {
     let next = transition(Some(own), event, NOW).ok()?.record().clone();
 
     assert!(next.min_generation() >= own.min_generation(), "{own:?}, {event:?}");
-    if !matches!(event, Event::Reset) {
+    if !matches!(event, KeyEvent::Reset) {
         assert!(next.hrs() >= own.hrs(), "{own:?}, {event:?}");
     }
     if let Some(ceiling) = own.configured_ceiling()
-        && !matches!(event, Event::Reset | Event::SetCeiling(_))
+        && !matches!(event, KeyEvent::Reset | KeyEvent::SetCeiling(_))
     {
         assert!(
             next.configured_ceiling().is_some_and(|next| next <= ceiling),
@@ -195,13 +195,14 @@ fn assert_only_tightens(own: &Record, event: Event<'_>) -> Option<Record> {
 fn commands_never_lower_a_watermark_or_lift_a_limit_as_a_side_effect() {
     let marks = marks();
     let records = records();
-    let mut events = vec![Event::HandOver, Event::LeaveOut, Event::Reset, Event::SetCeiling(None)];
-    events.extend([1, 5, 6].map(|to| Event::Raise(height(to), FileCondition::Current)));
-    events.extend(marks.iter().map(|mark| Event::Import(mark.as_ref())));
-    events.extend(marks.iter().flatten().map(|last| Event::Activate { last, active: &[] }));
+    let mut events =
+        vec![KeyEvent::HandOver, KeyEvent::LeaveOut, KeyEvent::Reset, KeyEvent::SetCeiling(None)];
+    events.extend([1, 5, 6].map(|to| KeyEvent::Raise(height(to), FileCondition::Current)));
+    events.extend(marks.iter().map(|mark| KeyEvent::Import(mark.as_ref())));
+    events.extend(marks.iter().flatten().map(|last| KeyEvent::Activate { last, active: &[] }));
     for first in &records {
-        events.push(Event::AddChain { first: Some(first), min_generation: 0 });
-        events.push(Event::AddKey { first, is_first_generation: true, min_generation: 0 });
+        events.push(KeyEvent::AddChain { first: Some(first), min_generation: 0 });
+        events.push(KeyEvent::AddKey { first, is_first_generation: true, min_generation: 0 });
     }
 
     for own in &records {
@@ -218,7 +219,7 @@ fn recovery_and_reshare_reports_never_activate_a_key() {
         let holder_records: Vec<Record> =
             peer_reports.iter().map(|peer| peer.record.clone()).collect();
         let threshold = reports(peer_reports).threshold;
-        let join = Event::JoinHolders {
+        let join = KeyEvent::JoinHolders {
             records: &holder_records,
             threshold,
             min_generation: 0,
@@ -226,8 +227,8 @@ fn recovery_and_reshare_reports_never_activate_a_key() {
         };
         for own in &records {
             for event in [
-                Event::Recover(reports(peer_reports)),
-                Event::RecoverUnserved(reports(peer_reports)),
+                KeyEvent::Recover(reports(peer_reports)),
+                KeyEvent::RecoverUnserved(reports(peer_reports)),
                 join,
             ] {
                 let next = assert_only_tightens(own, event).unwrap();
@@ -248,7 +249,7 @@ fn key_staged_at_genesis_keeps_its_signatures_and_can_sign_height_1() {
     };
 
     let genesis = floor(0).unwrap();
-    let activate = Event::Activate { last: &genesis, active: &[] };
+    let activate = KeyEvent::Activate { last: &genesis, active: &[] };
     assert!(staged.is_staged_at_genesis() && !may_sign(&staged));
     assert!(may_sign(&after(&staged, activate)));
     assert!(after(&staged, activate).allows_rise_to(height(5_200_791), NOW, JumpLimit::default()));
@@ -256,8 +257,8 @@ fn key_staged_at_genesis_keeps_its_signatures_and_can_sign_height_1() {
 
     // The same ID is added again, after it has signed another block at height 1.
     let signed = Record::at_mark(vote(1, 2), THEN);
-    let add = Event::AddKey { first: &staged, is_first_generation: true, min_generation: 0 };
-    let added = after(&after(&signed, Event::LeaveOut), add);
+    let add = KeyEvent::AddKey { first: &staged, is_first_generation: true, min_generation: 0 };
+    let added = after(&after(&signed, KeyEvent::LeaveOut), add);
     assert_eq!((added.state(), added.mark()), (KeyState::LeftOut, signed.mark()));
     assert!(!may_sign(&after(&added, activate)));
 }

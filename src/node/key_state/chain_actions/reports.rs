@@ -14,7 +14,7 @@ use crate::custody::{HolderReport, HolderReports, Vault as _};
 use crate::fs::sync;
 use crate::home::{SeenVotesFile, read_first_uses, write_first_use};
 use crate::node::control::{Changed, RecordFirstUse};
-use crate::node::runtime::event::Event;
+use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::proven_chains;
 use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, Height, MemberId, SetupHash, Threshold};
@@ -75,7 +75,7 @@ impl ChainActions {
         };
 
         let (done, written) = oneshot::channel();
-        self.events.send(Event::Flush(chain.clone(), done)).ok()?;
+        self.events.send(EngineEvent::Flush(chain.clone(), done)).ok()?;
         timeout(REPORT_TIMEOUT, written).await.ok()?.ok()?;
         // `stopped` means that a watermark write has failed, so the record may not be on disk.
         if self.snapshot(chain).await.ok()?.stopped {

@@ -9,7 +9,7 @@ use cosigner::frost::RawCommitment;
 use cosigner::privval::{Extension, Fields, RawAllowed, RawMessage, parse_sign_bytes, sign_bytes};
 use cosigner::protocol::{AnswerBody, LinkId, Message, RawAnswerBody, Signed, SigningSet};
 use cosigner::raft::SettledSignature;
-use cosigner::signing::{RawVerdict, Verdict};
+use cosigner::signing::{RawVerdict, SignVerdict};
 use cosigner::types::{Hrs, MemberId, Signature, Timestamp};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -102,9 +102,9 @@ impl Oracle {
     }
 
     /// Checks the reply to a node's request.
-    pub fn check_reply(&mut self, asked: &NodeRequest, verdict: &Verdict) {
+    pub fn check_reply(&mut self, asked: &NodeRequest, verdict: &SignVerdict) {
         let NodeRequest::Vote { fields, extension } = asked else { panic!("asked for raw bytes") };
-        let (Verdict::Signed(signed) | Verdict::Repeated(signed)) = verdict else { return };
+        let (SignVerdict::Signed(signed) | SignVerdict::Repeated(signed)) = verdict else { return };
         let Signed { signature, timestamp, extension_signature } = signed;
         let fields = fields.with_timestamp(*timestamp);
         self.check_signature(&fields, signature);

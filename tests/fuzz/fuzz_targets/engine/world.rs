@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::SettledSignature;
-use cosigner::signing::{Effect, Input, Verdict};
+use cosigner::signing::{Effect, Input, SignVerdict};
 use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record};
 
@@ -32,7 +32,7 @@ pub struct World {
     attacker_connections: u64,
     /// The unanswered requests, by cosigner and ticket.
     asked: BTreeMap<(MemberId, u64), NodeRequest>,
-    verdicts: BTreeMap<u64, Verdict>,
+    verdicts: BTreeMap<u64, SignVerdict>,
 }
 
 /// Shows every effect to the oracle, collects what the attacker receives, and stands in for Raft.
@@ -120,7 +120,7 @@ impl World {
         ticket
     }
 
-    pub fn verdict(&self, ticket: u64) -> Option<&Verdict> {
+    pub fn verdict(&self, ticket: u64) -> Option<&SignVerdict> {
         self.verdicts.get(&ticket)
     }
 

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use cosigner_core::watermark::{Event, FileCondition};
+use cosigner_core::watermark::{FileCondition, KeyEvent};
 use stateright::{Model, Property};
 
 use super::{AnotherSigner, Condition, HandoverMethod, MAX_HEIGHT, Member, MemberList};
@@ -88,7 +88,7 @@ impl Model for AnotherSigner {
             HandoverMethod::Exports => None,
         };
         vec![State {
-            disks: vec![Key::NEW.after(Event::SetCeiling(ceiling)).unwrap(); members],
+            disks: vec![Key::NEW.after(KeyEvent::SetCeiling(ceiling)).unwrap(); members],
             is_symmetric: self.member_lists.len() == 1 && self.malicious.is_none(),
             released: Default::default(),
             recovering: None,
@@ -164,7 +164,7 @@ impl Model for AnotherSigner {
                 state.exported |= 1 << member;
                 state.highest_export = state.highest_export.max(state.disks[member].watermark);
                 if self.enforces(Condition::ExportSetsHandedOver) {
-                    state.disks[member] = state.disks[member].after(Event::HandOver)?;
+                    state.disks[member] = state.disks[member].after(KeyEvent::HandOver)?;
                 }
             }
             Step::ResumeCluster => state.has_resumed = true,
@@ -175,7 +175,7 @@ impl Model for AnotherSigner {
                 } else {
                     own.watermark.max(1)
                 };
-                let event = Event::Raise(key::height(to), FileCondition::Current);
+                let event = KeyEvent::Raise(key::height(to), FileCondition::Current);
                 state.disks[member] = own.after(event)?;
             }
             Step::NextMemberList => {
@@ -289,7 +289,7 @@ impl AnotherSigner {
         let has_share = own.is_some();
         apply(
             own,
-            Event::JoinHolders { records: &records, threshold, min_generation: 0, has_share },
+            KeyEvent::JoinHolders { records: &records, threshold, min_generation: 0, has_share },
         )
         .unwrap()
     }

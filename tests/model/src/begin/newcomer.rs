@@ -4,7 +4,7 @@
 //! all remaining holders when it gets its share. Every other step can happen in between.
 
 use cosigner_core::types::Threshold;
-use cosigner_core::watermark::Event;
+use cosigner_core::watermark::KeyEvent;
 
 use super::state::{Member, Newcomer, State};
 use super::steps::{Step, push_unique};
@@ -22,8 +22,12 @@ impl Begin {
             let records = holders.into_iter().filter_map(|holder| holder.record);
             let records: Vec<_> = records.map(Key::record).collect();
             let threshold = self.threshold_in(state);
-            let event =
-                Event::JoinHolders { records: &records, threshold, min_generation: 0, has_share };
+            let event = KeyEvent::JoinHolders {
+                records: &records,
+                threshold,
+                min_generation: 0,
+                has_share,
+            };
             apply(own, event).filter(|_| is_proven)
         };
 
@@ -36,7 +40,7 @@ impl Begin {
         let needed = Threshold::in_every_set(self.size(state));
         for keys in self.possible_reports(state.members.iter(), needed) {
             let answers = peer_reports_of(&keys);
-            let event = Event::RecoverUnserved(reports(&answers, self.threshold_in(state)));
+            let event = KeyEvent::RecoverUnserved(reports(&answers, self.threshold_in(state)));
             push_unique(steps, Step::NewcomerRecovers(apply(member.record, event).unwrap()));
         }
 

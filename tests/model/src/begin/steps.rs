@@ -5,7 +5,7 @@
 use std::fmt;
 
 use cosigner_core::types::Threshold;
-use cosigner_core::watermark::Event;
+use cosigner_core::watermark::KeyEvent;
 use stateright::{Model, Property};
 
 use super::state::{Member, State};
@@ -86,7 +86,7 @@ impl Model for Begin {
                 // approved state.
                 let approved =
                     peer_reports_of(Vec::from_iter(member.approved.map(Key::above)).as_slice());
-                let event = Event::Recover(reports(&approved, self.threshold_in(state)));
+                let event = KeyEvent::Recover(reports(&approved, self.threshold_in(state)));
                 steps.extend(apply(member.record, event).map(|key| Step::Activate(index, key)));
             }
             if state.cosigner_restarts_used < self.max_restarts {
@@ -166,7 +166,7 @@ impl Begin {
     fn activation_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let begin = |height: Height, active: &[Key]| {
             let last = Key::above(height).record();
-            let event = Event::Activate { last: last.mark()?, active: &peer_reports_of(active) };
+            let event = KeyEvent::Activate { last: last.mark()?, active: &peer_reports_of(active) };
             apply(state.members[index].record, event).map(|key| Step::Activate(index, key))
         };
         if !self.enforces(Condition::OwnOperatorApproves) {
@@ -206,7 +206,7 @@ impl Begin {
         for keys in self.possible_reports(state.others(index).filter(|other| other.signs()), 1) {
             let keys = peer_reports_of(&keys.repeat(weight));
             if let Some(key) =
-                apply(record, Event::Follow(reports(&keys, self.threshold_in(state))))
+                apply(record, KeyEvent::Follow(reports(&keys, self.threshold_in(state))))
             {
                 push_unique(steps, Step::Follow(index, key));
             }
@@ -225,7 +225,7 @@ impl Begin {
     }
 
     fn recovered(&self, state: &State, own: Option<Key>, keys: &[Key]) -> Key {
-        apply(own, Event::Recover(reports(&peer_reports_of(keys), self.threshold_in(state))))
+        apply(own, KeyEvent::Recover(reports(&peer_reports_of(keys), self.threshold_in(state))))
             .unwrap()
     }
 
@@ -263,7 +263,7 @@ impl Begin {
         ) {
             let records: Vec<_> = keys.into_iter().map(Key::record).collect();
             let threshold = self.threshold_in(state);
-            let event = Event::JoinHolders {
+            let event = KeyEvent::JoinHolders {
                 records: &records,
                 threshold,
                 min_generation: 0,
@@ -291,7 +291,7 @@ impl Begin {
             .filter(|_| self.has_malicious)
             .map(Key::above);
         let forged_reports: Vec<Key> =
-            forged_reports.flat_map(|key| [key, key.after(Event::LeaveOut).unwrap()]).collect();
+            forged_reports.flat_map(|key| [key, key.after(KeyEvent::LeaveOut).unwrap()]).collect();
 
         let mut all = Vec::new();
         for honest in
@@ -361,7 +361,7 @@ impl State {
             }
             Step::ActivateWithoutWatermark(index) | Step::Import(index) => {
                 let own = members[index].record;
-                let imported = own.and_then(|key| key.after(Event::Import(key.record().mark())));
+                let imported = own.and_then(|key| key.after(KeyEvent::Import(key.record().mark())));
                 members[index].record = imported.or(own);
             }
             Step::Follow(index, record) | Step::Recover(index, record) => {

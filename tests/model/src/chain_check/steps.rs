@@ -9,7 +9,7 @@ use std::fmt;
 use cosigner_core::privval::{Fields, Vote, VoteEncoding, VoteKind};
 use cosigner_core::provenance::{Agreements, Claim, Provenance, Statement, Testimony, judge};
 use cosigner_core::types::{Hrs, MemberId, Round, Timestamp, UnixMillis};
-use cosigner_core::watermark::{Event, Record, transition};
+use cosigner_core::watermark::{KeyEvent, Record, transition};
 use stateright::{Model, Property};
 
 use super::{ChainCheck, Condition};
@@ -130,7 +130,7 @@ impl ChainCheck {
         // A testimony about a vote reads only the state of the key and the time of its reset.
         let mut record = Record::never_signed(UnixMillis(0));
         if member.is_reset && self.enforces(Condition::NoDenialOfVotesBeforeReset) {
-            record = transition(Some(&record), Event::Reset, RESET_AT).unwrap().record().clone();
+            record = transition(Some(&record), KeyEvent::Reset, RESET_AT).unwrap().record().clone();
         }
         member.agreements.testify(&record, &Claim::Vote(vote.fields(), VoteEncoding::Standard))
     }

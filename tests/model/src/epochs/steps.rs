@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 
 use cosigner_core::types::{Threshold, UnixMillis};
 use cosigner_core::watermark::{
-    Epoch, Epochs, Event, FileCondition, KeyState, PeerReport, Record, has_unconfirmed_limit,
+    Epoch, Epochs, FileCondition, KeyEvent, KeyState, PeerReport, Record, has_unconfirmed_limit,
     transition,
 };
 use stateright::{Model, Property};
@@ -273,12 +273,14 @@ impl LimitEpochs {
     }
 
     /// The events that set and lift the limit.
-    fn events(&self) -> (Event<'static>, Event<'static>) {
+    fn events(&self) -> (KeyEvent<'static>, KeyEvent<'static>) {
         match self.limit {
             Limit::Handover => {
-                (Event::HandOver, Event::Raise(height(WATERMARK), FileCondition::Current))
+                (KeyEvent::HandOver, KeyEvent::Raise(height(WATERMARK), FileCondition::Current))
             }
-            Limit::Ceiling => (Event::SetCeiling(Some(height(CEILING))), Event::SetCeiling(None)),
+            Limit::Ceiling => {
+                (KeyEvent::SetCeiling(Some(height(CEILING))), KeyEvent::SetCeiling(None))
+            }
         }
     }
 
@@ -286,7 +288,7 @@ impl LimitEpochs {
     fn apply(
         &self,
         own: Option<KeyWithEpoch>,
-        event: Event<'_>,
+        event: KeyEvent<'_>,
         time: Time,
     ) -> Option<KeyWithEpoch> {
         let own = own.map(KeyWithEpoch::record);
@@ -344,7 +346,7 @@ impl LimitEpochs {
                 let answers = self.reports(state, index, &self.others(index), false);
                 let own = self.apply(
                     None,
-                    Event::Recover(reports(&answers, self.cluster_threshold())),
+                    KeyEvent::Recover(reports(&answers, self.cluster_threshold())),
                     NOW,
                 )?;
                 state.fault(index, own, true);
@@ -353,8 +355,12 @@ impl LimitEpochs {
                 let records = self.records_without_epochs(state, &self.others(index));
                 let records = records.as_slice();
                 let threshold = self.cluster_threshold();
-                let event =
-                    Event::JoinHolders { records, threshold, min_generation: 0, has_share: false };
+                let event = KeyEvent::JoinHolders {
+                    records,
+                    threshold,
+                    min_generation: 0,
+                    has_share: false,
+                };
                 state.fault(index, self.apply(None, event, NOW)?, true);
             }
             Step::SwitchRelease => {
@@ -381,7 +387,7 @@ impl LimitEpochs {
                     .into_iter()
                     .map(PeerReport::from)
                     .collect();
-                let event = Event::Follow(reports(&answers, self.cluster_threshold()));
+                let event = KeyEvent::Follow(reports(&answers, self.cluster_threshold()));
                 state.members[index].own =
                     self.apply(Some(state.members[index].own), event, NOW)?;
             }
@@ -410,7 +416,7 @@ impl LimitEpochs {
 
         let next = self.apply(
             Some(distorted_key),
-            Event::Recover(reports(answers, self.cluster_threshold())),
+            KeyEvent::Recover(reports(answers, self.cluster_threshold())),
             NOW,
         )?;
         Some(if next == distorted_key { own } else { next })

@@ -8,7 +8,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 
 use cosigner_core::types::Threshold;
-use cosigner_core::watermark::{Event, PeerReport};
+use cosigner_core::watermark::{KeyEvent, PeerReport};
 use stateright::{Model, Property};
 
 use super::{Condition, Removal};
@@ -97,7 +97,7 @@ impl Model for Removal {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let exported = Key::NEW.after(Event::HandOver).filter(|_| self.has_stale_export);
+        let exported = Key::NEW.after(KeyEvent::HandOver).filter(|_| self.has_stale_export);
         let member = |index| Member {
             key: exported.filter(|_| index == 0).unwrap_or(Key::NEW),
             serves: true,
@@ -233,7 +233,7 @@ impl Removal {
                 state.edits += 1;
                 members[index].serves = false;
                 if self.enforces(Condition::StartRecordsRemoval) {
-                    members[index].key = members[index].key.after(Event::LeaveOut)?;
+                    members[index].key = members[index].key.after(KeyEvent::LeaveOut)?;
                 }
             }
             Step::AddChain(index) => {
@@ -275,9 +275,9 @@ impl Removal {
                 let reports = reports(&answers, threshold);
 
                 let event = if own.serves {
-                    Event::Recover(reports)
+                    KeyEvent::Recover(reports)
                 } else {
-                    Event::RecoverUnserved(reports)
+                    KeyEvent::RecoverUnserved(reports)
                 };
                 let key = own.key.after(event)?;
                 members[index] = Member { key, is_state_current: true, is_restored: false, ..own };
@@ -286,7 +286,7 @@ impl Removal {
                 let answers: Vec<PeerReport> =
                     responders.iter().map(|other| members[*other].report()).collect();
                 members[index].key =
-                    members[index].key.after(Event::Follow(reports(&answers, threshold)))?;
+                    members[index].key.after(KeyEvent::Follow(reports(&answers, threshold)))?;
             }
         }
         Some(())

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use cosigner_core::privval::{BlockId, Fields};
 use cosigner_core::types::{ChainId, Round, UnixMillis};
 use cosigner_core::watermark::{
-    Decision, Event, InactiveReason, JumpLimit, Mark, Record, decide, transition,
+    Decision, InactiveReason, JumpLimit, KeyEvent, Mark, Record, decide, transition,
 };
 
 use crate::key::{Height, height, vote};
@@ -54,7 +54,7 @@ pub struct File {
 }
 
 /// The file after an event, or `None` if the product refuses it.
-pub fn apply(own: Option<File>, event: Event<'_>) -> Option<File> {
+pub fn apply(own: Option<File>, event: KeyEvent<'_>) -> Option<File> {
     let next = transition(own.map(File::record).as_ref(), event, NOW).ok()?;
     Some(File::from_record(next.record()))
 }

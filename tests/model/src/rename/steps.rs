@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use cosigner_core::watermark::{Event, PeerReport, Record};
+use cosigner_core::watermark::{KeyEvent, PeerReport, Record};
 use stateright::{Model, Property};
 
 use super::state::{Cosigner, Disk, File, NOW, Pending, State, VOTES, Vote, Watermark, apply};
@@ -133,7 +133,7 @@ impl Rename {
         if own.is_none() || !self.enforces(Condition::KeepsWatermark) {
             return Some(File::from_record(first));
         }
-        apply(own, Event::AddKey { first, is_first_generation: true, min_generation: 0 })
+        apply(own, KeyEvent::AddKey { first, is_first_generation: true, min_generation: 0 })
     }
 
     fn activated(&self, mut own: File, last: Height, active: &[PeerReport]) -> Option<File> {
@@ -141,7 +141,7 @@ impl Rename {
             own.watermark = Watermark::Floor(0);
         }
         let last = Record::floor(height(last), NOW);
-        apply(Some(own), Event::Activate { last: last.mark()?, active })
+        apply(Some(own), KeyEvent::Activate { last: last.mark()?, active })
     }
 
     /// The disk after a state recovery, or `None` if these answers are not enough.
@@ -154,9 +154,9 @@ impl Rename {
 
         let answers = reports(answers, threshold(self.threshold, self.members));
         let event = if own.is_in_settings {
-            Event::Recover(answers)
+            KeyEvent::Recover(answers)
         } else {
-            Event::RecoverUnserved(answers)
+            KeyEvent::RecoverUnserved(answers)
         };
         Some(Disk { file: Some(apply(own.file, event)?), ..own })
     }
@@ -188,11 +188,11 @@ impl Rename {
             Action::Follow(peers) => {
                 let active = reports_of(state, peers);
                 let active = reports(&active, threshold(self.threshold, self.members));
-                own.disk.file = Some(apply(file, Event::Follow(active))?);
+                own.disk.file = Some(apply(file, KeyEvent::Follow(active))?);
             }
             Action::Agree(vote) => own.disk.file = Some(file?.after_vote(*vote)?),
             Action::Remove => {
-                own.disk = Disk { file: apply(file, Event::LeaveOut), is_in_settings: false }
+                own.disk = Disk { file: apply(file, KeyEvent::LeaveOut), is_in_settings: false }
             }
             Action::Restart => {}
             Action::ComeOnline => own.is_offline = false,
@@ -200,7 +200,7 @@ impl Rename {
                 own.disk = *image;
                 own.is_recovering = true;
                 if !image.is_in_settings {
-                    own.disk.file = apply(image.file, Event::LeaveOut);
+                    own.disk.file = apply(image.file, KeyEvent::LeaveOut);
                 }
             }
             Action::Recover(peers) => {

@@ -2,7 +2,7 @@
 //!
 //! `online` lists the cosigners that answer, including the one at `index` that runs the command.
 
-use cosigner_core::watermark::{Event, FileCondition, PeerReport};
+use cosigner_core::watermark::{FileCondition, KeyEvent, PeerReport};
 
 use super::state::{Member, State, Stop};
 use super::{Condition, Repeat, StopBinding, THRESHOLD, Verb};
@@ -90,7 +90,7 @@ impl Repeat {
         if own.key.is_active() {
             // A late state file raises the watermark, and changes no limit.
             if matches!(self.binding, StopBinding::State(_)) {
-                state.members[index].apply(Event::Raise(height(last), FileCondition::Current));
+                state.members[index].apply(KeyEvent::Raise(height(last), FileCondition::Current));
                 state.members[index].has_taken_effect = true;
             }
             return;
@@ -144,7 +144,7 @@ impl Repeat {
         let floor = Key::above(last).record();
         let own = &mut state.members[index];
         own.has_taken_effect |=
-            own.apply(Event::Activate { last: floor.mark().unwrap(), active: &active });
+            own.apply(KeyEvent::Activate { last: floor.mark().unwrap(), active: &active });
         own.approved = None;
     }
 
@@ -158,7 +158,7 @@ impl Repeat {
             let is_above = above > suspended_at || !self.enforces(Condition::ResumeAboveSuspension);
             for &peer in online.iter().filter(|_| is_above && self.verb == Verb::Resume) {
                 let peer = &mut state.members[peer];
-                peer.has_taken_effect |= peer.apply(Event::Resume(height(above)));
+                peer.has_taken_effect |= peer.apply(KeyEvent::Resume(height(above)));
             }
             return;
         }
@@ -180,9 +180,9 @@ impl Repeat {
             peer.approved = None;
             if peer.key.is_active() {
                 if self.verb == Verb::Resume {
-                    peer.apply(Event::Raise(height(above), FileCondition::Current));
+                    peer.apply(KeyEvent::Raise(height(above), FileCondition::Current));
                 }
-                peer.has_taken_effect |= peer.apply(Event::SetCeiling(None));
+                peer.has_taken_effect |= peer.apply(KeyEvent::SetCeiling(None));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::hash::{Hash, Hasher};
 
 use cosigner_core::protocol::KnownWatermark;
 use cosigner_core::types::{self, ChainId, KeyId, UnixMillis};
-use cosigner_core::watermark::{Epoch, Epochs, Event, KeyState, Record, transition};
+use cosigner_core::watermark::{Epoch, Epochs, KeyEvent, KeyState, Record, transition};
 
 use super::MEMBERS;
 use crate::key::{Height, Key};
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// Applies an event, and returns whether the product accepts it.
-    pub fn apply(&mut self, event: Event<'_>) -> bool {
+    pub fn apply(&mut self, event: KeyEvent<'_>) -> bool {
         let Ok(next) = transition(Some(&self.record()), event, NOW) else { return false };
         let record = next.record();
         self.key = Key::from_record(record);

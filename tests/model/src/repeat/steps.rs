@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use cosigner_core::watermark::{Event, PeerReport};
+use cosigner_core::watermark::{KeyEvent, PeerReport};
 use stateright::{Model, Property};
 
 use super::state::{Member, Phase, State, Stop};
@@ -103,12 +103,12 @@ impl Repeat {
     fn first_stops(&self) -> Vec<[Member; MEMBERS]> {
         let signed = |at| Member::new(Key::NEW.after_vote(at).unwrap());
         let foreign = vote(STOPPED_AT);
-        let mut stops = vec![(signed(STOPPED_AT - 1), Event::Suspend(&foreign))];
+        let mut stops = vec![(signed(STOPPED_AT - 1), KeyEvent::Suspend(&foreign))];
         if self.verb == Verb::Begin {
-            stops.push((signed(STOPPED_AT), Event::HandOver));
-            stops.push((signed(STOPPED_AT), Event::LeaveOut));
+            stops.push((signed(STOPPED_AT), KeyEvent::HandOver));
+            stops.push((signed(STOPPED_AT), KeyEvent::LeaveOut));
         } else {
-            stops.push((signed(STOPPED_AT - 1), Event::SetCeiling(Some(height(STOPPED_AT)))));
+            stops.push((signed(STOPPED_AT - 1), KeyEvent::SetCeiling(Some(height(STOPPED_AT)))));
         }
 
         let mut clusters = Vec::new();
@@ -174,14 +174,14 @@ impl Repeat {
                 state.has_signed = true;
             }
             Step::Pause(set, ceiling) => {
-                state.stop(&set, Event::SetCeiling(Some(height(ceiling))), Phase::Stopped)?;
+                state.stop(&set, KeyEvent::SetCeiling(Some(height(ceiling))), Phase::Stopped)?;
             }
             Step::Suspend(set) => {
                 let foreign = vote(state.fresh_height());
-                state.stop(&set, Event::Suspend(&foreign), Phase::Stopped)?;
+                state.stop(&set, KeyEvent::Suspend(&foreign), Phase::Stopped)?;
             }
-            Step::LeaveOut(set) => state.stop(&set, Event::LeaveOut, Phase::Stopped)?,
-            Step::Export(index) => state.stop(&[index], Event::HandOver, Phase::Exporting)?,
+            Step::LeaveOut(set) => state.stop(&set, KeyEvent::LeaveOut, Phase::Stopped)?,
+            Step::Export(index) => state.stop(&[index], KeyEvent::HandOver, Phase::Exporting)?,
             Step::Kill(index) => {
                 state.members[index].approved.take()?;
                 state.has_restarted = true;
@@ -189,7 +189,7 @@ impl Repeat {
             Step::Reboot(index) => {
                 let answers = state.peer_reports(index, |_| true);
                 let member = &mut state.members[index];
-                member.apply(Event::Recover(reports(&answers, threshold(THRESHOLD, MEMBERS))));
+                member.apply(KeyEvent::Recover(reports(&answers, threshold(THRESHOLD, MEMBERS))));
                 member.approved = None;
                 state.has_restarted = true;
             }
@@ -248,18 +248,18 @@ impl State {
     fn follow(&mut self, index: usize) {
         if self.members[index].stop() == Stop::Inactive && self.members[index].approved.is_none() {
             let active = self.peer_reports(index, |peer| peer.key.is_active());
-            let event = Event::Follow(reports(&active, threshold(THRESHOLD, MEMBERS)));
+            let event = KeyEvent::Follow(reports(&active, threshold(THRESHOLD, MEMBERS)));
             self.members[index].apply(event);
         }
     }
 
     /// Sets a later stop. A pause or an export also drops the cosigner's approval.
-    fn stop(&mut self, set: &[usize], event: Event<'_>, phase: Phase) -> Option<()> {
+    fn stop(&mut self, set: &[usize], event: KeyEvent<'_>, phase: Phase) -> Option<()> {
         for &index in set {
             let member = &mut self.members[index];
             member.apply(event).then_some(())?;
             member.later_stop = Some(member.stop());
-            member.approved.take_if(|_| !matches!(event, Event::Suspend(_)));
+            member.approved.take_if(|_| !matches!(event, KeyEvent::Suspend(_)));
         }
         self.phase = phase;
         Some(())

@@ -288,11 +288,11 @@ mod tests {
             fs::write(file.path(), content).unwrap();
             read_text(file.path())
         };
-        let limit = usize::try_from(MAX_TEXT_BYTES).unwrap();
+        let limit = 4 << 20;
         assert_eq!(read(&vec![b'a'; limit]).unwrap().len(), limit);
+        assert_eq!(read(&vec![b'a'; limit + 1]).unwrap_err().kind(), ErrorKind::FileTooLarge);
 
         let refused = |content: &[u8]| read(content).unwrap_err().to_string();
-        assert!(refused(&vec![b'a'; limit + 1]).contains("larger than 4194304 bytes"));
         assert_eq!(*read(b"\xef\xbb\xbfa = 1\r\n").unwrap(), "a = 1\r\n");
         assert!(refused(b"\xff\xfea\0").contains("UTF-16"));
         assert!(refused(b"\xe9").contains("UTF-8"));

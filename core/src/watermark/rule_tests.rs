@@ -238,7 +238,8 @@ fn handed_over_key_is_denied_even_at_the_first_height() {
             NOW,
         )
         .unwrap_err();
-        assert!(denial.to_string().contains("handed over to another signer"), "{denial}");
+        let asked = requested.hrs().height;
+        assert_eq!(denial, Denial::CeilingReached { asked, ceiling: Height::FIRST });
     }
 }
 

@@ -394,8 +394,8 @@ fn boot_record_holds_hundreds_of_files() {
 #[test]
 fn boot_record_directory_must_be_on_a_memory_filesystem() {
     let refused = BootRecord::open_in_boot(Path::new("/proc/self"), &OWNER, BOOT).unwrap_err();
-    assert!(matches!(&refused, BootRecordError::NotInMemory { found: 0x9fa0, .. }), "{refused}");
-    assert!(refused.to_string().contains("/proc/self is not in memory"), "{refused}");
+    let BootRecordError::NotInMemory { path, found } = &refused else { panic!("{refused}") };
+    assert_eq!((path.as_path(), *found), (Path::new("/proc/self"), 0x9fa0));
 }
 
 #[test]

@@ -140,8 +140,11 @@ mod tests {
         assert_eq!(read(&link, WHAT, 8).unwrap().as_slice(), b"x");
 
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let text = refusal(&link);
-        assert!(text.ends_with(&format!("chmod 0600 {}", path.display())), "{text}");
+        let refused = read(&link, WHAT, 8).unwrap_err();
+        let SecretFileError::InsecurePermissions { path: named, mode } = &refused else {
+            panic!("{refused}")
+        };
+        assert_eq!((named, *mode), (&path, 0o644));
     }
 
     #[test]
@@ -160,8 +163,8 @@ mod tests {
     #[test]
     fn missing_or_non_regular_secret_file_is_refused_without_blocking() {
         let (home, path) = file("key", 0o600, b"x");
-        let missing = refusal(&home.path().join("nothing"));
-        assert!(missing.contains("Put the secret there"), "{missing}");
+        let missing = read(&home.path().join("nothing"), WHAT, 8).unwrap_err();
+        assert!(matches!(missing, SecretFileError::Missing { what: WHAT, .. }), "{missing}");
 
         let tilde = refusal(&home.path().join("~/nothing"));
         assert!(tilde.contains("~ is not expanded"), "{tilde}");
@@ -169,7 +172,9 @@ mod tests {
         let pipe = home.path().join("pipe");
         let status = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
         assert!(status.success());
-        assert!(refusal(&pipe).contains("not a regular file"));
-        assert!(refusal(path.parent().unwrap()).contains("not a regular file"));
+        for irregular in [pipe.as_path(), path.parent().unwrap()] {
+            let refused = read(irregular, WHAT, 8).unwrap_err();
+            assert!(matches!(refused, SecretFileError::NotAFile { .. }), "{refused}");
+        }
     }
 }

@@ -110,17 +110,21 @@ mod tests {
     fn both_ends_name_the_same_side_as_out_of_date() {
         let [one, two] = both(&hello(1, 3, 7), &hello(2, 3, 7)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(one.to_string().starts_with("cosigner 1 is out of date: it speaks protocol 1"));
+        assert_eq!(
+            one,
+            HandshakeError::Protocol { old: id(1), old_protocol: 1, new: id(2), new_protocol: 2 }
+        );
 
         let [one, two] = both(&hello(1, 4, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(
-            one.to_string().starts_with("cosigner 2 is out of date: it has membership version 3")
+        assert_eq!(
+            one,
+            HandshakeError::Members { old: id(2), old_serial: 3, new: id(1), new_serial: 4 }
         );
 
         let [one, two] = both(&hello(1, 3, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(one.to_string().contains("come from different key splits"));
+        assert!(matches!(one, HandshakeError::Splits { serial: 3, .. }), "{one}");
     }
 
     #[test]

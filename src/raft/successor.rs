@@ -86,10 +86,8 @@ mod tests {
     fn named_successor_is_the_only_candidate_and_must_be_a_voter() {
         let metrics = metrics([Some(9); 3]);
         assert_eq!(candidates(&metrics, Some(id(3).member())).unwrap(), [id(3)]);
-        let refused = candidates(&metrics, Some(id(5).member())).unwrap_err().to_string();
-        assert!(
-            refused.contains("cosigner 5 cannot become") && refused.contains("1, 2, 3, 4"),
-            "{refused}"
-        );
+        let refused = candidates(&metrics, Some(id(5).member())).unwrap_err();
+        let RaftError::NotAVoter { member, voters } = &refused else { panic!("{refused}") };
+        assert_eq!((*member, voters.as_str()), (id(5).member(), "1, 2, 3, 4"));
     }
 }

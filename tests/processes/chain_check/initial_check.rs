@@ -228,10 +228,8 @@ fn cosigner_signs_and_warns_if_the_rpc_hangs_at_startup() {
     rig.chain().hangs = true;
     rig.start_all();
     rig.sign(2);
-    assert!(
-        wait_finding(&rig.cluster, 1, "chain_unchecked")
-            .contains("is signing without having checked")
-    );
+    wait_finding(&rig.cluster, 1, "chain_unchecked");
+    assert_eq!(rig.status(1)["chain_check"]["is_waiting"], false);
 
     rig.chain().hangs = false;
     rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true);
@@ -245,7 +243,8 @@ fn required_chain_check_blocks_votes_but_not_public_key_requests() {
     assert_eq!(rig.mock_node.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
 
     assert!(rig.mock_node.is_asked_to_retry(&NodeRequest::new(Kind::Prevote, 2, [1; 32])));
-    assert!(wait_finding(&rig.cluster, 1, "chain_unchecked").contains("is not signing"));
+    wait_finding(&rig.cluster, 1, "chain_unchecked");
+    assert_eq!(rig.status(1)["chain_check"]["is_waiting"], true);
 
     rig.chain().fails_with = None;
     rig.sign(2);

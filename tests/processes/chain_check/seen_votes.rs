@@ -348,7 +348,8 @@ fn evidence_of_a_double_sign_reaches_all_cosigners_and_survives_a_restart() {
     rig.cluster.ids().into_iter().for_each(|id| rig.cluster.terminate(id));
     rig.start_all();
     rig.cluster.wait_leader();
-    assert!(wait_finding(&rig.cluster, 3, "double_sign_evidence").contains("at height 3"));
+    wait_finding(&rig.cluster, 3, "double_sign_evidence");
+    rig.wait_check(3, "evidence_height", 3);
     let text = run_ok(rig.cluster.home(1), &["resume", "--height", "20"], "");
     assert!(text.contains("double-signed at height 3"), "{text}");
 }

@@ -40,7 +40,9 @@ fn unreadable_commit_is_reported_blocks_no_later_height_and_is_retried() {
     rig.chain().commit(rig.foreign(5, 9));
     rig.chain().letters.push_str("aaa");
     rig.wait_compared(8);
-    assert!(wait_finding(&rig.cluster, 2, "chain_check_blind").contains("block 5 cannot be read"));
+    assert!(wait_finding(&rig.cluster, 2, "chain_check_blind").contains("block 5"));
+    let is_unread = |id| rig.status(id)["chain_check"]["unread_height"] == 5;
+    assert!(rig.cluster.ids().into_iter().any(is_unread));
 
     rig.chain().proxy = None;
     rig.wait_state("suspended");
@@ -51,7 +53,8 @@ fn unreadable_commit_is_reported_blocks_no_later_height_and_is_retried() {
 fn check_that_stands_still_while_votes_are_signed_is_reported() {
     let mut rig = Rig::new(ClusterSpec::file(1)).started();
     rig.sign(8);
-    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("above height 2"));
+    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("height 2"));
+    rig.wait_check(1, "stalled_height", 2);
 
     rig.chain().letters.push_str("aaaaa");
     rig.wait_check(1, "stalled_height", Value::Null);
@@ -150,7 +153,8 @@ fn unreadable_evidence_is_reported_and_requested_again() {
     let mut rig = Rig::new(ClusterSpec::file(1)).started();
     rig.chain().fails_at = Some("/block");
     add_evidence(&mut rig);
-    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("block 5 has evidence"));
+    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("block 5"));
+    rig.wait_check(1, "unread_evidence_height", 5);
 
     rig.chain().fails_at = None;
     rig.wait_check(1, "evidence_height", 3);

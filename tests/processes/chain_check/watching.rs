@@ -7,6 +7,7 @@ use crate::support::cluster::{ClusterSpec, edit};
 use crate::support::findings::{get, wait_finding};
 use crate::support::rig::Rig;
 use crate::support::rpc::{SignedVote, set_rpc};
+use crate::support::script::script;
 use crate::support::second_chain::SecondChain;
 use crate::support::votes::signs;
 use crate::support::wait::{self, TIMEOUT};
@@ -18,18 +19,16 @@ fn foreign_vote_suspends_the_key_until_resume() {
     let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
     set_rpc(&rig.cluster, 1, &rig.url);
     let mut rig = rig.started();
-    let (code, text) = run(rig.cluster.home(1), &["resume"], "");
-    assert!(code == 0 && text.contains("is not suspended"), "{text}");
+    let report = script(rig.cluster.home(1), "resume");
+    assert!(report.is(0, "done", Some(false)), "{report:?}");
 
     // Both signers have signed the same block, so only the timestamp differs.
     rig.sign(3);
     rig.commit(rig.foreign(3, 1));
     rig.wait_state("suspended");
     let finding = wait_finding(&rig.cluster, 2, "key_suspended");
-    assert!(
-        finding.contains("block 3 contains a vote") && finding.contains("cosigner resume"),
-        "{finding}"
-    );
+    assert!(finding.contains("block 3") && finding.contains("cosigner resume"), "{finding}");
+    rig.wait_all(|chain| chain["suspended_height"] == 3);
     let readyz = || get(&rig.cluster, 3, "/readyz");
     wait::until(TIMEOUT, readyz, || {
         readyz().starts_with("ready\nchain cosigner-test-1: the key is suspended")
@@ -209,7 +208,8 @@ fn warn_mode_reports_foreign_votes_and_evidence_but_keeps_signing() {
     chain.letters.push('a');
     drop(chain);
     assert!(wait_finding(&rig.cluster, 2, "double_sign_evidence").contains("at height 3"));
-    assert!(wait_finding(&rig.cluster, 2, "foreign_vote").contains("is not suspended"));
+    wait_finding(&rig.cluster, 2, "foreign_vote");
+    rig.wait_state("active");
     rig.sign(6);
 }
 

@@ -13,6 +13,7 @@ use crate::support::ceremony::{
 use crate::support::cli::terminal_command;
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::script::Report;
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret};
 
@@ -161,9 +162,9 @@ fn keys_can_be_reencrypted_with_a_new_secret_and_decrypted() {
     let home = ceremony.home(1);
     let leftover = home.join("keys.to-be-removed");
     fs::create_dir(&leftover).unwrap();
-    assert!(
-        keys(&home, &["encrypt"]).assert_success().contains("already encrypted with this secret")
-    );
+    let repeated = keys(&home, &["encrypt", "--json"]).assert_success();
+    let repeated: Report = serde_json::from_str(&repeated).unwrap();
+    assert_eq!(repeated.changed, Some(false), "{repeated:?}");
     assert!(!leftover.exists(), "the next run finishes what was cut short");
 
     let old = format!("file:{}", ceremony.path("secret"));

@@ -151,8 +151,7 @@ fn ceiling_survives_an_export_and_reimport() {
     let ceremony = split();
     ceremony.state(1, &["ceiling", "--height", "20000"]).assert_success();
     let exported = ceremony.state(1, &["export", "--disk-is-never-restored"]).assert_success();
-    let shown = ceremony.state(1, &["show"]).assert_success();
-    assert!(shown.contains("handed over to another signer"), "{shown}");
+    assert_eq!(state_show_json(&ceremony)["key_state"], "handed_over");
 
     let raised = ceremony.state(1, &["ceiling", "--height", "30000"]);
     raised.assert_exit(3, &["handed over", "Nothing was changed"]);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use cosigner::home::Home;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::support::ceremony::{CHAIN, Ceremony, CommandOutput, split, state_show_json};
 use crate::support::standalone::StandaloneHome;
@@ -11,6 +11,11 @@ use crate::support::states::{Precommit, tmkms};
 
 fn height(ceremony: &Ceremony) -> i64 {
     state_show_json(ceremony)["watermark"]["height"].as_i64().unwrap()
+}
+
+/// A watermark in round 0, as `state show --json` prints it.
+fn watermark_at(height: i64, step: u8) -> Value {
+    json!({ "height": height, "round": 0, "step": step })
 }
 
 /// Writes each `(name, text)` pair as a file, and imports the files into home 1.
@@ -111,13 +116,14 @@ fn state_import_drops_sign_bytes_that_conflict_at_the_same_step() {
         ("1_share_sign_state.json", one_block.share()),
         ("2_share_sign_state.json", other.share()),
     ];
-    let output = import(&ceremony, "horcrux", &files).assert_success();
-    assert!(output.contains("now: watermark 13000/0/3, signed content unknown"), "{output}");
+    import(&ceremony, "horcrux", &files).assert_success();
+    let shown = state_show_json(&ceremony);
+    assert_eq!(shown["watermark"], watermark_at(13_000, 3));
+    assert_eq!(shown["signbytes"], Value::Null);
 
     // Importing one of the two again does not make the content known.
-    let output = import_one(&ceremony, "cometbft", one_block.cometbft()).assert_success();
-    assert!(output.contains("nothing to raise"), "{output}");
-    assert_eq!(state_show_json(&ceremony)["signbytes"], Value::Null);
+    import_one(&ceremony, "cometbft", one_block.cometbft()).assert_success();
+    assert_eq!(state_show_json(&ceremony), shown);
 
     // The same applies if the home and the imported file disagree.
     import_one(&ceremony, "cometbft", Precommit::new(CHAIN, 13_001, 1).cometbft()).assert_success();
@@ -250,15 +256,19 @@ fn standalone_state_import_creates_but_never_lowers_the_watermark() {
         let path = standalone.write("priv_validator_state.json", text);
         standalone.state(&["import", "--from", "cometbft", &path])
     };
+    let watermark = || {
+        let shown = standalone.state(&["show", "--json"]).assert_success();
+        serde_json::from_str::<Value>(&shown).unwrap()[0]["watermark"].clone()
+    };
 
     let theirs = Precommit::from_seed([7; 32], CHAIN, 100, 1);
     import(&theirs.cometbft()).assert_exit(3, &["another key"]);
     let output = import(&Precommit::new(CHAIN, 100, 1).cometbft()).assert_success();
-    assert!(output.contains("created watermark 100/0/3"), "{output}");
+    assert_eq!(watermark(), watermark_at(100, 3));
     assert!(!output.contains("other cosigner"), "{output}");
 
     let refused = import(&Precommit::new(CHAIN, 99, 1).cometbft());
     refused.assert_exit(3, &["99/0/3", "100/0/3", "is never lowered"]);
-    let output = import(&Precommit::new(CHAIN, 101, 1).cometbft()).assert_success();
-    assert!(output.contains("now: watermark 101/0/3"), "{output}");
+    import(&Precommit::new(CHAIN, 101, 1).cometbft()).assert_success();
+    assert_eq!(watermark(), watermark_at(101, 3));
 }

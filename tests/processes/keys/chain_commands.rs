@@ -17,6 +17,7 @@ use crate::support::findings::wait_finding;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rig::Rig;
 use crate::support::rpc::set_rpc;
+use crate::support::script::script;
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::{self, TIMEOUT};
@@ -184,10 +185,12 @@ fn pause_needs_a_threshold_and_applies_to_all_cosigners_until_resume() {
     signs(&mut second, 3);
     assert_exit(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
 
-    assert!(run_ok(cluster.home(1), &pause("5"), "").contains("approved (1 of 2)"));
+    let report = script(cluster.home(1), &pause("5").join(" "));
+    assert!(report.is(0, "pending", Some(true)), "{report:?}");
     assert!(cluster.ids().into_iter().all(|id| !state_on_disk(&cluster, id).contains("ceiling")));
     // A script approves by running the same command on another cosigner.
-    assert!(run_ok(cluster.home(3), &pause("5"), "").contains("paused on all cosigners"));
+    let report = script(cluster.home(3), &format!("{} --wait 60", pause("5").join(" ")));
+    assert!(report.is(0, "done", Some(true)), "{report:?}");
     assert!(cluster.ids().into_iter().all(|id| state_on_disk(&cluster, id).contains("ceiling 5")));
     signs(&mut second, 5);
     assert_vote_refused(&mut second, 6);

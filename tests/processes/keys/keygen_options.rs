@@ -10,7 +10,7 @@ use getrandom::SysRng;
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::mock_node::MockNode;
-use crate::support::script::write_private;
+use crate::support::script::{script, write_private};
 use crate::support::states::horcrux_shard;
 use crate::support::votes::signs;
 
@@ -68,8 +68,9 @@ fn generated_key_signs_for_the_given_node_without_an_edit() {
     assert!(code != 0 && output.contains("duplicate [[validator]]"), "{output}");
 
     cluster.kill(3);
-    let (code, output) = keygen(&cluster, CHAIN, &options);
-    assert!(code == 0 && output.contains("Nothing was changed"), "{output}");
+    let line = format!("keygen --chain-id {CHAIN} --threshold 2 {}", options.join(" "));
+    let report = script(cluster.home(2), &line);
+    assert!(report.is(0, "done", Some(false)), "{report:?}");
     assert_eq!(all_settings(&cluster), before);
 }
 

@@ -132,8 +132,10 @@ fn keyless_cosigners_report_the_missing_key_and_sign_after_import() {
     let ops = format!("127.0.0.1:{}", members.ops[0]);
     let status = members.run(0, &["status", "--ops-listen", &ops]).assert_success();
     assert!(status.contains("(no_key): generate a new key"), "{status}");
-    let doctor = members.run(0, &["doctor", "--ops-listen", &ops]);
-    assert!(doctor.stdout.contains("there is no key to sign with yet"), "{}", doctor.stdout);
+    let doctor = members.run(0, &["doctor", "--json", "--ops-listen", &ops]);
+    let doctor: Value = serde_json::from_str(&doctor.stdout).unwrap();
+    let findings = doctor["findings"].as_array().unwrap();
+    assert!(findings.iter().any(|finding| finding["word"] == "no_key"), "{doctor}");
     members.run(0, &["explain", "5", "--ops-listen", &ops]).assert_exit(1, &["has no chain"]);
     members.run(1, &["address"]).assert_exit(2, &["has no chain yet"]);
     assert_eq!(members.run(1, &["state", "show"]).assert_success(), "no watermarks\n");

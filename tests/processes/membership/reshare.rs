@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cosigner::types::{Cluster as MemberList, PublicKey};
+use serde_json::json;
 
 use crate::support::ceremony::cosigner;
 use crate::support::certificates::renew;
@@ -17,6 +18,7 @@ use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::holders::{self, reload, reshare};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::rng::Rng;
+use crate::support::script::script;
 use crate::support::votes::{Stop, Vote, vote_until};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret, wait};
@@ -129,8 +131,8 @@ fn dkg_key_signs_before_and_after_a_reshare() {
     assert!(code == Some(1) && output.contains("1-of-3 threshold is unsafe"), "{output}");
     let (code, output) = keygen(&cluster, "2");
     assert!(code == Some(0) && output.contains("shares      2-of-3, generation 1"), "{output}");
-    let (code, output) = keygen(&cluster, "2");
-    assert!(code == Some(0) && output.contains("already has this key"), "{output}");
+    let repeated = script(cluster.home(1), &format!("keygen --chain-id {CHAIN} --threshold 2"));
+    assert!(repeated.is(0, "done", Some(false)), "{repeated:?}");
     let (code, output) = keygen(&cluster, "3");
     assert!(code == Some(1) && output.contains("already has a key"), "{output}");
 
@@ -266,9 +268,12 @@ fn replacement_in_a_3_of_4_cluster_needs_all_three_peers() {
     accept(&cluster, 1);
     accept(&cluster, 2);
     cluster.start(4);
-    let is_waiting =
-        || cluster.recovery_status(4).is_some_and(|reason| reason.contains("2 of 3 responses"));
+    let is_waiting = || {
+        let recovery = &cluster.status(4)["fence"];
+        recovery["answered"] == json!([1, 2]) && recovery["missing"][0]["id"] == 3
+    };
     wait::until(TIMEOUT, || cluster.log(4), is_waiting);
+    assert!(cluster.recovery_status(4).is_some());
 
     accept(&cluster, 3);
     wait::until(TIMEOUT, || cluster.log(4), || cluster.recovery_status(4).is_none());

@@ -22,6 +22,18 @@ use crate::support::{disk, key, wait};
 
 const SECOND: &str = "second-1";
 
+/// The first finding with this code in a cosigner's `/status`.
+fn finding_json(cluster: &Cluster, id: usize, code: &str) -> Option<Value> {
+    let status = cluster.status(id);
+    status["findings"].as_array()?.iter().find(|finding| finding["word"] == code).cloned()
+}
+
+/// The cosigner that a finding is about. Cosigner `id` must be reporting the finding.
+#[track_caller]
+fn affected_member(cluster: &Cluster, id: usize, code: &str) -> Value {
+    finding_json(cluster, id, code).unwrap()["member"].clone()
+}
+
 /// A cluster (usually 2-of-3), its mock node, and the last signed height.
 struct Scenario {
     cluster: Cluster,
@@ -414,7 +426,7 @@ fn height_jump_and_handover_findings_suggest_a_command_with_the_chain_id() {
         let ending =
             scenario.mock_node.ask(&NodeRequest::new(Kind::Precommit, 900_000, [7; 32]), TIMEOUT);
         assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
-        get(&scenario.cluster, 1, "/").contains("too far ahead")
+        finding_json(&scenario.cluster, 1, "height_jump").is_some()
     };
     wait::until(TIMEOUT, || "height_jump".to_owned(), || is_denied(&mut scenario));
     let finding = wait_finding(&scenario.cluster, 2, "height_jump");
@@ -526,10 +538,8 @@ fn watermark_ahead_of_the_chain_and_a_differing_ceiling_are_reported() {
     on_stopped(&mut scenario, 3, &["state", "raise", "--height", "50"]);
     scenario.sign_next();
     let finding = wait_finding(&scenario.cluster, 1, "watermark_ahead");
-    assert!(
-        finding.contains("cosigner 3 signs nothing up to its watermark at height 50"),
-        "{finding}"
-    );
+    assert!(finding.contains("height 50"), "{finding}");
+    assert_eq!(affected_member(&scenario.cluster, 1, "watermark_ahead"), 3);
     assert!(output_of(&scenario.cluster, 1, &["status"]).contains("no redundancy left"));
     assert!(
         output_of(&scenario.cluster, 1, &["drain"])

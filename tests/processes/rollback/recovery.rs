@@ -372,8 +372,9 @@ fn rebooted_cosigner_needs_three_peers_in_a_cluster_of_five() {
     scenario.cluster.reboot(1);
     scenario.cluster.start(1);
     scenario.cluster.wait_recovery_blocked_on(1, &[4, 5]);
-    let line = scenario.cluster.recovery_status(1).unwrap();
-    assert!(line.contains("2 of 3 responses"), "{line}");
+    let recovery = &scenario.cluster.status(1)["fence"];
+    assert_eq!(recovery["answered"], serde_json::json!([2, 3]), "{recovery}");
+    assert_eq!(recovery["needed"], 3, "{recovery}");
 
     scenario.cluster.start(5);
     scenario.cluster.wait_all_ready();

@@ -247,10 +247,7 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     let slowest = (1..=20).map(|height| sign(&mut partly_served_node, height)).max().unwrap();
     assert!(slowest < MAX_VOTE_LATENCY, "a leader without the chain: {slowest:?}");
     let reason = refused(&mut partly_served_node, &NodeRequest::new(Kind::Proposal, 5_000, BLOCK));
-    assert!(
-        reason.contains("too far ahead") && reason.contains("cosigner state raise"),
-        "{reason}"
-    );
+    assert!(reason.contains("cosigner state raise"), "{reason}");
     let denied = last_denied(&cluster, "partly-1");
     assert_eq!((&denied["reason"], &denied["height"]), (&"height_jump".into(), &5_000.into()));
     assert!(denied["text"].as_str().unwrap().contains("cosigner state raise"));

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::conformance::{CHAIN, run_conformance};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::ports;
 use crate::support::relay::Relay;
+use crate::support::{ports, wait};
 use cosigner::types::Algorithm;
 
 /// Allows for CometBFT's retries, which a busy machine may need.
@@ -82,11 +82,15 @@ fn prevote(mock_node: &mut MockNode, height: i64) -> SignOutcome {
 #[test]
 fn a_height_too_far_ahead_is_refused_and_changes_nothing() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1), ClusterSpec::file(3)] {
-        let (_cluster, mut mock_node) = started(spec);
+        let (cluster, mut mock_node) = started(spec);
         assert!(matches!(prevote(&mut mock_node, 30), SignOutcome::Signed(_)));
-        assert!(
-            matches!(prevote(&mut mock_node, 5_000_000), SignOutcome::Refused(reason) if reason.contains("too far ahead"))
-        );
+        assert!(matches!(prevote(&mut mock_node, 5_000_000), SignOutcome::Refused(_)));
+
+        let has_denied = |id| {
+            let denied = &cluster.status(id)["chains"][0]["last_denied"];
+            denied["reason"] == "height_jump" && denied["height"] == 5_000_000
+        };
+        wait::until(VOTE_TIMEOUT, || cluster.log(1), || cluster.ids().into_iter().any(has_denied));
         assert!(matches!(prevote(&mut mock_node, 31), SignOutcome::Signed(_)));
     }
 }

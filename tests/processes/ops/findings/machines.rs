@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use super::{Scenario, edit, get, output_of, wait_finding};
+use super::{Scenario, affected_member, edit, get, output_of, wait_finding};
 use crate::support::clock::Clocks;
 use crate::support::cluster::{Cluster, ClusterSpec, command_of};
 use crate::support::key;
@@ -23,7 +23,8 @@ fn clock_skew_is_reported_until_it_is_corrected() {
 
     clocks.set(3, 30);
     let finding = wait_finding(&scenario.cluster, 1, "clock_differs");
-    assert!(finding.contains("the clock of cosigner 3") && finding.contains("ahead"), "{finding}");
+    assert!(finding.contains("ahead"), "{finding}");
+    assert_eq!(affected_member(&scenario.cluster, 1, "clock_differs"), 3);
     assert!(
         get(&scenario.cluster, 1, "/metrics")
             .contains("cosigner_peer_clock_ahead_seconds{peer=\"3\"}")
@@ -59,10 +60,8 @@ fn almost_full_disk_is_reported_by_peers_until_space_is_freed() {
     fs::write(&filler, vec![0; 80 << 20]).unwrap();
     for id in [1, 2] {
         let finding = wait_finding(&scenario.cluster, id, "disk_space");
-        assert!(
-            finding.contains("the disk of cosigner 3") && finding.contains("free up disk space"),
-            "{finding}"
-        );
+        assert!(finding.contains("free up disk space"), "{finding}");
+        assert_eq!(affected_member(&scenario.cluster, id, "disk_space"), 3);
     }
 
     fs::remove_file(filler).unwrap();

@@ -5,7 +5,7 @@ use std::fs;
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use super::{Scenario, TIMEOUT, get, wait_finding};
+use super::{Scenario, TIMEOUT, affected_member, finding_json, wait_finding};
 use crate::support::cli::run_ok;
 use crate::support::cluster::ClusterSpec;
 use crate::support::holders::admit;
@@ -23,7 +23,7 @@ fn stopped_raft_is_reported_until_the_cosigner_restarts() {
 
     let has_stopped = || {
         scenario.sign_next();
-        get(&scenario.cluster, 3, "/").contains("Raft has stopped")
+        finding_json(&scenario.cluster, 3, "raft_stopped").is_some()
     };
     wait::until(TIMEOUT, || "raft_stopped".to_owned(), has_stopped);
     assert!(wait_finding(&scenario.cluster, 1, "raft_stopped").contains("restart that cosigner"));
@@ -43,7 +43,8 @@ fn misbehaving_cosigner_is_reported_and_its_peers_sign_without_it() {
     let request = SignBytesRequest { value: b"bytes".to_vec(), ..SignBytesRequest::default() };
     raw.exchange(&Sum::SignBytesRequest(request));
     let finding = wait_finding(&scenario.cluster, 2, "member_misbehaves");
-    assert!(finding.contains("cosigner 1 misbehaves") && finding.contains("stop it"), "{finding}");
+    assert!(finding.contains("stop it"), "{finding}");
+    assert_eq!(affected_member(&scenario.cluster, 2, "member_misbehaves"), 1);
 
     scenario.cluster.terminate(1);
     scenario.sign_next();

@@ -1,8 +1,8 @@
 //! CometBFT's `priv_validator_key.json` (`privval/file.go`, `FilePVKey`).
 //!
 //! CometBFT itself reads only `priv_key`. This parser requires all parts of the file to match,
-//! because a wrong key would otherwise be noticed only after it was split. Errors never include
-//! secret content.
+//! because a wrong key would otherwise be noticed only after it was split. Errors quote no part of
+//! the file, because a private key may have been pasted into any field.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -106,19 +106,16 @@ pub(super) fn parse(
         )
     })?;
 
-    let private_type = raw.priv_key.tag;
-    let algorithm = algorithm("PrivKey", private_type).ok_or_else(|| {
-        format!(
-            "priv_key has the unsupported type {private_type:?}. The supported types are Ed25519, \
-             Secp256k1, Secp256k1eth, MlDsa65 and Bls12_381"
-        )
-    })?;
-    if let Some(TypedValue { tag: public_type, .. }) = raw.pub_key
-        && self::algorithm("PubKey", public_type) != Some(algorithm)
-    {
+    let algorithm = algorithm("PrivKey", raw.priv_key.tag).ok_or(
+        "priv_key has an unsupported type. The supported types are Ed25519, Secp256k1, \
+         Secp256k1eth, MlDsa65 and Bls12_381",
+    )?;
+    let public_algorithm = raw.pub_key.as_ref().map(|key| self::algorithm("PubKey", key.tag));
+    if let Some(other) = public_algorithm.filter(|found| *found != Some(algorithm)) {
         return Err(format!(
-            "priv_key has type {private_type:?}, but pub_key has type {public_type:?}. The file mixes two \
-             different keys"
+            "the type of priv_key is {}, but that of pub_key is {}. The file mixes two different keys",
+            type_name(algorithm),
+            other.map_or("unsupported", type_name)
         ));
     }
 
@@ -149,8 +146,8 @@ pub(super) fn parse(
     };
     match raw.address {
         Some(found) if !found.is_empty() && !matches_key(found) => Err(format!(
-            "the address {found} does not match the key's address {expected}. The file mixes two \
-             different keys"
+            "the address in the file does not match the key's address {expected}. The file \
+             mixes two different keys"
         )),
         _ => Ok((secret, derived)),
     }
@@ -327,17 +324,25 @@ mod tests {
     }
 
     #[test]
-    fn unsupported_key_type_error_names_the_type() {
+    fn unsupported_or_mixed_key_types_are_refused() {
         for found in ["tendermint/PrivKeySr25519", "PrivKeyEd25519", "tendermint/PubKeyEd25519"] {
-            let text = file().replace("tendermint/PrivKeyEd25519", found);
-            let refused = refusal(&text);
-            assert!(
-                refused.contains(&format!("priv_key has the unsupported type {found:?}.")),
-                "{refused}"
-            );
+            let refused = refusal(&file().replace("tendermint/PrivKeyEd25519", found));
+            assert!(refused.contains("priv_key has an unsupported type"), "{refused}");
         }
         let text = file().replace("tendermint/PubKeyEd25519", "tendermint/PubKeySecp256k1");
-        assert!(refusal(&text).contains("but pub_key has type \"tendermint/PubKeySecp256k1\""));
+        assert!(refusal(&text).contains("but that of pub_key is Secp256k1"));
+    }
+
+    #[test]
+    fn private_key_in_the_wrong_field_is_not_printed() {
+        let private = BASE64.encode(seed());
+        for field in ["/address", "/priv_key/type", "/pub_key/type"] {
+            let mut json: serde_json::Value = serde_json::from_str(&file()).unwrap();
+            *json.pointer_mut(field).unwrap() = private.as_str().into();
+
+            let refused = refusal(&json.to_string());
+            assert!(!refused.contains(&private), "{refused}");
+        }
     }
 
     #[test]
@@ -374,7 +379,7 @@ mod tests {
         let other = file().replace(&BASE64.encode(public), &BASE64.encode([5; 32]));
         assert!(refusal(&other).contains("pub_key does not match priv_key"));
         let address = file().replace("56475AA7", "56475AA8");
-        assert!(refusal(&address).contains("the address 56475AA8"));
+        assert!(refusal(&address).contains("does not match the key's address 56475AA7"));
     }
 
     #[test]

@@ -143,9 +143,9 @@ fn wrong_key_error_shows_the_expected_and_actual_keys() {
 }
 
 #[test]
-fn invalid_ed25519_key_error_names_the_type_or_length() {
+fn invalid_ed25519_key_error_says_what_is_wrong() {
     for name in ["tendermint/PrivKeyRsa", "tendermint/PrivKeySr25519"] {
-        assert!(refusal(&json(name), None).contains(name));
+        assert!(refusal(&json(name), None).contains("unsupported type"));
     }
     assert!(refusal(&BASE64.encode([1; 33]), None).contains("decodes to 33 bytes"));
     assert!(refusal(&BASE64.encode([1; 96]), None).contains("decodes to 96 bytes"));

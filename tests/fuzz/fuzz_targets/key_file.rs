@@ -23,14 +23,6 @@ const CORPUS_KEYS: [&str; 3] = [
 /// A multiple of 3, so that a fragment in base64 is a substring of the whole key in base64.
 const FRAGMENT_BYTES: usize = 6;
 
-/// The text around an address or a key type that an error quotes from the file. These quotations
-/// are not searched: the parser repeats them even if a private key was pasted into such a field.
-const QUOTED_FIELDS: [(&str, &str); 3] = [
-    ("the address ", " does not match the key's address"),
-    ("priv_key has the unsupported type ", ". The supported types"),
-    ("pub_key has type ", ". The file mixes"),
-];
-
 /// Each fragment of each private key, in every form in which an error could print it.
 static KEY_FRAGMENTS: LazyLock<Vec<String>> = LazyLock::new(|| {
     let keys = CORPUS_KEYS.map(|key| BASE64.decode(key.trim()).unwrap());
@@ -67,18 +59,8 @@ pub fn run(content: &[u8]) {
 fn check_error(error: &str) {
     assert!(!error.is_empty());
 
-    let searched = without_quoted_field(error);
-    let leaked = KEY_FRAGMENTS.iter().find(|fragment| searched.contains(fragment.as_str()));
+    let leaked = KEY_FRAGMENTS.iter().find(|fragment| error.contains(fragment.as_str()));
     assert_eq!(leaked, None, "the error reveals a private key: {error}");
-}
-
-fn without_quoted_field(error: &str) -> String {
-    let shortened = QUOTED_FIELDS.iter().find_map(|(opening, closing)| {
-        let (before, rest) = error.split_once(opening)?;
-        let (_quotation, after) = rest.rsplit_once(closing)?;
-        Some(format!("{before} {after}"))
-    });
-    shortened.unwrap_or_else(|| error.to_owned())
 }
 
 /// The bytes as raw text, as a list of numbers, in base64, and in hex of both cases.

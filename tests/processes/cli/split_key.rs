@@ -161,8 +161,8 @@ fn split_key_refuses_invalid_or_inconsistent_key_files() {
     let text = key_file();
     let private = text.split('"').find(|word| word.len() == 88).unwrap().to_owned();
     for (from, to, expected) in [
-        ("PrivKeyEd25519", "PrivKeySecp256k1", "tendermint/PrivKeySecp256k1"),
-        ("PubKeyEd25519", "PubKeySecp256k1", "tendermint/PubKeySecp256k1"),
+        ("PrivKeyEd25519", "PrivKeySecp256k1", "priv_key is Secp256k1"),
+        ("PubKeyEd25519", "PubKeySecp256k1", "pub_key is Secp256k1"),
         (private.as_str(), "AAAA", "64 bytes in base64"),
         (private.as_str(), "???", "64 bytes in base64"),
         ("\"AAEC", "\"BAEC", "halves of priv_key do not match"),

@@ -11,11 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
-use super::serve::{Responder, first_request, first_request_after_noise, request_reader};
+use super::serve::{Responder, Serve, first_request, first_request_after_noise, request_reader};
 use super::{Address, ConnectionState, Control, Sign};
 use crate::privval::MessageReader;
 use crate::privval::noise::{Identity, PeerId, greet};
@@ -48,30 +47,6 @@ pub async fn run<S: Sign>(
 ) {
     let responder = Responder::new(chain.clone(), address.clone(), signer);
     maintain(&chain, address, identity, responder, &control).await;
-}
-
-/// Answers the requests on a node's connection.
-pub(super) trait Serve {
-    fn log(&mut self) -> &mut ConnectionLog;
-
-    fn report(&self, event: NodeEvent);
-
-    /// The connection has been in the backlog for longer than a handshake takes.
-    fn on_waiting(&mut self) {
-        self.log().waiting();
-    }
-
-    /// Serves a connection from its first message, until it is lost.
-    async fn serve<R, W>(
-        &mut self,
-        control: (&mut Commands, &Entry),
-        reader: &mut MessageReader<R>,
-        writer: &mut W,
-        first: Vec<u8>,
-    ) -> Result<Infallible, ConnectionError>
-    where
-        R: AsyncRead + Unpin,
-        W: AsyncWrite + Unpin;
 }
 
 pub(super) async fn maintain(

@@ -15,7 +15,6 @@ use tracing::trace;
 use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
-use super::run::Serve;
 use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
@@ -34,6 +33,30 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
 const IDENTITY_REJECTION_WINDOW: Duration = Duration::from_secs(2);
 /// How long a reply may take to arrive before the connection is reset.
 const REPLY_LINGER: Duration = Duration::from_millis(50);
+
+/// Answers the requests on a node's connection.
+pub(super) trait Serve {
+    fn log(&mut self) -> &mut ConnectionLog;
+
+    fn report(&self, event: NodeEvent);
+
+    /// The connection has been in the backlog for longer than a handshake takes.
+    fn on_waiting(&mut self) {
+        self.log().waiting();
+    }
+
+    /// Serves a connection from its first message, until it is lost.
+    async fn serve<R, W>(
+        &mut self,
+        control: (&mut Commands, &Entry),
+        reader: &mut MessageReader<R>,
+        writer: &mut W,
+        first: Vec<u8>,
+    ) -> Result<Infallible, ConnectionError>
+    where
+        R: AsyncRead + Unpin,
+        W: AsyncWrite + Unpin;
+}
 
 /// Answers one node. It is kept when the node is redialled.
 pub(super) struct Responder<S> {

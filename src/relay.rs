@@ -73,7 +73,7 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
     let relay = Relay { dispatcher: Dispatcher::default(), connections, reply: None, metrics };
     tokio::spawn(relay.run(from_node, from_cosigners));
 
-    // The node retries a request that is open now.
+    // Stop without finishing an open request, because the node retries it.
     tokio::select! {
         _ = terminate.recv() => info!("SIGTERM: stopping"),
         _ = interrupt.recv() => info!("SIGINT: stopping"),
@@ -97,7 +97,8 @@ impl Relay {
     ) -> Infallible {
         loop {
             let wake = self.dispatcher.next_timer(Instant::now());
-            // Replies come first, so that a relay that was stalled does not take them for late.
+            // Handle replies before the timer. After the relay itself has stalled, it would
+            // otherwise treat cosigners that have already answered as late.
             tokio::select! {
                 biased;
                 Some(event) = from_cosigners.recv() => self.on_cosigner(event),

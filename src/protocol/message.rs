@@ -29,7 +29,8 @@ pub struct Hello {
     /// The IDs in that list. Empty if the sender is an older release that does not report them.
     pub member_ids: BTreeSet<MemberId>,
     pub members_hash: SetupHash,
-    /// The sender's incarnation. Nothing is recorded from it (I8).
+    /// The sender's incarnation. It is not signed, so the receiver does not record it as the
+    /// sender's latest incarnation (I8).
     pub incarnation: Incarnation,
 }
 
@@ -114,9 +115,10 @@ pub type Outcome = Result<SignVerdict, Declined>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SignVerdict {
     Signed(Signed),
+    /// The same vote or proposal was signed for an earlier request, whose signature is returned.
     Repeated(Signed),
     Denied(Denial),
-    /// Reported as `failed`. The node should retry.
+    /// Signing has failed for this reason, and the node should retry. Reported as `failed`.
     NotNow(String),
     /// Reported as `failed`. The request has failed for so long that the node should continue
     /// without this signature.
@@ -140,6 +142,7 @@ impl SignVerdict {
 pub enum Declined {
     /// The cosigner is not the leader. The value is the leader that it knows, if any.
     NotLeader(Option<MemberId>),
+    /// The cosigner cannot sign with the chain's key at the moment, for this reason.
     KeyUnavailable(String),
 }
 

@@ -1,5 +1,8 @@
-//! What cosigners tell each other about their distances and their nodes. All of it is a hint: a wrong
-//! report can only make votes slower.
+//! The reports from which cosigners work out where votes are fastest: which cosigner should
+//! coordinate each chain, and which should hold each node's connection.
+//!
+//! A report has the sender's round-trip times and the state of its connections to the nodes. All of
+//! it is a hint: a wrong report can only make votes slower.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,20 +17,23 @@ pub struct PlacementReport {
     /// The round trip to each peer that the sender has measured for long enough.
     pub distances: BTreeMap<MemberId, Duration>,
     pub chains: BTreeMap<ChainId, ChainReport>,
-    /// An operator has just made the receiver the leader.
+    /// An operator has just made the receiver the leader, so the receiver should not transfer
+    /// leadership to a faster peer for a while.
     pub holds_leader: bool,
 }
 
 impl PlacementReport {
-    /// Further chains are left out of a report, and so are never placed.
+    /// The maximum number of chains in a report. Further chains are left out, so their coordinators
+    /// and connections are never moved.
     pub const MAX_CHAINS: usize = 200;
-    /// The same for the nodes of one chain.
+    /// The maximum number of nodes per chain in a report.
     pub const MAX_NODES: usize = 16;
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChainReport {
-    /// Whether the sender can sign and coordinate for the chain without a known handicap.
+    /// Whether the sender can sign and coordinate for the chain, and has not recently given up
+    /// leadership because of a slow disk.
     pub is_fit: bool,
     /// The cosigner to which the leader has assigned the chain.
     pub assigned: Option<MemberId>,
@@ -52,7 +58,8 @@ pub struct NodeReport {
     pub connection: Option<ConnectionReport>,
     /// How long ago the sender dialled the last connection that broke while it was in the backlog.
     pub lost_age: Option<Duration>,
-    /// The standbys that should redial, because they may be ahead of the sender's successor.
+    /// The standbys that should redial, which moves them to the back of the node's backlog. They
+    /// may be ahead of the cosigner to which the sender wants to hand the connection over.
     pub step_back: BTreeSet<MemberId>,
 }
 

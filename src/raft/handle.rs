@@ -88,8 +88,8 @@ impl Raft {
         // The metrics are empty until openraft's task has answered something.
         core.is_initialized().await.map_err(stopped_error)?;
 
-        // The peers may be waiting for this member to form a majority. The pre-vote fails if they
-        // have a leader.
+        // The peers may be waiting for this member to form a majority. Stand for election at once.
+        // If they already have a leader, the pre-vote fails and that leader stays.
         let with_pre_vote = true;
         core.trigger().elect(with_pre_vote).await.map_err(stopped_error)?;
 
@@ -167,7 +167,9 @@ impl Raft {
                 });
             }
             Request::Vote(mut rpc) => {
-                // A successor that runs an earlier release does not say that it was asked to stand.
+                // A successor that runs an earlier release does not mark its vote request as part
+                // of a leadership transfer. Add the mark, so that the leader's lease does not block
+                // the vote.
                 if self
                     .shared
                     .transfers

@@ -69,8 +69,8 @@ impl Leadership {
         self.role == Role::Leader
     }
 
-    /// A follower that has not heard from its leader for `lease` has none. openraft keeps naming that
-    /// leader until a majority is ready to elect another.
+    /// Reports no leader if this cosigner has not heard from the leader for `lease`. openraft
+    /// itself keeps naming that leader until a majority is ready to elect another.
     fn from_metrics(metrics: &Metrics, lease: Duration) -> Self {
         let fatal_error = metrics.running_state.as_ref().err();
         let role = match metrics.state {
@@ -126,7 +126,7 @@ pub(super) fn watch_leadership(
     tokio::spawn(async move {
         let mut running = true;
         while running {
-            // The end of the lease changes no metric.
+            // Also wake up periodically, because no metric changes when the lease expires.
             running = timeout(lease / 4, metrics.changed()).await.unwrap_or(Ok(())).is_ok();
             let mut current = Leadership::from_metrics(&metrics.borrow_and_update(), lease);
             if !running && current.leader.is_some() {

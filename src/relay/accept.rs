@@ -42,7 +42,8 @@ pub(super) enum ConnectionEvent {
 /// An authenticated connection from a cosigner. Dropping this closes it.
 pub(super) struct Connection {
     pub(super) address: SocketAddr,
-    /// The dispatcher sends a cosigner only a few messages that it has not answered.
+    /// This queue needs no limit, because the dispatcher keeps only a few unanswered messages
+    /// outstanding per cosigner.
     outgoing: mpsc::UnboundedSender<Frame>,
     task: AbortHandle,
 }
@@ -185,7 +186,8 @@ async fn receive_all(
     events: &mpsc::Sender<ConnectionEvent>,
 ) -> String {
     let mut reader = MessageReader::new(reader, MAX_REPLY_BYTES);
-    // A cosigner resets the connection whenever it stops or cannot sign, so an error says no more.
+    // A cosigner resets the connection whenever it stops or cannot sign, so a read error would tell
+    // the operator no more than the reason below.
     while let Ok(Some(message)) = reader.read().await
         && events.send(ConnectionEvent::Received(id, message)).await.is_ok()
     {}

@@ -1,9 +1,13 @@
 //! Decides which cosigners get the node's request, and which reply the node gets. It does no I/O.
 //!
-//! A request goes to the *primary*, which is the nearest cosigner that signs. If that is late, the
-//! request also goes to the next one (a *hedge*). After a refusal it goes to all. The first success
-//! wins, and its cosigner becomes the primary. A refusal is passed on only when the others have
-//! refused too, or after a timeout.
+//! A request goes to the *primary*, which is the nearest cosigner that signs. If the primary is
+//! late, the request also goes to the next one (a *hedge*). After a refusal it goes to all. The
+//! first success wins, and its cosigner becomes the primary. A refusal is passed on only when the
+//! others have refused too, or after a timeout.
+//!
+//! The relay also pings each cosigner, which measures the round trip. A ping can carry a
+//! `RelaySignal`, which tells the cosigner that it is a standby, that the node is disconnected, or
+//! that the next request has already gone to another cosigner.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +35,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Twice the largest cluster, because a dead connection stays for a few seconds.
 const MAX_LINKS: usize = 30;
 
+/// An encoded privval `Message` with an empty `PingRequest`.
 const PING: [u8; 2] = [0x3a, 0];
 
 /// A message with its length prefix.
@@ -99,6 +104,7 @@ pub(super) struct Request {
     asked: Vec<LinkId>,
     /// When the next cosigner is asked.
     hedge_at: Instant,
+    /// The reply with the greatest `Outcome` so far.
     best: Option<ReceivedReply>,
 }
 
@@ -210,6 +216,8 @@ impl Dispatcher {
 
     // ---- requests -------------------------------------------------------------------------------
 
+    /// Sends the request to further cosigners: to one if no reply is awaited or the hedge is due,
+    /// and to all that are available after a refusal.
     fn ask_more(&mut self, request: &mut Request, now: Instant) {
         let outcome = request.best.as_ref().map(|best| best.outcome);
         while outcome != Some(Outcome::Success) {
@@ -240,7 +248,8 @@ impl Dispatcher {
     fn hedge_delay(&self, id: LinkId, request: &Request) -> Duration {
         let link = self.links.get(&id);
         let distance = link.and_then(Link::distance).unwrap_or_default();
-        // Until it is measured, a signature also takes the way to the nearest other cosigner.
+        // Until this cosigner's signing time is measured, estimate it as the round trip to the
+        // cosigner plus the round trip to the nearest other one, whose share it needs.
         let others = self.links.iter().filter(|(other, _)| **other != id);
         let estimate =
             || distance + others.filter_map(|(_, link)| link.distance()).min().unwrap_or_default();
@@ -254,6 +263,8 @@ impl Dispatcher {
         (HEDGE_MARGIN + usual * 3 / 2 + HEDGE_DELAY_PER_KIB * kib).min(MAX_HEDGE_DELAY)
     }
 
+    /// Whether to answer the node: after a success, after a refusal that no responsive cosigner can
+    /// still overturn, or at the deadline.
     fn is_settled(&self, request: &Request, now: Instant) -> bool {
         let may_succeed = |link: &Link| link.awaits(Awaited::Reply) && link.is_responsive(now);
         let is_final = |best: &ReceivedReply| {

@@ -42,7 +42,8 @@ pub(super) enum Awaited {
 pub(super) struct Link {
     awaited: VecDeque<(Awaited, Instant)>,
     last_ping: Instant,
-    /// The last signal that the cosigner was sent. `None` means that it is in use.
+    /// The last signal that the cosigner was sent. `None` means that the relay has since sent it a
+    /// request or a plain ping, which tells it that the relay is using it.
     pub(super) told: Option<RelaySignal>,
     round_trips: VecDeque<Duration>,
     signing_times: VecDeque<Duration>,

@@ -161,8 +161,9 @@ impl BootRecordWriter {
         stop: PlannedStop,
         store: &mut IncarnationStore,
     ) -> Result<(), PersistError> {
-        // The boot record must refuse every earlier image before any image can have the record.
-        // Otherwise the incarnation could sign again after its stop.
+        // Raise the count in the boot record first, so that it refuses every earlier snapshot of
+        // the disk before the stop record is written. Otherwise a restored snapshot could let this
+        // incarnation sign again after its stop.
         store.end()?;
         self.record_incarnation_count(store.seq())?;
 

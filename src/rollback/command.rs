@@ -146,9 +146,11 @@ impl<'t> StoppedDisk<'t> {
         self.update(chain, |watermarks| watermarks.create_after(chain, key, record, 0))
     }
 
-    /// Creates a watermark that the operator has specified, whatever the verdict. A height covers
-    /// everything that a lost file contained, but "never signed" does not. Such a file is therefore
-    /// stale if a boot record has seen the lost one.
+    /// Creates a watermark that the operator has specified, whatever the verdict.
+    ///
+    /// A watermark with a height covers everything that a lost file contained, so it gets a write
+    /// count above that file's. A watermark that says "never signed" does not. Its count starts at
+    /// 0, so it is refused as stale if a boot record has seen the lost file.
     pub fn init(self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), RollbackError> {
         let has_height = record.hrs().is_some();
         let count = if has_height { self.count_above_every_copy(chain, key) } else { 0 };

@@ -54,7 +54,8 @@ impl MemberStart {
         let places = BootRecordPlaces::locate(home, node.witness_dir.as_deref());
         let is_never_restored = node.disk_is_never_restored;
 
-        // The commands that a refusal suggests must find the same boot record.
+        // If the start is refused, still save the boot record's location. The commands that the
+        // error message suggests must find the same boot record.
         let member_start =
             Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
                 .inspect_err(|_| places.save_if_unset(home))?;

@@ -174,14 +174,16 @@ fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
         // not an earlier start of this signer.
         let is_own_dir = places.contains(&dir);
         for record_counts in BootRecord::writes_in(&dir) {
+            // Only a cluster member writes incarnation records.
             let is_from_member = record_counts.get(INCARNATIONS).is_some_and(|count| *count > 0);
             if is_from_member && !is_own_dir {
                 continue;
             }
 
             for (name, count) in record_counts {
-                // A cluster member may count its writes from 0, but a standalone signer always
-                // counts from its start time. So use the time at which the member began to sign.
+                // A standalone signer's write counts start at the current time, but a cluster
+                // member's may start at 0. To make them comparable, raise a member's count to the
+                // time at which it began to sign.
                 let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_from_member);
                 let count = count.max(shared.map_or(0, |since| sequence_at(since.into())));
                 let highest = counts.entry(name).or_default();

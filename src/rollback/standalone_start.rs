@@ -39,7 +39,8 @@ pub fn start_standalone(
         Ok::<_, RollbackError>((judged.lock()?, judged.receipt()?, judged))
     };
 
-    // The commands that a refusal suggests must find the same boot record.
+    // If the start is refused, still save the boot record's location. The commands that the error
+    // message suggests must find the same boot record.
     let (BootRecords { current, previous }, receipt, judged) =
         check().inspect_err(|_| places.save_if_unset(home))?;
 

@@ -116,6 +116,8 @@ pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> 
     let signatures = list(result, "/signed_header/commit/signatures")?;
     let own =
         signatures.iter().find(|precommit| has_address(precommit, "/validator_address", address));
+    // Flag 1 means that the validator is absent. Any higher flag that is not nil is a precommit for
+    // the block.
     let in_block = match own.map(|own| number(own, "/block_id_flag")).transpose()? {
         Some(flag) if NIL_FLAGS.contains(&flag) => Some(InBlock::Nil),
         Some(flag) if flag > 1 => Some(InBlock::Commit),

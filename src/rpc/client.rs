@@ -158,7 +158,9 @@ impl RpcClient {
         Err(RpcError::most_significant(errors))
     }
 
-    /// A cache would repeat an unusable answer, so the second request bypasses it.
+    /// Calls one endpoint. A cacheable call first uses its plain URL. If that answer is unusable,
+    /// the call is repeated with a unique parameter, because a cache would return the same answer
+    /// again. Other calls always have that parameter.
     async fn call_endpoint<T>(
         &self,
         endpoint: &Endpoint,
@@ -273,6 +275,8 @@ fn parse_response(
     }
 }
 
+/// The error in a response: its `error` field, or the whole body if the node sends errors without a
+/// JSON-RPC envelope.
 fn error_in(body: &Value) -> Option<&Value> {
     let is_bare = body.get("code").is_some() && body.get("message").is_some();
     body.get("error").filter(|error| !error.is_null()).or(is_bare.then_some(body))

@@ -71,7 +71,8 @@ impl Comparison {
         let latest = status.latest;
         step.latest = Some(latest);
 
-        // The newest commit shows another signer a block earlier, and even if the chain then halts.
+        // Also read the newest commit, although it is not final. It reveals another signer's vote
+        // one block sooner, and does so even if the chain then halts.
         let is_new = latest > 0 && self.newest_read != Some(latest);
         let newest = async { if is_new { reader.newest_commit(latest).await.ok() } else { None } };
         let compared = blocks.compared().map(|heights| heights.to);
@@ -90,6 +91,8 @@ impl Comparison {
         step
     }
 
+    /// Adds the final commits above `compared`, the last height that was compared, to `step`. On
+    /// the first step and after the chain has restarted, it begins at the newest final commit.
     async fn read_final(
         &mut self,
         reader: &ChainReader,
@@ -103,7 +106,8 @@ impl Comparison {
         let last = latest - 1;
 
         let is_far_below = |height: i64| Some(height.saturating_add(RESTART_GAP_BLOCKS)) < compared;
-        // A node at the height that is being signed is not lagging, so no later block exists.
+        // A node at the height that is being signed is not lagging. If a higher block has already
+        // been compared, the chain must therefore have restarted.
         let is_ahead = signed.is_some_and(|signed| {
             signed.abs_diff(latest) <= 1 && compared > Some(signed.max(latest))
         });

@@ -23,12 +23,13 @@ pub(super) struct Shape {
     pub(super) items: Option<&'static Items>,
 }
 
-/// If an array has items but none is kept, a single `null` stands for them.
+/// Which items of an array to keep. If an array has items but none is kept, a single `null` stands
+/// for them.
 pub(super) struct Items {
     pub(super) shape: Shape,
-    /// Takes an item and the validator's address.
+    /// Whether to keep an item. The second argument is the validator's address.
     pub(super) is_relevant: fn(&Value, &str) -> bool,
-    /// Only the last relevant items are kept.
+    /// The maximum number of relevant items to keep. The last ones are kept.
     pub(super) limit: usize,
 }
 

@@ -1,4 +1,5 @@
-//! The calls that concern one validator of one chain.
+//! Reads one validator's activity through a chain's RPC: its precommits, the evidence against it,
+//! and whether it is in the validator set.
 
 mod node;
 mod search;
@@ -20,7 +21,8 @@ pub use search::{LaterVote, Search};
 /// Enough to keep up with a chain whose blocks are faster than one request.
 const MAX_PARALLEL_REQUESTS: usize = 4;
 
-/// CometBFT has at most 10 000 validators.
+/// The maximum number of pages of `/validators`. A page has 100 validators, and CometBFT allows at
+/// most 10 000.
 const MAX_PAGES: usize = 100;
 
 /// Reads one validator's activity from a chain. Each call goes to the first URL that responds,

@@ -1,4 +1,5 @@
-//! Asks a Cosmos SDK chain for a validator's [`Standing`], through `/abci_query`.
+//! Asks a Cosmos SDK chain for a validator's [`Standing`], through `/abci_query`: whether it is
+//! bonded, jailed or tombstoned, and how many blocks it has missed.
 //!
 //! The slashing module has queries for this. The staking module cannot be queried by consensus key,
 //! except by listing every validator, so its index is read from its store.
@@ -39,10 +40,12 @@ const ROTATION_BY_CONSENSUS_ADDRESS: u8 = 0x93;
 const UNKNOWN_REQUEST: i64 = 6;
 const KEY_NOT_FOUND: i64 = 22;
 
-/// Old records may lack their address, so one is not enough to learn the prefix.
+/// How many signing records are read to learn the chain's bech32 prefix. One is not enough, because
+/// old records may lack their address.
 const SAMPLED_RECORDS: u64 = 20;
 
-/// Governance can change the allowance.
+/// How long `ChainRules` are cached. Governance can change the number of blocks that a validator
+/// may miss.
 const MAX_RULES_AGE: Duration = Duration::from_secs(300);
 
 /// How far an answer may be behind its node's newest block.

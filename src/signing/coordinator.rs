@@ -1,4 +1,5 @@
-//! The leader's side: orders requests, opens signing sets, aggregates shares and finishes requests.
+//! The coordinator's side of signing, which usually runs on the leader. It orders requests, opens
+//! signing sets, aggregates shares and finishes requests.
 //!
 //! Safety does not depend on the coordinator. Each cosigner's [`Participant`] applies the
 //! double-sign rule itself, whatever the coordinator does.
@@ -95,7 +96,7 @@ pub(crate) enum Action {
     },
 }
 
-/// The leader's side of signing, for all chains.
+/// The coordinator's side of signing, for all chains.
 pub struct Coordinator {
     chain_queues: BTreeMap<ChainId, ChainQueue>,
     member_table: MemberTable,
@@ -261,6 +262,8 @@ impl Coordinator {
         self.start_session(chain, fields, None, request, event);
     }
 
+    /// Starts a session for `fields`. `vote` is their existing signature, if only the extension is
+    /// still to be signed.
     fn start_session(
         &mut self,
         chain: &ChainId,

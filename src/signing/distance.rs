@@ -39,6 +39,8 @@ impl RoundTrips {
         self.settled
     }
 
+    /// Keeps the previous estimate as long as the recent pings allow it. The estimate is at most
+    /// the shortest ping, and at least the shortest ping minus twice the spread of the pings.
     fn settle(&self) -> Option<Duration> {
         if self.pings.len() < MIN_PINGS {
             return None;

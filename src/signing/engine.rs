@@ -627,7 +627,8 @@ impl<R: TryCryptoRng> Engine<R> {
             });
             known.status.key_ready.insert(report.chain.clone(), report.key_ready);
 
-            // Releases up to 0.2.0 do not report why their key is not ready.
+            // Releases up to 0.2.0 do not report why their key is not ready. For a split key,
+            // assume that such a peer does not serve the chain.
             let is_served = report.key_ready || key.is_whole();
             if report.unserved || (!is_served && report.unable.is_none()) {
                 known.status.unserved.insert(report.chain.clone());

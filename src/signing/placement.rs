@@ -1,8 +1,10 @@
 //! Moves leadership and the nodes' connections to where votes are fastest.
 //!
-//! Once a second, each cosigner reports its distances and its connections to its peers, and plans with
-//! their reports. The leader places the coordinators ([`leadership`]), and the holder of each node's
-//! connection places that connection ([`handover`]). Both use the estimates in [`costs`].
+//! Once a second, each cosigner sends its peers a report of its round-trip times (*distances*) and
+//! its connections to the nodes. From these reports, the leader chooses the coordinator of each
+//! chain ([`leadership`]). The holder of a node's connection, which is the cosigner that the node
+//! is using, decides whether to hand it over to a faster one ([`handover`]). Both use the estimates
+//! in [`costs`].
 //!
 //! Placement never decides what is signed. Wrong or missing reports can only make votes slower.
 
@@ -67,7 +69,8 @@ impl Placement {
     }
 
     pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {
-        // The request's own height has not been checked yet.
+        // Time the blocks by the highest signature, because the request's own height has not been
+        // checked yet.
         let Some(settled) = cx.coordinator.settled(chain) else { return };
         let (height, now) = (settled.fields().hrs().height, cx.now);
         let Some(clock) = self.block_clocks.get_mut(chain) else {

@@ -211,8 +211,8 @@ impl StateRecovery {
         matches!(self.phase, Phase::Adopting(..) | Phase::Proving(_) | Phase::StateCurrent)
     }
 
-    /// Sends a peer this cosigner's standing, and the recovery request if that peer's answer is
-    /// still missing.
+    /// Sends a peer this cosigner's incarnation and whether its disk is proven (its `Standing`),
+    /// and the recovery request if that peer's answer is still missing.
     pub(crate) fn introduce(&mut self, cx: &mut Context, peer: MemberId) {
         // Include the recorded incarnations: the peer may have been offline when they started, or
         // may have joined since.

@@ -36,16 +36,16 @@ use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
 use let_go::LetGoPace;
 
-/// The lower bound of the forward timeout, because disks and schedulers stall occasionally. The
-/// timeout is twice the time within which the coordinator usually answers. Both bounds grow with
-/// the distance.
+/// The lower bound of the forward timeout, after which a forwarded request goes to another
+/// coordinator. The timeout is twice the time within which the coordinator usually answers, but at
+/// least this, because disks and schedulers stall occasionally. Both bounds grow with the distance.
 const MIN_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The upper bound. It also applies to a coordinator that has not signed any request yet.
 const MAX_FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The upper bound behind a relay. A standby gets a request only if another cosigner is already
-/// late, and that is often the coordinator.
+/// The upper bound if the node is behind a relay. It is short because the relay asks a second
+/// cosigner only when the first is already late, and the late one is often the coordinator.
 const MAX_RELAYED_FORWARD_TIMEOUT: Duration = Duration::from_millis(75);
 
 /// The upper bound for a whole key, whose backend may be far away.
@@ -73,6 +73,8 @@ pub(crate) struct Requests {
     next_id: u64,
     health: BTreeMap<MemberId, CoordinatorHealth>,
     failure_timers: HashMap<ChainId, FailureTimer>,
+    /// When this cosigner last closed a node's connection for each chain, so that the node would
+    /// try another cosigner.
     let_go: HashMap<ChainId, LetGoPace>,
 }
 
@@ -88,6 +90,7 @@ struct PendingRequest {
     /// Set if the chain was given up on: the node is answered at this time. A later signature only
     /// ends the chain's failure state.
     answer_by: Option<Instant>,
+    /// The node was already answered at `answer_by`, and must not be answered again.
     answered: bool,
     /// Coordinators that were tried without success.
     tried: BTreeSet<MemberId>,
@@ -127,7 +130,8 @@ impl PendingRequest {
     /// deny the request that no signing set is left.
     fn count_denier(&mut self, cx: &Context, denier: MemberId) -> bool {
         let is_denied_here = cx.participant.check_rule(&self.chain, &self.fields, cx.wall).is_err();
-        // The local coordinator denies what its own rule allows only after counting the signers.
+        // If this cosigner coordinated and its own rule allows the request, it has denied it only
+        // because too many peers refused. No signing set is left then.
         if denier == cx.me && !is_denied_here {
             return true;
         }
@@ -233,7 +237,8 @@ impl Requests {
 
         let Some(pending) = self.pending.get(&ticket) else { return };
         let chain = pending.chain.clone();
-        // The peers may not know the reason yet, so the request is not forwarded either.
+        // The chain check may be delaying this vote because it suspects another signer. Do not
+        // forward the request either, because the peers may not know of that yet.
         if let Some(reason) = cx.participant.delays(&chain, pending.fields.hrs()) {
             let verdict = SignVerdict::NotNow(reason.to_string());
             return self.conclude(cx, ticket, Ok(verdict), pending.trace(), cx.me);
@@ -509,8 +514,8 @@ impl Requests {
 
     /// Whether to ask one more coordinator after a denial. A peer's denial needs a second opinion
     /// if this cosigner's own rule does not explain it, because a malicious coordinator could
-    /// otherwise deny every precommit. A denial that may be local needs as many as it takes to rule
-    /// out every signing set.
+    /// otherwise deny every precommit. If the denial may be due to one cosigner's state alone,
+    /// further coordinators are asked until so many deny the request that no signing set is left.
     fn needs_second_opinion(
         &mut self,
         cx: &Context,
@@ -660,7 +665,9 @@ impl Requests {
         }
     }
 
-    /// Returns the answer to a request that another cosigner might get signed. See [`let_go`].
+    /// Chooses the answer to a failed request that another cosigner might get signed. In a cluster,
+    /// `NotNow` closes the node's connection, so that the node tries the next cosigner. An error is
+    /// turned into `NotNow` as often as [`let_go`] allows.
     fn pace_failure(
         &mut self,
         cx: &Context,

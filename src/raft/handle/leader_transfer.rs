@@ -124,6 +124,7 @@ impl Raft {
                 }
             }
         };
+        // `?` returns `None`, meaning no obstacle, if the member catches up in time.
         timeout(self.shared.timing.election_max, caught_up).await.err()?;
 
         let entries = missing_entries(&self.metrics(), id);

@@ -1,4 +1,5 @@
-//! Tests with members that know neither pre-votes nor `Transfer`, and of the JSON that they exchange.
+//! Tests that Raft works with members that run earlier releases, which know neither `PreVote` nor
+//! `Transfer`, and that the JSON of requests and replies stays compatible.
 
 use serde_json::{Value, json};
 

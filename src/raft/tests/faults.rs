@@ -1,4 +1,7 @@
 //! Tests with forged or malformed messages, and with failing or rolled-back disks.
+//!
+//! A number such as `0x201` is a Raft ID. Its low byte is the member (1), and the rest is the
+//! generation of that member's Raft state (2).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,6 +21,8 @@ use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::Store;
 use crate::types::MemberId;
 
+/// Valid requests from `member`, in term 1000. That is far above any term that the test cluster
+/// reaches, so the receiver's term shows whether it has obeyed one.
 fn requests_from(member: u64) -> [Request; 4] {
     let raft_id = RaftId::new(id(member), 1).unwrap().number();
     let vote = Vote::new_committed(1_000, raft_id);
@@ -31,6 +36,8 @@ fn requests_from(member: u64) -> [Request; 4] {
     ]
 }
 
+/// Delivers a request as if it came over the connection of member `from`. `to` is the Raft ID that
+/// the message is addressed to.
 async fn send_request(raft: &Raft, from: u64, to: u64, request: Request) -> RaftReply {
     let payload = serde_json::to_vec(&Message { to, request }).unwrap();
     serde_json::from_slice(&raft.handle(id(from), payload).await).unwrap()
@@ -75,6 +82,8 @@ async fn only_the_current_leader_can_ask_a_follower_to_start_an_election() {
     assert_eq!(wait_for_leader(&raft, None).await, id(2));
 
     let other = Vote::new_committed(vote.leader_id.term, RaftId::new(id(3), 1).unwrap().number());
+    // Member 3 with the leader's vote, member 3 with its own vote, and the leader with a vote that
+    // is not committed.
     for (from, vote) in [(3, vote), (3, other), (2, Vote { committed: false, ..vote })] {
         assert!(matches!(
             send_request(&raft, from, 0x101, Request::Stand(vote)).await,
@@ -93,6 +102,8 @@ async fn only_the_current_leader_can_ask_a_follower_to_start_an_election() {
 async fn raft_request_for_another_member_or_generation_is_refused() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;
+    // The receiver is `0x101`. These are a later generation of it, another member, and its member
+    // ID without a generation.
     for to in [0x201, 0x102, 1] {
         for request in requests_from(2) {
             assert!(matches!(send_request(&raft, 2, to, request).await, RaftReply::Refused(_)));
@@ -163,6 +174,7 @@ async fn rolled_back_follower_catches_up_without_crashing_the_leader() {
 
     let placeholder = rafts[(index + 1) % 3].clone();
     cluster.stop(number, std::mem::replace(&mut rafts[index], placeholder)).await;
+    // Back up the follower's disk.
     cluster.copy_disk(number, false).await;
     rafts[index] = cluster.start(number).await;
 
@@ -174,6 +186,7 @@ async fn rolled_back_follower_catches_up_without_crashing_the_leader() {
 
     let placeholder = rafts[(index + 1) % 3].clone();
     cluster.stop(number, std::mem::replace(&mut rafts[index], placeholder)).await;
+    // Restore the backup, which lacks entries that the follower has acknowledged.
     cluster.copy_disk(number, true).await;
     rafts[index] = cluster.start(number).await;
 
@@ -233,19 +246,28 @@ async fn invalid_raft_requests_are_refused_without_stopping_raft() {
     let max_index = u64::MAX;
     let meta = SnapshotMeta { last_log_id: Some(log_id_at(max_index)), ..SnapshotMeta::default() };
     let requests = [
+        // The entry's index is too high.
         append(None, vec![blank(max_index)], None),
+        // The previous index is too high.
         append(Some(log_id_at(max_index)), Vec::new(), None),
+        // Without a previous entry, the first index must be 0.
         append(None, vec![blank(7)], None),
+        // The entry would replace an applied one.
         append(None, vec![blank(0)], None),
+        // The commit index is too high.
         append(None, Vec::new(), Some(log_id_at(max_index))),
+        // The membership has no voters.
         append(
             Some(log_id_at(40)),
             vec![Entry { log_id: log_id_at(41), payload: empty_membership }],
             None,
         ),
+        // The last index is too high, in a vote request and in a snapshot.
         Request::Vote(VoteRequest::new(Vote::new(1_000, raft_id), Some(log_id_at(max_index)))),
         Request::Snapshot { vote, meta, contents: Vec::new() },
+        // A candidate's vote must not be committed.
         Request::Vote(VoteRequest::new(vote, None)),
+        // A leader's vote must be committed.
         Request::Append(AppendEntriesRequest {
             vote: Vote::new(1_000, raft_id),
             prev_log_id: None,

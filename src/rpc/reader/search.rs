@@ -38,8 +38,9 @@ pub struct Search {
 }
 
 impl ChainReader {
-    /// Searches the open height, and the blocks above `searched`. A later vote counts on any node,
-    /// but its absence counts only on a node that is not behind.
+    /// Searches for a vote after `last`, at the open height and in the blocks above the height
+    /// `searched`. A later vote counts on any node, but its absence counts only on a node that is
+    /// not behind.
     pub async fn vote_after(&self, last: Hrs, searched: i64) -> Result<Search, RpcError> {
         let search = |node: Node| async move {
             Search { found: vote_after(&node, last, searched).await, status: node.status }
@@ -63,7 +64,8 @@ impl ChainReader {
 async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, RpcError> {
     let status = &node.status;
     let oldest = status.earliest.max(status.latest.saturating_sub(MAX_SEARCHED_BLOCKS));
-    // A floor covers every round of its height, so no vote at that height can be later.
+    // A floor is a height that an operator has set, rather than the position of a signature. It
+    // covers every round of its height, so no vote at that height can be later.
     let first = last.height.get().saturating_add(is_floor(last).into());
     let first = first.max(searched.saturating_add(1)).max(1);
 

@@ -1,5 +1,6 @@
-//! The fields of the SDK's protobuf messages that a standing needs. All functions are pure, and
-//! return `None` for a value that the SDK cannot have sent.
+//! The fields of the SDK's protobuf messages that show whether a validator is bonded, jailed or
+//! tombstoned, and how many blocks it has missed and may miss. All functions are pure, and return
+//! `None` for a value that the SDK cannot have sent.
 
 use bech32::Hrp;
 use prost::Message;

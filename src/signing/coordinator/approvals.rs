@@ -36,8 +36,8 @@ pub(super) const REOPEN_DELAY: Duration = Duration::from_millis(10);
 
 impl Coordinator {
     /// Asks all reachable cosigners that are not excluded, including the local one, for their
-    /// approvals. Each attempt gets a new session ID, because approvals from different sessions
-    /// never add up (I7).
+    /// approvals. `previous` is the session's current ID. Each attempt gets a new one, because
+    /// approvals from different sessions never add up (I7).
     pub(super) fn open_session(&mut self, chain: &ChainId, previous: SessionId, now: Instant) {
         let id = self.next_session();
         let me = self.member_table.me();

@@ -1,7 +1,7 @@
 //! Signs votes with a split BLS key. The coordinator asks all share holders, and aggregates the
 //! first t signature shares off the signing thread.
 //!
-//! If t valid shares can no longer arrive, a new attempt replaces the current one at `hedge_at`.
+//! If t valid shares can no longer arrive, a new attempt replaces the current one after a backoff.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -340,7 +340,8 @@ impl MemberTable {
 
     /// The members of the best signing set that can be opened now. Members rank in this order: not
     /// late, not penalised, the local cosigner unless its disk is slow, then the fastest. A suspect
-    /// peer has a handicap, and a suspect local cosigner ranks below all peers.
+    /// peer counts as `SUSPECT_HANDICAP` slower, and a suspect local cosigner ranks below all
+    /// peers.
     pub(crate) fn choose(
         &self,
         requirements: &SetRequirements<'_>,

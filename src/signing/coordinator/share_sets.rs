@@ -23,8 +23,8 @@ use crate::types::{ChainId, MemberId};
 /// The number of recent sessions whose send times are kept, so that late answers are measured too.
 const MAX_TIMED_SESSIONS: usize = 128;
 
-/// The maximum number of signing sets per session, including hedges. It limits the CPU time and
-/// nonces that one request costs.
+/// The maximum number of signing sets per session, including those that are opened because another
+/// is late. It limits the CPU time and nonces that one request costs.
 const MAX_SETS: u32 = 12;
 
 /// The shortest delay before the coordinator tries again, if no further signing set can be opened.

@@ -43,7 +43,8 @@ pub(crate) fn transfer_allowance(extension: Option<&Extension>) -> Duration {
     Duration::from_millis(u64::try_from(bytes / BYTES_PER_MS).unwrap_or(u64::MAX))
 }
 
-/// Whether the answer is a valid sample of the member's latency. A long extension would distort it.
+/// Whether the answer to a request with this extension is a valid sample of the member's latency. A
+/// long extension would distort it.
 pub(crate) fn measures_latency(sent: &CarriedExtension) -> bool {
     matches!(sent, CarriedExtension::Whole(extension) if !extension.is_long())
 }

@@ -49,7 +49,7 @@ pub struct EngineOptions {
     pub members: BTreeSet<MemberId>,
     /// The peers' incarnations, as recorded during state recoveries (I8).
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
-    /// Mixed into nonce generation.
+    /// A secret that is mixed into nonce generation, in addition to the random numbers.
     pub hedge: HedgeSecret,
     /// The chains, each with its record and its `give_up_after`.
     pub chains: Vec<(InitialChainState, Option<Duration>)>,
@@ -80,6 +80,7 @@ pub enum Input {
         chain: ChainId,
         message: RawMessage,
     },
+    /// A link to a peer has opened.
     Up {
         peer: MemberId,
         link: LinkId,
@@ -94,6 +95,7 @@ pub enum Input {
         link: LinkId,
         message: Message,
     },
+    /// `Effect::Write` is done: the watermark is durable.
     Written {
         chain: ChainId,
         receipt: Watermarked,
@@ -163,7 +165,8 @@ pub enum Input {
     Raise(ChainId, Mark),
     /// Peers are signing for a chain that is inactive here, and have sent these reports.
     Follow(ChainId, Vec<PeerReport>),
-    /// What the chain check withholds has changed.
+    /// The chain check, which searches the chain for votes of another signer, has changed its
+    /// restrictions on what this key may sign.
     Hold(ChainId, Hold),
     /// The chain contains a vote that a threshold of cosigners deny having signed.
     Suspend(ChainId, Box<ForeignVote>),
@@ -228,6 +231,7 @@ pub enum Effect {
     /// Start a new boot record: everything that state recovery found is on disk. Answered by
     /// [`Input::Proven`].
     Prove,
+    /// Note the generation of a peer's Raft state, as that peer has reported it.
     RaftGeneration {
         member: MemberId,
         raft_generation: u64,

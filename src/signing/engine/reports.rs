@@ -1,6 +1,7 @@
 //! Supports the reports that cosigners exchange every second. This module chooses the chains that
 //! each ping asks about, and tracks node requests that the settings do not allow. Such a request
-//! stops the node, and the operator can then ask any cosigner for the reason.
+//! stops the node. The reports carry the reason to all cosigners, so that the operator can ask any
+//! of them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

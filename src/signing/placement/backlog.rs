@@ -1,12 +1,14 @@
-//! Works out what is ahead of a successor in a node's backlog.
+//! Checks whether a node's connection can be handed over without stalling the node. When the holder
+//! closes its connection, the node takes the next entry in its listen backlog. This module works
+//! out which entries are ahead of the *successor*, the cosigner that should take over.
 //!
 //! A node accepts connections in the order in which they were dialled. A *dead* entry is one whose
 //! cosigner has vanished without resetting it, and the node waits 5 s for it. Everything that was
 //! dialled before the holder's own connection has already left the backlog. The holder has been
 //! running ever since, so its peers' reports tell it about all later entries.
 //!
-//! It cannot know about a cosigner that starts, dials and vanishes without ever reaching it, about a
-//! reset that never reached the node, or about other programs that connect to the port.
+//! The holder cannot know about a cosigner that starts, dials and vanishes without ever reaching
+//! it, about a reset that never reached the node, or about other programs that connect to the port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -76,6 +78,8 @@ impl Backlog {
         }
     }
 
+    /// Whether an entry that was dialled at this time may still be in the backlog. Entries from
+    /// before this cosigner's own connection have left it.
     fn may_remain(&self, entry: Instant) -> bool {
         may_be_ahead(self.dialled, entry)
     }

@@ -1,5 +1,5 @@
-//! Estimates how long a vote takes in each placement, and chooses the best. These are pure functions
-//! of round-trip times.
+//! Estimates how long a vote takes with each choice of coordinator and of holder (the cosigner that
+//! the node is using), and chooses the fastest. These are pure functions of round-trip times.
 //!
 //! A vote travels from the node to the holder of its connection, on to the coordinator, and from
 //! there to the nearest t − 1 other signers. Its *cost* is the sum of those three round trips. Disks
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use crate::types::MemberId;
 
-/// A move must save this much, plus a share of the remaining cost. Less would be within the noise of
-/// the measurements.
+/// A move must save this much, plus the new cost divided by `MIN_GAIN_DIVISOR`. Less would be
+/// within the noise of the measurements.
 const MIN_GAIN: Duration = Duration::from_millis(2);
 const MIN_GAIN_DIVISOR: u32 = 20;
 
@@ -125,13 +125,15 @@ impl<'d> Layout<'d> {
     /// For each of a chain's nodes, the move that it needs, if any.
     ///
     /// The nodes are spread evenly, so that one lost machine does not stall them all. Within that
-    /// limit, the cheapest pairs of node and cosigner are taken first. A pair that would need a move
-    /// has a handicap, so that the result is stable.
+    /// limit, the cheapest pairs of node and cosigner are taken first. A pair that would need a
+    /// move counts as costing the minimum gain more, so that the result is stable.
     pub(super) fn choose_holders(
         &self,
         nodes: &[NodeOptions],
         coordinator: Option<MemberId>,
     ) -> Vec<Option<Move>> {
+        // Each entry is (rank, index of the node, cosigner, the move if that cosigner is not the
+        // holder). The lowest rank is taken first, and `None` is the lowest.
         let mut pairs = Vec::new();
         for (index, node) in nodes.iter().enumerate() {
             let cost = self.cost_with_holder(node, coordinator);
@@ -162,8 +164,9 @@ impl<'d> Layout<'d> {
         (0..nodes.len()).map(|index| chosen.get(&index).copied().flatten()).collect()
     }
 
-    /// The cost of a node's votes if the connection stays. A clearly slow coordinator is left out of
-    /// it, because the leader corrects that without closing a connection.
+    /// The cost of a node's votes if the connection stays. If the current coordinator is clearly
+    /// slow, the best one is assumed instead, because the leader can change the coordinator without
+    /// closing a connection.
     fn cost_with_holder(
         &self,
         node: &NodeOptions,

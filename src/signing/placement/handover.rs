@@ -1,7 +1,9 @@
-//! One node's connection, and its handover to a better placed cosigner.
+//! Tracks this cosigner's connection to one node, and hands the node over to a cosigner with which
+//! votes are faster (the *successor*).
 //!
-//! Only the holder decides. It first asks the standbys ahead of its successor to redial, which sends
-//! them to the back of the backlog. It then leaves, and the node accepts the successor.
+//! Only the holder, which is the cosigner that the node is using, decides. It first asks the
+//! standbys ahead of the successor to *step back*: they redial, which sends them to the back of the
+//! node's backlog. The holder then closes its connection, and the node accepts the successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -175,6 +177,8 @@ impl Node {
         connection.planned = Some(to);
 
         let Move { successor, cost, successor_cost } = to;
+        // An obstacle means that the handover could stall the node once. Accept that risk if votes
+        // are already so slow that they are being lost.
         let is_losing = is_clear_gain(cost, successor_cost)
             && block_interval.is_some_and(|interval| cost > interval / LOSING_INTERVAL_DIVISOR);
         if !is_losing

@@ -1,8 +1,8 @@
 //! The leader's choice of each chain's coordinator, and of its own successor.
 //!
 //! The leader assigns a chain to a peer that is clearly faster. Once it has assigned all chains, it
-//! transfers leadership to the peer with the most. Assignments therefore last only while chains have
-//! their nodes at different sites.
+//! transfers leadership to the peer with the most. Assignments therefore last only while different
+//! chains are fastest with different coordinators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -47,6 +47,8 @@ impl Leadership {
 
         let mut chain_counts: BTreeMap<MemberId, usize> = BTreeMap::new();
         for (chain, &best) in best {
+            // If one cosigner is best for all chains, assigning them to it would undo the
+            // operator's choice of leader.
             let wanted = if is_held && is_one_site { me } else { best };
             let mut coordinator = self.assigned.get(chain).copied().unwrap_or(me);
             let streak = self.wants_change.entry(chain.clone()).or_default();

@@ -1,4 +1,5 @@
-//! What placement tells the handling of requests about a chain.
+//! The input for choosing the coordinator of a node's request. `placement` keeps it up to date from
+//! the measured round trips, and `requests` reads it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,6 @@
-//! The latest placement report of each peer, and what follows from all of them together.
+//! The latest placement report of each peer, and the view of the cluster that they add up to: the
+//! round trips between cosigners, who can sign for each chain, and who holds each node's
+//! connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,8 +9,10 @@ use super::costs::{Distances, NodeOptions};
 use crate::protocol::{ChainReport, NodeId, NodeReport, PlacementReport};
 use crate::types::{ChainId, MemberId};
 
-/// Reports come every second. A link is silent for at least this long before its keepalive ends it,
-/// whereas a process that exits closes its links at once.
+/// A report counts as current for this long. Reports come every second.
+///
+/// This also shows how a link has ended. A process that exits closes its links at once, while its
+/// report is still current. A link that falls silent takes at least this long to time out.
 pub(super) const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 
 /// A peer's latest report. It is kept after the link has closed.

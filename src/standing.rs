@@ -52,10 +52,13 @@ pub enum StandingState {
     Inactive,
     Jailed,
     Tombstoned,
-    /// No validator has this key. The chain may have forgotten that it was rotated away.
+    /// No validator has this key. It may also be a previous key whose rotation the chain has
+    /// forgotten.
     NotRegistered,
+    /// The validator has replaced this key with another one.
     Rotated,
-    /// The staking module does not say, as on a consumer chain. Also a state of a newer release.
+    /// The staking module gives no answer, as on a consumer chain. A state that only a newer
+    /// release knows is also read as this one.
     #[default]
     #[serde(other)]
     Unknown,
@@ -163,8 +166,9 @@ impl Standing {
         Some(format!("{} of {} allowed", self.counted_misses()?, self.allowed_missed_blocks))
     }
 
-    /// Whether the chain still holds a miss at this height against the validator. It forgets those
-    /// that have left the window, and all of them when it jails the validator.
+    /// Whether a missed block at `height` counts towards jailing the validator. The chain forgets
+    /// misses that have left the window, and all misses when it jails the validator. A height above
+    /// `self.height` always counts, because it is newer than this standing.
     pub fn counts_height(&self, height: i64) -> bool {
         let is_in_window = height > self.height.saturating_sub_unsigned(self.window);
         let first = self.start_height.unwrap_or(0).min(self.height);

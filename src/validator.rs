@@ -4,8 +4,9 @@
 //! signer at a time. Every cosigner dials it, and all but one wait in its backlog as hot standbys.
 //! Requests on a connection are answered strictly in order. [`Sign`] decides what is signed.
 //!
-//! A relay connects to its node in the same way (`pass_on`). To a cosigner it is a node that also
-//! pings its standbys ([`RelaySignal`]).
+//! A relay (`cosigner relay`) dials its node with the same code (`pass_on`). Towards the cosigners
+//! it acts as a node, except that it also pings the cosigners that it is not using
+//! ([`RelaySignal`]).
 
 mod address;
 mod connection_log;

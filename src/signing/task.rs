@@ -12,7 +12,8 @@
 //!   (I3). The task returns such shares in a [`PendingResponse`], which cannot be sent without the
 //!   receipt of that write.
 //!
-//! [Raw bytes] have no watermark, so their signature shares can be sent at once.
+//! [Raw bytes] are messages other than votes and proposals. They have no watermark, so their
+//! signature shares can be sent at once.
 //!
 //! [Raw bytes]: crate::privval::RawAllowed
 

@@ -11,8 +11,8 @@ use crate::watermark::Mark;
 use cosigner_core::key::ChainKey;
 use cosigner_core::verified::{Verified, extension_is_signed};
 
-/// A replicated entry whose signature verifies in the key's vote encoding, so that it can answer a
-/// request.
+/// Verifies a signature that was replicated through Raft. Returns it only if it is valid in the
+/// key's configured vote encoding, so that it can answer a request.
 pub(crate) fn replicated(key: &ChainKey, settled: &SettledSignature) -> Option<Verified> {
     let (chain, fields) = VoteEncoding::parse_any(&settled.sign_bytes).ok()?;
     if chain != key.chain {
@@ -84,7 +84,8 @@ pub(crate) struct Content {
     pub(crate) wants_vote: bool,
 }
 
-/// The bytes to sign for a part. `None` if there is no such part.
+/// The bytes to sign for one part of a request: the vote, its extension, or the extension's
+/// non-replay-protected bytes. `None` if the request has no such part.
 pub(crate) fn message_of<'e>(
     part: Part,
     key: &ChainKey,

@@ -65,7 +65,8 @@ enum CallKind {
 }
 
 impl KeyQueue {
-    /// Returns a call once, when it becomes late.
+    /// Marks the running call as late once it has exceeded `KEY_TIMEOUT`, and returns it. Each call
+    /// is returned only once.
     fn take_late(&mut self, now: Instant) -> Option<KeyCall> {
         let call = self.in_use.as_mut()?;
         if call.is_late || now < call.since + KEY_TIMEOUT {
@@ -75,8 +76,9 @@ impl KeyQueue {
         Some(call.clone())
     }
 
-    /// The cached signatures for this content, if their request had ended before they arrived. This
-    /// is only for extensions: the vote's signature is already known by then, and is repeated.
+    /// The cached signatures for this content, if their request had ended before they arrived. The
+    /// cache serves only requests for an extension alone. A retry does not need the key for the
+    /// vote itself, because the vote's signature is already known by then.
     fn unclaimed(&self, content: &Content) -> Option<&VerifiedSignatures> {
         if content.wants_vote {
             return None;

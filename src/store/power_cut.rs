@@ -29,7 +29,8 @@ impl Random {
     }
 }
 
-/// The database file as it is known to be durable, and as it was written at the latest sync.
+/// Two images of the database file. `sent` has everything that was written up to the latest sync.
+/// `durable` is what was safely on the drive before that sync.
 #[derive(Default)]
 struct Drive {
     durable: Vec<u8>,
@@ -63,6 +64,7 @@ fn drive(path: &Path, ignores_sync: bool) -> (Arc<Mutex<Drive>>, SyncFile) {
 /// its old or its new length.
 fn torn(drive: &Drive, random: &mut Random) -> Vec<u8> {
     let mut image = drive.sent.clone();
+    // Each sector keeps its new content with a probability of `bias` in 4.
     let bias = random.below(5);
     for (sector, new) in image.chunks_mut(SECTOR).enumerate() {
         if random.below(4) < bias {

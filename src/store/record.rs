@@ -38,6 +38,7 @@ pub(super) fn range<'k>(
     namespace: &str,
     keys: impl RangeBounds<&'k [u8]>,
 ) -> Result<StoredRange, StoreError> {
+    // Appending a zero byte gives the next possible key.
     let past = |first: &[u8]| key(namespace, first).map(|stored| [stored, vec![0]].concat());
 
     let start = match keys.start_bound() {
@@ -71,6 +72,7 @@ pub(super) fn split(stored: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     parts().ok_or_else(|| damaged(stored, "its key has no namespace"))
 }
 
+/// Prefixes a value with the version and the checksum. Nothing is encrypted.
 pub(super) fn seal_value(
     namespace: &str,
     stored_key: &[u8],

@@ -61,7 +61,8 @@ impl Control {
     }
 
     /// Closes the current connection to a node, and redials. A connection in the backlog is closed
-    /// at once, and one that the node is using between two heights. Later connections stay open.
+    /// at once. A connection that the node is using is closed between two heights. The request does
+    /// not affect later connections.
     pub fn leave(&self, chain: &ChainId, address: &str) {
         for Row { connection, leave, .. } in self.table().rows.values() {
             if connection.chain == *chain && connection.address.to_string() == address {

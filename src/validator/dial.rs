@@ -41,8 +41,9 @@ pub(super) enum DialledSocket {
     Unix(UnixStream),
 }
 
-/// Returns the socket and the round trip to the node. A standby has no other way to measure it,
-/// because the node is silent until it accepts the connection.
+/// Returns the socket and the distance to the node, which is the round-trip time of the TCP
+/// handshake. A standby has no other way to measure it, because the node is silent until it accepts
+/// the connection.
 pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration), DialError> {
     let connect = async {
         Ok(match address {
@@ -95,6 +96,7 @@ async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {
 
     let began = Instant::now();
     let stream = socket.connect(address).await?;
-    // Linux sends a lost SYN again after a whole second, which is not part of the distance.
+    // Drop whole seconds. Linux resends a lost SYN after a whole second, and that wait is not part
+    // of the distance.
     Ok((stream, Duration::from_nanos(began.elapsed().subsec_nanos().into())))
 }

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::signing::SignVerdict;
 
-/// A ping with an extra field, which earlier releases ignore. A relay sends one first on every
-/// connection. Any other message means that the relay is using this cosigner.
+/// A relay's signal to a cosigner, sent as a ping with an extra field that earlier releases ignore.
+/// A relay begins every connection with a signal. A message that is not a signal means that the
+/// relay is using this cosigner, unless it follows `SecondOpinion`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RelaySignal {
     /// The relay is using another cosigner. This also withdraws an open request.
@@ -46,7 +47,9 @@ impl Relayed {
         self.is_withdrawn.store(true, Ordering::Relaxed);
     }
 
-    /// Whether another cosigner counts and records this request, so that this one must not.
+    /// Whether this cosigner must leave the request out of its statistics and history, because
+    /// another cosigner records it. That is so if the relay has withdrawn the request, or if it
+    /// asked for a second opinion and got no signature.
     pub fn is_duplicate(&self, verdict: &SignVerdict) -> bool {
         let is_signed = matches!(verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_));
         self.is_withdrawn.load(Ordering::Relaxed) || (self.is_second_opinion && !is_signed)

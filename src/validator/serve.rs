@@ -143,8 +143,9 @@ impl<S: Sign> Serve for Responder<S> {
             // Free the message, which can have megabytes, before the request is signed.
             drop(message);
 
-            // A node notices a closed connection only at a request, and retries it 100 ms later. The
-            // request after a precommit is usually for the public key, so no vote is delayed.
+            // If this cosigner was asked to leave, close the connection only between heights. A
+            // node notices the close at its next request, and retries that request 100 ms later.
+            // The request after a precommit is usually for the public key, so no vote is delayed.
             let is_between_heights = follows_precommit || matches!(request, Ok(Request::Ping));
             if is_between_heights && commands.leave.has_changed().unwrap_or(false) {
                 return Err(ConnectionError::Left);
@@ -156,7 +157,7 @@ impl<S: Sign> Serve for Responder<S> {
             let answer = self.answer(request, &dialect, relayed.as_ref());
             let reply = match relayed.as_ref().filter(|_| can_wait) {
                 None => answer.await?,
-                // A relay sends nothing behind an open request, except to withdraw it.
+                // While a request is open, a relay sends another message only to withdraw it.
                 Some(relayed) => tokio::select! {
                     biased;
                     withdrawal = reader.read() => {
@@ -196,7 +197,8 @@ impl<S: Sign> Responder<S> {
         Self { chain, address, signer, connection_log, rate_limiter, mismatch }
     }
 
-    /// Updates the connection's state for a message. Returns its mark if it is a relay's request.
+    /// Updates the connection's state for a message. `signal` is set if the message is a relay's
+    /// signal. Returns `Some` if the message is a request that came through a relay.
     fn track_usage(
         &mut self,
         usage: &mut Usage,

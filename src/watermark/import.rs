@@ -1,8 +1,9 @@
 //! Imports watermarks from the state files of other programs.
 //!
 //! `formats` defines each program's file, and this module has the common checks. An unknown field
-//! is refused, because it could matter. A file cannot be mistaken for another program's where that
-//! would lower its step: tmkms counts steps from 0 and writes its round as a string.
+//! is refused, because it could matter. tmkms numbers its steps one lower than CometBFT, so its
+//! file would give too low a watermark if it were read as CometBFT's. That cannot happen, because
+//! tmkms writes the round as a string and CometBFT as a number.
 
 mod formats;
 #[cfg(test)]
@@ -36,8 +37,8 @@ pub enum Dialect {
     Gno,
 }
 
-/// Verifies a signature (the second argument) over a message (the first) with the public key of
-/// this home.
+/// Verifies a signature (the second argument) over a message (the first) with the validator's
+/// public key.
 pub type Verify<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
 
 /// Why a state file was not imported.

@@ -2,16 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-/// Once the chain was given up on, requests are answered within this time, so that the node can
-/// continue. The signing session stays open, because the cosigners may be too far apart to sign
-/// this quickly.
+/// Once the failure has lasted too long, requests are answered within this time, so that the node
+/// can continue without the vote. The signing session stays open after that answer, because the
+/// cosigners may be too far apart to sign this quickly.
 const GIVEN_UP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Measures how long a chain has been failing.
 ///
-/// Failed requests are answered "ask again" until the failure has lasted `give_up_after`, and then
-/// with an error until one request succeeds. With `None` the chain is never given up on. This is
-/// for the only validator of a chain, because a single refused vote stops such a chain.
+/// Failed requests are answered "ask again" until the failure has lasted `give_up_after`. The chain
+/// is then *given up on*: failed requests get an error, until one request succeeds. With `None`
+/// that never happens. This suits the only validator of a chain, because a single refused vote
+/// stops such a chain.
 #[derive(Clone, Debug)]
 pub(crate) struct FailureTimer {
     give_up_after: Option<Duration>,
@@ -32,8 +33,8 @@ impl FailureTimer {
         self.last_success = Some(now);
     }
 
-    /// A request has failed. `leader_lost` is the time since which there is no leader. Returns
-    /// whether the chain is given up on.
+    /// Records a failed request, and returns whether the chain is given up on. If there is no
+    /// leader, `leader_lost` is when it was lost, and the failure may be counted from that time.
     pub(crate) fn failed(&mut self, leader_lost: Option<Instant>, now: Instant) -> bool {
         let since = self.failing_since.get_or_insert(now);
         // Cosigners can sign without a leader, so its loss counts only if nothing was signed since.
@@ -61,7 +62,7 @@ impl FailureTimer {
         }
     }
 
-    /// How long the node waits for an answer.
+    /// The time limit for answering a new request: `normal`, or less once the chain is given up on.
     pub(crate) fn deadline(&self, normal: Duration, now: Instant) -> Duration {
         if self.has_given_up(now) { GIVEN_UP_TIMEOUT.min(normal) } else { normal }
     }

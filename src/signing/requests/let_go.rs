@@ -1,13 +1,15 @@
-//! Paces how often a cosigner lets go of a chain's nodes.
+//! Decides when a cosigner *lets go* of a node, which means that it closes the node's connection.
 //!
-//! A node uses one signer at a time, and the peers wait in its backlog. A cosigner that cannot get a
-//! vote signed therefore closes the connection, and the node retries the vote with the next cosigner.
-//! It does so for every [`SignVerdict::NotNow`](crate::protocol::SignVerdict::NotNow), because it
-//! cannot know whether its peers can sign.
+//! A node uses one signer at a time, and the other cosigners wait in its TCP accept queue. After a
+//! close, the node retries the vote with the next cosigner. Each close uses up one of the node's 50
+//! tries for that vote. A cosigner lets go in two cases:
 //!
-//! Each close uses up one of the node's 50 tries. Only the first close of an outage is quick, so
-//! that the tries still last for minutes when no cosigner can sign. A close in place of an error
-//! needs no delay, because it happens at most once for each vote.
+//! - It cannot sign yet ([`SignVerdict::NotNow`](crate::protocol::SignVerdict::NotNow)), and cannot
+//!   know whether its peers can. It first retries the request for a while. That time is short only
+//!   for the first request of an outage, so that the node's tries last for minutes if no cosigner
+//!   can sign.
+//! - It would answer with an error, which is final for the node, although a peer might sign. It
+//!   lets go at once, but only once for each vote.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +23,8 @@ const FIRST_KEEP_OPEN: Duration = Duration::from_millis(1500);
 /// retries one vote.
 const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
-/// The vote and the time at which this cosigner last let go of a chain's node, unless a request has
-/// succeeded since.
+/// The vote for which this cosigner last let go of a chain's node, and when it did so. A successful
+/// request clears it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LetGoPace(Option<(Hrs, Instant)>);
 
@@ -35,14 +37,17 @@ impl LetGoPace {
         self.0 = Some((vote, now));
     }
 
-    /// How long to retry a new request before letting go. `normal` is the upper limit.
+    /// How long to retry a new request before letting go. `normal` is the time during an ongoing
+    /// outage, usually `KEEP_OPEN`, which is just below the node's 5 s timeout.
     pub(super) fn keep_open(self, normal: Duration, now: Instant) -> Duration {
         if self.was_within(OUTAGE_GAP, now) { normal } else { normal.min(FIRST_KEEP_OPEN) }
     }
 
-    /// Whether to let go instead of sending an error that a peer might not send. The node never
-    /// retries after an error. If it returns with the same vote, the peers have had their turn, and
-    /// it gets the error. So does any vote within [`KEEP_OPEN`] of letting go.
+    /// Whether to let go instead of answering `vote` with an error, so that a peer can try it.
+    ///
+    /// The error is sent if this cosigner has already let go for the same vote, because the peers
+    /// have then had their turn. It is also sent if this cosigner has let go for any vote within
+    /// the last [`KEEP_OPEN`].
     pub(super) fn replaces_error(self, vote: Hrs, now: Instant) -> bool {
         let has_returned = self.0.is_some_and(|(last, _)| last == vote);
         !has_returned && !self.was_within(KEEP_OPEN, now)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::cluster::{Cluster, chain, id, prevote};
 use crate::signing::SignVerdict;
 
-/// Requests go to a deputy without delay if the leader does not serve the chain.
+/// If the leader does not serve the chain, another cosigner (a deputy) coordinates at once.
 #[test]
 fn leader_that_does_not_serve_a_chain_is_bypassed_immediately() {
     let mut cluster = Cluster::unconnected(2, 3, None);

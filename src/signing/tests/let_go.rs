@@ -1,4 +1,5 @@
-//! Tests of letting go of a node. In a cluster, `SignVerdict::NotNow` closes the node's connection.
+//! Tests of when a cosigner lets go of a node, that is, closes its connection so that the node
+//! tries another cosigner. In a cluster, the verdict `NotNow` causes that close.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
-//! Tests of automatic placement with whole engines. Only pongs are delayed, which is enough to give
-//! the cosigners their distances. The tests play the node and Raft.
+//! Tests of automatic placement, which moves the coordinator and the node's connection to the
+//! cosigners where votes are fastest.
+//!
+//! The cosigners measure their distances with pings, so only the answers to pings are delayed. The
+//! engines are real, and the tests play the node and Raft.
 
 use std::time::{Duration, Instant};
 

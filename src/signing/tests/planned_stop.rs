@@ -1,4 +1,6 @@
-//! Resuming after a planned stop, and the double signs that the model finds without each condition.
+//! Restarts after a planned stop, whose stop record lets state recovery finish with one answer
+//! fewer. The tests also replay the double signs that `tests/model` finds if a safety rule is
+//! removed.
 //!
 //! Cosigner B stops while C is offline, and names A as its confirmer.
 
@@ -38,7 +40,8 @@ impl Cluster {
         Image { member, disk: self.disk(member), record }
     }
 
-    /// Starts from an image, and returns whether the answers of `peers` prove its disk.
+    /// Starts a process on the image's disk, and returns whether the answers of `peers` complete
+    /// its state recovery.
     fn resumes(&mut self, seat: MemberId, image: &Image, after: After, peers: &[MemberId]) -> bool {
         let start =
             starts::stopped(self.key.members.clone(), image.record, after == After::Restart);

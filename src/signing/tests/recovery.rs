@@ -2,8 +2,8 @@
 //! process.
 //!
 //! After a reboot, a cosigner signs only once it has announced a higher incarnation and adopted its
-//! peers' watermarks. That supersedes its earlier processes. The boot record keeps the proof until
-//! the next reboot.
+//! peers' watermarks. That supersedes its earlier processes. The boot record then shows that the
+//! disk is current, until the next reboot.
 //!
 //! `process.rs` has the helpers that start, reboot and clone a process.
 

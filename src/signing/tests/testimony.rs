@@ -1,8 +1,8 @@
 //! What a cosigner says about a vote on the chain, and when it acts on a foreign one.
 //!
 //! A vote with the validator's signature that this cluster did not sign suspends the key. A
-//! cosigner may therefore deny a vote only if it knows that it did not agree to it. `Testimony`
-//! describes the possible answers.
+//! cosigner may therefore deny having signed a vote only if it knows that it never agreed to it.
+//! `Testimony` describes the possible answers.
 
 use std::collections::BTreeMap;
 

@@ -69,7 +69,8 @@ pub fn run(bytes: &[u8]) {
     check_liveness(world);
 }
 
-/// Applies one event. Bit 7 selects the honest cosigner that it affects.
+/// Applies one event. Bits 0 to 3 select its kind, bit 6 is a flag for some kinds, and bit 7
+/// selects the honest cosigner that it affects.
 fn apply_event(
     world: &mut World,
     attacker: &mut Attacker,
@@ -107,7 +108,9 @@ fn apply_event(
     }
 }
 
-/// Derives a node's request from the bits of one input byte.
+/// Derives a node's request from one input byte. Bits 1 and 2 select the block (0 is nil), bits 3
+/// to 5 the kind of request, bit 6 the timestamp, and bit 7 the round. The caller uses bit 0 to
+/// advance the height.
 fn request(height: i64, bits: u8) -> NodeRequest {
     let block = (bits >> 1) & 3;
     match (bits >> 3) & 7 {

@@ -23,6 +23,8 @@ pub enum Node {
     AfterHandshake(Vec<(u32, Vec<u8>)>),
 }
 
+/// Returns the encrypted frames, and appends the data that the signer must receive to `plain`. A
+/// frame holds at most 1024 bytes, and the signer must stop at one that claims more.
 fn frames(keys: &mut secret::Keys, frames: &[(u32, Vec<u8>)], plain: &mut Vec<u8>) -> Vec<u8> {
     let mut sealed = Vec::new();
     let mut is_intact = true;

@@ -84,6 +84,9 @@ fn open(file: &[u8]) {
     }
 }
 
+/// The first byte selects what the rest is: decrypted content (`s`), a whole file (`f`), or changes
+/// to the sealed file (`d`). After `open`, the changed file also gets a valid checksum, so that it
+/// reaches decryption.
 pub fn run(input: &[u8]) {
     match input.split_first() {
         Some((b's', content)) => fuzz_share_content(content),

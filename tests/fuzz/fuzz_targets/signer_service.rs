@@ -1,5 +1,6 @@
 //! Fuzzes the inputs of the gRPC service: requests, a key's list of callers, and its certificate. A
-//! request gets either no signature, or a signature of its own bytes by the key in the receipt.
+//! request gets either no signature, or a signature of its own bytes by the intended key. That key
+//! is named by a `ServiceKey`, the receipt which shows that no chain uses it for consensus.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
@@ -128,6 +129,7 @@ fn pem(text: &[u8]) {
     }
 }
 
+/// The first byte selects what is fuzzed. The `-` is the start of a PEM file's `-----BEGIN`.
 pub fn run(input: &[u8]) {
     match input.split_first() {
         Some((b'r', bytes)) => requests(bytes),

@@ -38,7 +38,7 @@ pub enum Condition {
     ReportQuorumIsReachable,
     /// `state trust-disk` counts for one start.
     TrustDiskForOneStart,
-    /// `state export` needs a proven disk.
+    /// `state export` is refused while state recovery is pending.
     NoExportDuringRecovery,
     /// If the threshold tolerates a malicious cosigner or a stale disk, the state is exported from
     /// all cosigners.

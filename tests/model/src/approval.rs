@@ -27,7 +27,7 @@ pub enum Condition {
     CodeFromNewMachine,
     /// A cosigner stores an approval for only one change at a time.
     OneApprovalAtATime,
-    /// A disk that is not proven has no approval.
+    /// A cosigner discards its approval if its disk may have been restored.
     RestoreClearsApproval,
     /// An approval is valid only for the members and keys that it was given for.
     ApprovalBoundToMemberList,
@@ -187,6 +187,7 @@ impl Model for Approval {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
+        // The name describes the violation, and the check returns true if there is none.
         vec![Property::always(
             "a member deals for what its operator does not want",
             |_, state: &State| !state.has_dealt_unwanted,

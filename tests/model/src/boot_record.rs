@@ -9,8 +9,8 @@ use crate::protocol::Protocol;
 use crate::state::{BootRecord, Process, RecoveryPhase, Slot, State, Write};
 
 impl Protocol {
-    /// Whether a process maintains its machine's boot record: it is proven, holds the lock, and its
-    /// disk has the record's tag.
+    /// Whether a process maintains its machine's boot record: its disk is known to be current
+    /// (`Proven`), it holds the lock, and its disk has the record's tag.
     pub fn holds_boot_record(&self, state: &State, slot: Slot) -> bool {
         let (Some(process), Some(disk)) = (state.process(slot), state.disk(slot)) else {
             return false;
@@ -57,7 +57,8 @@ impl Protocol {
         }
     }
 
-    /// Writes a new tag to the disk, and then a boot record that matches the disk.
+    /// Writes a boot record that matches the disk. The disk first gets a new tag if `renew` is set
+    /// or it has none.
     pub fn write_boot_record(&self, state: &mut State, slot: Slot, renew: bool) {
         let member = self.member(slot);
         let machine = self.machine(slot);

@@ -1,12 +1,15 @@
-//! Models the chain check. An RPC shows any vote that the cluster has ever signed, at any time, and
-//! the cosigners are asked about it one by one. Meanwhile they sign, restart, are restored, change
-//! holders and thresholds, or are reset.
+//! Models the chain check, which looks on the chain for foreign votes: votes with the validator's
+//! key that the cluster did not sign.
+//!
+//! An RPC shows any vote that the cluster has ever signed, at any time, and the cosigners are asked
+//! about it one by one. Meanwhile they sign, restart, are restored, change share holders and
+//! thresholds, or forget all signatures with `state reset`.
 //!
 //! Two properties must hold. No vote of the cluster is ever judged foreign. And a vote above all
 //! watermarks is judged foreign whenever the cluster could sign.
 //!
-//! The memory, the testimony and the verdict are the product's. Members change their shares in one
-//! step here; `reshare` searches the steps in between.
+//! The model runs the product's code for remembering votes, answering about them and judging the
+//! answers. Members change their shares in one step here; `reshare` searches the steps in between.
 //!
 //! A cosigner denies a vote if it is sure that it took no part. Enough denials make the vote
 //! foreign: another signer made it with our key.

@@ -1,12 +1,13 @@
-//! Operators set a limit (a handover or a ceiling), and lift it again on some of the cosigners.
+//! Models how state recovery treats a limit on signing (a handover or a ceiling) on which the
+//! cosigners disagree. Operators set the limit, and lift it again on some of the cosigners.
 //! Meanwhile machines reboot, are restored, lose their state or are replaced.
 //!
 //! Two properties must hold. While another signer relies on the limit, no threshold of cosigners
 //! would sign beyond it. And once a threshold has lifted the limit, reboots never bring it back.
 //!
-//! An epoch is the clock-based version of a limit, by which state recovery tells whether setting or
-//! lifting it came last. Only the order of epochs matters, so each step renumbers them. Watermarks
-//! are left to `another_signer`.
+//! A limit's epoch is a version number, taken from the clock when the limit is set or lifted. State
+//! recovery uses it to tell which command came last. Only the order of epochs matters, so each step
+//! renumbers them. Watermarks are left to `another_signer`.
 
 mod cases;
 mod steps;

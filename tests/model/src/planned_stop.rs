@@ -1,11 +1,14 @@
 //! Models a cosigner that stops while peers are offline, and resumes with too few answers for a
-//! normal state recovery.
+//! normal state recovery. When it stops, it writes a stop record that names some peers as
+//! confirmers. Their answers are enough for its next start.
 //!
 //! That cosigner may crash, reboot, be restored wholly or in part, and run as a copy on a second
 //! machine. Its peers may restart, be restored or removed, run an earlier release, or be malicious.
-//! Any subset of them answers. The model follows one step of one chain. Once that step is signed,
-//! or a limit has left it to another signer, no signing set may be willing to sign something else
-//! there.
+//! Any subset of them answers.
+//!
+//! The model follows one height, round and step of one chain, called "the step". Once it is signed,
+//! or a limit (a ceiling, handover or suspension) has left it to another signer, no signing set may
+//! be willing to sign something else there.
 
 mod cases;
 mod steps;
@@ -120,7 +123,7 @@ struct Recovery {
     stop: Option<StopRecord>,
     has_boot_record: bool,
     answered: Peers,
-    /// The peers whose answers name the same members as the disk.
+    /// The peers that have answered with the same member list as the one on the disk.
     agreed: Peers,
     confirmed: Peers,
     /// A stale disk has an answer from a peer that is, or has since been, restored. A normal state
@@ -156,7 +159,8 @@ pub struct State {
     was_disturbed: bool,
 }
 
-/// The first number in a step is a machine.
+/// An action of the model. Its first number is an index into `State::machines`, except in
+/// `RestartPeer` and `RestorePeer`, where it is a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// These peers sign the step, together with the machine if there is one.

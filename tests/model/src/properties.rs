@@ -73,7 +73,8 @@ impl Protocol {
         steps.into_iter().all(|step| self.next_state(state, step).is_none())
     }
 
-    /// Evaluates a property so that only the first violating state is reported.
+    /// Evaluates a property, but returns false only for the first violation of the search. Later
+    /// states pass, so that the reported trace is the first one found.
     fn holds(&self, property: impl Fn() -> bool) -> bool {
         self.violation_found.load(Ordering::Relaxed)
             || property()

@@ -4,6 +4,9 @@
 //! Any cosigner may coordinate at any time, so every possible share request may arrive at any time
 //! and any number of times. The model therefore has no coordinators and no request messages. It
 //! also omits nonces, which permits more behaviour than the product does.
+//!
+//! A process releases shares only once it is `Proven`, which means that its disk is known to be
+//! current. `has_mutation` is true for the one safety rule that a search has removed.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -124,9 +127,9 @@ impl Protocol {
     /// Whether a write can be one atomic step with the action that causes it.
     ///
     /// Every visible effect waits for the write. Dying before the write ends is therefore the same
-    /// as never being asked, and a message that is sent at once may still arrive late. Only the gap
-    /// between the disk and the boot record is observable: by a process that dies in it and whose
-    /// disk is then rolled back.
+    /// as never being asked, and a message that is sent at once may still arrive late. The only
+    /// observable moment is between the write to the disk and the write to the boot record. It
+    /// matters only if the process is killed then, and its disk is later rolled back.
     pub fn writes_atomically(&self, state: &State, slot: Slot) -> bool {
         let has_disk_fault = self.faults.iter().any(|fault| fault.member() == self.member(slot));
         let may_die_mid_write = self.kills && has_disk_fault && self.may_die(state, slot);

@@ -22,8 +22,9 @@ impl Protocol {
         }
     }
 
-    /// The IDs that a new incarnation of a member may draw: one for each position in the order of
-    /// the existing incarnations with the same number.
+    /// The IDs that a new incarnation of a member may draw. Real IDs are random, and only their
+    /// order among incarnations with the same number matters. This therefore returns one ID for
+    /// each gap: below, between and above the existing ones.
     pub fn new_incarnation_ids(&self, state: &State, member: Member, number: u8) -> Vec<u8> {
         let asked = state
             .recovery_requests

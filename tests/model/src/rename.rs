@@ -6,7 +6,7 @@
 //! merely supplies the share, and is assumed to be always there. To rename back is to add an ID
 //! that has signed before.
 //!
-//! The records, their transitions and the double-sign rule are the product's.
+//! The model runs the product's code for records, their transitions and the double-sign rule.
 
 mod cases;
 mod state;

@@ -1,12 +1,13 @@
 //! Models a playbook that runs one `begin` or `resume` command line on the cosigners, and later
 //! runs it again. A repetition supplies all approvals, but must not lift a later stop.
 //!
-//! A [`Stop`](state::Stop) is a staged or left-out key, a pause, a suspension or a handover. It is
-//! later if it was set after the command succeeded. The command has succeeded once it has taken
-//! effect on a threshold of cosigners, or has found and remembered that nothing is stopped.
+//! A [`Stop`](state::Stop) is anything that keeps a key from signing: it is staged, left out of the
+//! settings, paused, suspended or handed over. A *later* stop is one that was set after the command
+//! succeeded. The command has succeeded once it has taken effect on a threshold of cosigners, or
+//! has found and remembered that nothing is stopped.
 //!
-//! The records and their transitions are the product's. The checks of the commands are described
-//! in `commands.rs`.
+//! The model runs the product's code for records and their transitions. `commands.rs` has its own
+//! description of the commands' checks.
 //!
 //! These known limits are excluded:
 //!

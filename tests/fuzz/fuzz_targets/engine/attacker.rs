@@ -44,7 +44,9 @@ impl Attacker {
         world.send_from_attacker(to, message);
     }
 
-    /// Replays a message that either peer has sent to the attacker, possibly with changed bytes.
+    /// Replays a message that either peer has sent to the attacker. The two lowest bits of
+    /// `changes` give the number of bytes to corrupt, and the next bit fills in known values as
+    /// `complete` does.
     pub fn replay(&mut self, world: &mut World, to: MemberId, bytes: &mut Bytes<'_>) {
         let index = bytes.word();
         let changes = bytes.byte();
@@ -145,9 +147,10 @@ impl Attacker {
         }
     }
 
-    /// Fills in one of the recipient's own commitments, if it has sent any, and fresh ones for the
-    /// other signers. The first byte of the existing value selects it, counting from the oldest, so
-    /// the same byte selects the same commitment again.
+    /// Fills in the signers' incarnations and commitments. The recipient gets a commitment that it
+    /// has sent to the attacker, if there is one, and the other signers get fresh ones. The first
+    /// byte of the fuzzer's value selects among the sent commitments, oldest first, so that
+    /// repeating the byte reuses a nonce.
     fn complete_sets(&mut self, world: &World, to: MemberId, sets: &mut [SigningSet]) {
         let received = heard_from(world, to, |message| match message {
             Message::Commitments(list) => Some(list.clone()),

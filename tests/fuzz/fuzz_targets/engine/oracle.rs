@@ -134,8 +134,9 @@ impl Oracle {
         self.check_signature(&fields, &settled.signature);
     }
 
-    /// Checks a signature. The malicious cosigner's share is in none, so each one comes from the
-    /// two honest cosigners.
+    /// Checks that a signature is valid, and that no other content was signed at its step. The
+    /// attacker cannot compute valid shares, so every signature comes from the two honest
+    /// cosigners.
     fn check_signature(&mut self, fields: &Fields, signature: &Signature) {
         assert!(verifies(&sign_bytes(&CHAIN, fields), signature), "no signature of {fields:?}");
         let content = fields.with_timestamp(Timestamp::GO_ZERO);

@@ -1,4 +1,5 @@
-//! Honest members 1 and 2 in the shared driver, and their links to the attacker.
+//! The cluster that the engine fuzzer attacks: the engines of the honest cosigners 1 and 2, run by
+//! `tests/support/driver`, and their links to the attacker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};

@@ -50,11 +50,13 @@ pub enum Step {
     Export(Member),
     /// The other signer has signed and stopped, and the cluster runs again.
     ResumeCluster,
+    /// `state raise` lifts the handover on this cosigner.
     Raise(Member),
     /// The next member list receives shares.
     NextMemberList,
     StartRecovery(Member, DiskLoss),
     TrustDisk(Member),
+    /// The recovering cosigner has heard from these peers, and ends up with this key.
     Recover(Vec<Member>, Key),
 }
 
@@ -241,6 +243,7 @@ impl Model for AnotherSigner {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let handover_height = match model.method {
                     HandoverMethod::Ceiling(ceiling) => ceiling,
@@ -294,10 +297,12 @@ impl AnotherSigner {
         .unwrap()
     }
 
-    /// The steps by which the recovering cosigner may become proven.
+    /// The steps that end this cosigner's state recovery: `state trust-disk`, or enough answers
+    /// from its peers.
     fn recovery_steps(&self, state: &State, member: Member, loss: DiskLoss, steps: &mut Vec<Step>) {
         let list = self.member_lists[state.list_index];
-        // The operator knows that this disk is current. At a second start it could be stale.
+        // The operator trusts only a disk that is current. If that trust outlasted one start, it
+        // could also cover a later rollback.
         if loss == DiskLoss::Nothing
             || (loss == DiskLoss::RolledBack && !self.enforces(Condition::TrustDiskForOneStart))
         {
@@ -308,6 +313,7 @@ impl AnotherSigner {
         let others =
             list.members.iter().copied().filter(|other| *other != member && is_running(other));
         let others: Vec<Member> = others.collect();
+        // n − t + 1 for the lowest valid t, so that the peers overlap with every signing set.
         let needed = list.members.len() - list.members.len() / 2;
         let keeps_limits = match loss {
             DiskLoss::Nothing | DiskLoss::RolledBack => {

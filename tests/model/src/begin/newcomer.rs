@@ -16,6 +16,8 @@ impl Begin {
         matches!(self.fault, Some(Fault::MemberReplacedInSteps | Fault::MemberJoinsInSteps))
     }
 
+    /// Offers the new machine's steps. It can merge the holders' records only while no cosigner has
+    /// a state recovery pending.
     pub(super) fn newcomer_steps(&self, state: &State, steps: &mut Vec<Step>) {
         let is_proven = state.members.iter().all(|member| member.is_state_current);
         let merged = |own: Option<Key>, holders: Vec<&Member>, has_share| {

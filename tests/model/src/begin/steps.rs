@@ -1,6 +1,8 @@
 //! The steps of the activation model: which are enabled in a state, and what each does.
 //!
-//! The key is staged while the old signer may still sign [`CONTESTED_HEIGHT`].
+//! The key is staged while the old signer may still sign [`CONTESTED_HEIGHT`]. Up to t − 1
+//! operators are careless: they may approve a stale height, or approve before the old signer has
+//! stopped. The cluster must still never sign a height that the old signer has signed.
 
 use std::fmt;
 
@@ -34,6 +36,8 @@ pub enum Step {
     Restore(usize),
     LoseState(usize),
     Recover(usize, Key),
+    /// A new machine gets a share in one step. It replaces the cosigner with this index, or is
+    /// added if there is none.
     Join(usize, Key),
     /// A new machine starts without a state, in place of a dead cosigner if one is given.
     NewcomerStarts(Option<usize>),
@@ -111,6 +115,7 @@ impl Model for Begin {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("both sign a height", |model: &Self, state: &State| {
                 let replaced = state.newcomer.iter().map(|newcomer| &newcomer.member);
                 let released_shares = state
@@ -251,7 +256,8 @@ impl Begin {
         }
     }
 
-    /// A new machine has no record, and hears from all other holders, whose disks must be proven.
+    /// A new machine has no record, and hears from all other holders. None of them may have a state
+    /// recovery pending.
     fn join_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         if !state.others(index).all(|peer| peer.is_state_current) {
             return;

@@ -1,7 +1,11 @@
 //! The steps of the chain check model: which are enabled in a state, and what each does.
 //!
-//! Each cosigner remembers the votes that it agreed to sign ([`Agreements`]), and answers from that
-//! memory when it is asked about a vote.
+//! Each cosigner remembers the votes that it agreed to sign ([`Agreements`]). When it is asked
+//! about a vote on the chain, it denies the vote only if it is sure that it took no part. A
+//! threshold of denials makes the vote foreign. The cluster must never judge its own vote foreign,
+//! and must notice a vote above all its watermarks.
+//!
+//! `enforces` is false for the one safety rule that a search has removed to show that it is needed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,7 +22,8 @@ use crate::key::{Height, height, subsets};
 const HEIGHTS: Height = 2;
 const MAX_MEMBERS: usize = 5;
 
-/// Votes of the first chain have the times 0 and 1, and those after the reset 2000 and 2001.
+/// The time of `state reset`, which restarts a test network: second 1000. Votes before the reset
+/// have the timestamps 0 and 1 s, and votes after it have 2000 and 2001 s.
 const RESET_AT: UnixMillis = UnixMillis(1_000_000);
 const TIME_AFTER_RESET: u16 = 2000;
 
@@ -40,8 +45,9 @@ struct Member {
     is_reset: bool,
 }
 
-/// The vote that is being examined, and the generation, threshold and number of holders of each
-/// cosigner that has denied it. Other testimonies never make a vote foreign.
+/// The vote that is being examined, and its denials so far. They map a cosigner's index to the
+/// `(share generation, threshold, number of holders)` at the time of its denial. Other answers are
+/// not kept, because they never make a vote foreign.
 type Inquiry = (SignedVote, BTreeMap<usize, (u8, usize, usize)>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -68,16 +74,24 @@ pub struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// The cosigners with these indexes sign the vote.
     Sign(SignedVote, Vec<usize>),
     Restart(usize),
+    /// The cosigner's disk is rolled back to its initial state.
     Restore(usize),
+    /// The cosigner finishes state recovery with the answers of these peers.
     Recover(usize, Vec<usize>),
+    /// A new holder joins. The threshold rises by one, so that it stays a majority.
     Join,
     Leave(usize),
     ChangeThreshold(usize),
+    /// After a change of holders, each holder adopts the highest watermark among them.
     Settle,
+    /// `state reset` runs on all cosigners.
     Reset,
+    /// The chain check starts an inquiry about this vote.
     Examine(SignedVote),
+    /// The cosigner is asked about the examined vote. The step happens only if it denies the vote.
     Ask(usize),
 }
 
@@ -329,6 +343,7 @@ impl Model for ChainCheck {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("an own vote is judged foreign", |model: &Self, state: &State| {
                 let own = state.inquiry.as_ref().filter(|(vote, _)| state.signed.contains(vote));
                 own.is_none_or(|(_, denials)| !model.is_foreign(denials))

@@ -1,6 +1,8 @@
 //! The steps of the epoch model: which are enabled in a state, and what each does.
 //!
-//! Operators set and lift a [`Limit`], and its [`Epoch`] orders these commands.
+//! Operators set and lift a [`Limit`], and its [`Epoch`] orders these commands. No threshold may
+//! sign beyond the limit while another signer relies on it, and reboots must not bring back a limit
+//! that a threshold has lifted.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -72,9 +74,10 @@ pub struct State {
 pub enum Step {
     Set(usize, Time),
     OtherSignerStarts,
-    /// The other signer has stopped, if there was one.
+    /// The operator lifts the limit on these cosigners, after stopping the other signer if there
+    /// was one.
     Lift(Vec<usize>, Time),
-    /// The other signer keeps running.
+    /// The operator lifts the limit on one cosigner, while the other signer keeps running.
     LiftCarelessly(usize, Time),
     Reboot(usize),
     Restore(usize),
@@ -196,6 +199,7 @@ impl Model for LimitEpochs {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("both signers sign", |model: &Self, state: &State| {
                 let willing = model.signers(state) + usize::from(model.has_malicious);
                 !state.has_other_signer || willing < model.threshold
@@ -450,7 +454,8 @@ impl LimitEpochs {
         responders.iter().map(report).collect()
     }
 
-    /// Removes a condition from the product by changing the epoch that the product sees.
+    /// Changes the epoch that the product's code sees, so that it behaves as if the removed
+    /// condition were missing from it. With all conditions in place, the key is unchanged.
     fn distort(&self, own: KeyWithEpoch, others: impl Iterator<Item = Epochs>) -> KeyWithEpoch {
         let highest =
             others.map(|epochs| epochs.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);

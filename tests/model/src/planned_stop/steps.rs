@@ -1,4 +1,8 @@
 //! The steps and properties of the model of planned stops.
+//!
+//! One cosigner stops with a stop record, and resumes once the confirmers that it names have
+//! answered. The model follows a single height, round and step, which must never be signed twice.
+//! `Peers` is a bit mask, and a peer `is_proven` if it has no state recovery pending.
 
 use stateright::{Model, Property};
 
@@ -59,7 +63,8 @@ impl PlannedStop {
         self.disturbance == Some(disturbance) && !state.was_disturbed
     }
 
-    /// The signing sets that would sign a new content at the step.
+    /// The signing sets that would sign a new content at the modelled height, round and step. Each
+    /// is a machine of the stopping cosigner, if one takes part, and a set of peers.
     fn willing_sets(&self, state: &State) -> Vec<(Option<usize>, Peers)> {
         let is_willing = |at: usize, peers: Peers, incarnation: u8| {
             let peer = state.peers[at];
@@ -91,6 +96,8 @@ impl PlannedStop {
         if self.enforces(Condition::HalfOfPeersConfirm) { size(peers).div_ceil(2) } else { 1 }
     }
 
+    /// Whether the stop record lets this recovery finish: all its confirmers have confirmed it with
+    /// a matching member list. After a reboot, a reported limit that the disk lacks prevents that.
     fn is_confirmed(&self, disk: Disk, recovery: Recovery) -> bool {
         let is_new_limit = recovery.reported.is_limited && !disk.watermark.is_limited;
         if is_new_limit
@@ -172,12 +179,15 @@ impl PlannedStop {
         }
 
         if self.may_happen(state, Disturbance::Limit) && !state.is_step_used && !state.is_faulty {
+            // n − t + 1 cosigners block every signing set, and n is `peers + 1`.
             let enough = self.peers + 2 - self.threshold;
             steps.extend(subsets(self.all(), enough).map(|set| Step::Limit(None, set)));
             steps.extend(subsets(self.all(), enough - 1).map(|set| Step::Limit(Some(0), set)));
         }
     }
 
+    /// Starts a process. The boot record lets it sign at once, unless the disk has a stop record.
+    /// Otherwise it begins state recovery as incarnation `number`.
     fn start(&self, state: &mut State, machine: &mut Machine, number: u8) -> Option<()> {
         let Machine { disk, has_boot_record, .. } = *machine;
         let has_ended = disk.stop.is_some() && self.enforces(Condition::StopEndsIncarnation);
@@ -232,6 +242,8 @@ impl PlannedStop {
         Some(())
     }
 
+    /// Finishes a state recovery, with the normal number of answers or through the stop record.
+    /// `None` if neither is possible yet.
     fn prove(&self, state: &mut State, machine: &mut Machine) -> Option<()> {
         let Process::Recovering(recovery) = machine.process else { return None };
         let disk = &mut machine.disk;
@@ -239,7 +251,7 @@ impl PlannedStop {
 
         let is_enough = size(recovery.agreed) >= needed || recovery.answered == disk.peers;
         if is_enough && !recovery.has_two_faults {
-            // Other members mean that the shares on this disk are retired.
+            // A peer with another member list shows that the shares on this disk are retired.
             let is_limited = recovery.agreed != recovery.answered;
             disk.watermark = disk.watermark.merge(recovery.reported);
             disk.watermark.is_limited |= is_limited;
@@ -250,6 +262,7 @@ impl PlannedStop {
             return None;
         }
 
+        // No higher incarnation exists if this one is the highest bit that is set.
         let is_newest = state.incarnations >> disk.incarnation == 1;
         state.is_faulty &= !is_newest;
         state.machines.iter_mut().flatten().for_each(|other| other.is_stale |= is_newest);
@@ -259,8 +272,9 @@ impl PlannedStop {
         Some(())
     }
 
-    /// A restored peer recovers from all others. It learns an incarnation from its cosigner only if
-    /// that is signing. Otherwise the cosigner discards the answer of the peer's earlier incarnation.
+    /// The restored peer `at` recovers from all other cosigners. It records the machine's
+    /// incarnation only if the machine is signing. If the machine is itself recovering, it discards
+    /// any answer that this peer gave earlier.
     fn recover_peer(&self, state: &mut State, machine: &mut Machine, at: usize) -> Option<()> {
         if let Process::Recovering(Recovery { answered, agreed, confirmed, .. }) =
             &mut machine.process
@@ -465,6 +479,7 @@ impl Model for PlannedStop {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("two signatures", |model: &Self, state: &State| {
                 !state.is_step_used || model.willing_sets(state).is_empty()
             }),

@@ -179,6 +179,7 @@ impl Model for Removal {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("both signers sign", |_, state: &State| !state.have_both_signed),
             Property::always(STOPPED_BY_REBOOTS, |model: &Self, state: &State| {
                 let have_recovered = state.members.iter().all(|member| member.is_state_current);

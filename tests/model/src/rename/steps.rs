@@ -1,4 +1,8 @@
 //! The steps and properties of the model of `chain rename`.
+//!
+//! The rename adds a chain ID with a staged key, and `begin` activates it. The ID must sign nothing
+//! before that, and never two votes at one height. A case may also have a `Goal`, which some run
+//! must reach: for example, that an offline cosigner catches up and signs.
 
 use std::fmt;
 
@@ -22,7 +26,7 @@ enum Action {
     ApproveBegin(Height),
     /// It activates the key with the support of these peers.
     Activate(Vec<usize>),
-    /// It follows these peers.
+    /// It activates the key without an approval, because these peers are signing.
     Follow(Vec<usize>),
     Agree(Vote),
     Remove,
@@ -212,7 +216,8 @@ impl Rename {
         Some(own)
     }
 
-    /// Notes which cosigners have to catch up for the goal. That happens once, between the heights.
+    /// Marks the cosigners that have fallen behind in the way that the goal describes. They are
+    /// marked only once, after height 1 is signed and before height 2 is.
     fn note_behind(&self, state: &mut State) {
         let is_between = state.signatures_at(1) > 0 && state.signatures_at(2) == 0;
         if !is_between || state.cosigners.iter().any(|any| any.was_behind) {
@@ -268,6 +273,8 @@ impl Model for Rename {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
+        // The name of an `always` property describes a violation, and its check returns true if
+        // there is none.
         let mut properties = vec![
             Property::always("two signatures at one height", |_, state: &State| {
                 state.signatures_at(1) < 2

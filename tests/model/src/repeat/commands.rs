@@ -1,5 +1,9 @@
 //! What `begin` and `resume` check and do on one cosigner.
 //!
+//! Both commands lift a `Stop`, such as a pause or a handover. A repeated command line must not
+//! lift a stop that was set after its first run. `StopBinding` says how the command is tied to its
+//! stop.
+//!
 //! `online` lists the cosigners that answer, including the one at `index` that runs the command.
 
 use cosigner_core::watermark::{FileCondition, KeyEvent, PeerReport};
@@ -56,7 +60,9 @@ impl Repeat {
         earlier.map(|member| member.key.watermark).max().map(Stop::HandedOver)
     }
 
-    /// The check of a command that names no state.
+    /// Whether a command that names no state is meant for the current stop. With `--stopped-at`,
+    /// the heights must match. Otherwise, no answering cosigner may remember the command's first
+    /// use for another stop, and this cosigner remembers the current one.
     fn is_for_this_stop(&self, state: &mut State, index: usize, online: &[usize]) -> bool {
         let Some(stop) = self.shown_stop(state, index, online) else { return false };
 
@@ -85,6 +91,9 @@ impl Repeat {
         true
     }
 
+    /// Approves `last` as the previous signer's last height, unless it is stale. If the watermark
+    /// already covers `last`, the command may be a repetition, so `may_be_equal` requires enough
+    /// peers that are already active.
     fn approve_begin(&self, state: &mut State, index: usize, online: &[usize], last: Height) {
         let own = state.members[index];
         if own.key.is_active() {

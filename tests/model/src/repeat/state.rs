@@ -1,4 +1,5 @@
-//! The state of the repetition model: each cosigner's record, approval and memory.
+//! The state of the model that repeats `begin` and `resume`: each cosigner's record, its approval,
+//! and its memory of the command's first use.
 
 use std::hash::{Hash, Hasher};
 
@@ -12,7 +13,7 @@ use crate::key::{Height, Key};
 /// Later than every stored epoch, because [`State::renumber_epochs`] keeps those small.
 const NOW: UnixMillis = UnixMillis(100);
 
-/// A stop, as a command identifies it.
+/// Why a key does not sign, with the height by which a command identifies that stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Stop {
     None,
@@ -46,7 +47,7 @@ pub struct Member {
     pub approved: Option<Height>,
     /// The command has taken effect here. Tracked only until it has succeeded.
     pub has_taken_effect: bool,
-    /// The later stop that this cosigner has been given.
+    /// The stop that was set here after the command had succeeded. A repetition must not lift it.
     pub later_stop: Option<Stop>,
 }
 

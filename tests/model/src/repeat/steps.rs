@@ -1,5 +1,8 @@
-//! The steps of the repetition model. Each step names the cosigners that it reaches, and the others
-//! are offline for it.
+//! The steps of the model that repeats a `begin` or `resume` command line.
+//!
+//! The command first lifts a stop, such as a pause or a handover. A later stop is then set, which a
+//! repetition must not lift, although a fresh command must be able to. Each step names the
+//! cosigners that it reaches, and the others are offline for it.
 
 use std::fmt;
 
@@ -81,6 +84,7 @@ impl Model for Repeat {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
+            // Each name describes a violation, and its check returns true if there is none.
             Property::always("a later stop is lifted", |_, state: &State| {
                 let is_lifted = |member: &Member| match member.later_stop {
                     None => false,

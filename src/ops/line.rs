@@ -11,7 +11,8 @@ use crate::signing::{Conclusion, RawReply, RawVerdict, SignVerdict};
 /// vote extension.
 pub fn write_line(reply: &Conclusion, answered: Instant) {
     let Conclusion { verdict, trace, coordinator, deputy, .. } = reply;
-    // Omit the field unless a deputy coordinated the request.
+    // Omit the field unless a deputy coordinated the request: a cosigner that is neither the leader
+    // nor assigned by it.
     let deputy = deputy.then_some(true);
     let total_ms = ms(trace.received, answered);
 

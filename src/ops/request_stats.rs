@@ -40,7 +40,7 @@ pub(super) struct ChainStats {
     pub(super) failed: BTreeMap<&'static str, u64>,
     /// Signing sets beyond the first, for requests that this cosigner coordinated.
     pub(super) hedged_sets: u64,
-    /// Requests that were coordinated by a member other than the leader.
+    /// Requests that were coordinated by neither the leader nor a cosigner that it assigned.
     pub(super) by_deputies: u64,
     last_signed: Option<LastSigned>,
     last_denied: Option<LastDenied>,
@@ -221,8 +221,8 @@ impl ChainStats {
             return;
         }
 
-        // The newest signature may be this cosigner's own, in which case the gap counts. It may
-        // also already be at the requested height.
+        // A peer has served the gap only if the newest signature is above the last vote known here.
+        // That signature may already be at the requested height, which is not part of the gap.
         let last_local = self.kinds.values().filter_map(|kind| kind.voted).max();
         let before = height.saturating_sub(1);
         let Some(newest) = newest().map(|hrs| hrs.height.get().min(height)) else { return };

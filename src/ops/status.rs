@@ -344,7 +344,8 @@ pub struct ChainStatus {
     /// The last refusal to sign raw bytes. Absent if raw bytes have been signed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raw_refusal: Option<RawRefusal>,
-    /// The nonce commitments available from the member with the fewest. Absent for a whole key.
+    /// The nonce commitments available from the member with the fewest. Absent for a whole key, and
+    /// for a BLS key.
     pub nonces_ready: Option<usize>,
     /// Why this cosigner currently cannot use the chain's whole key.
     pub key_fault: Option<KeyFaultStatus>,

@@ -44,7 +44,8 @@ impl View {
         self.statuses().filter_map(move |status| Some((status.node_id, status.chain(id)?)))
     }
 
-    /// The validator's standing. Of the cosigners that report one, the first keeps polling for it.
+    /// The validator's standing, from the cosigner with the lowest ID that reports one. That
+    /// cosigner is the one that keeps polling for it.
     pub fn standing(&self, chain: &str) -> Option<&Standing> {
         self.statuses().find_map(|status| status.chain(chain)?.standing.as_ref())
     }

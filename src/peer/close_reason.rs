@@ -18,6 +18,7 @@ pub(super) enum CloseReason {
     Broken(String),
     #[error("the peer sent a malformed message: {0}")]
     MalformedMessage(WireError),
+    /// A message was too long or could not be decoded, so it never reached validation.
     #[error("{0}")]
     Garbled(String),
     #[error("the peer is not reading its messages")]

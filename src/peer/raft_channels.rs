@@ -1,5 +1,6 @@
 //! Carries Raft messages as opaque bytes on separate connections, so that a signature never waits
-//! behind a long log entry or snapshot. History queries and custody calls use the same connections.
+//! behind a long log entry or snapshot. History queries and all other calls between cosigners use
+//! the same connections.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -30,8 +31,8 @@ pub trait RaftHandler: Clone + Send + Sync + 'static {
     /// Answers a query about the history of votes.
     fn history(&self, question: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// Performs one step of creating shares for `from`. The reply may be secret, so this module
-    /// never copies it.
+    /// Answers any other call from `from`, such as a step of creating shares. The reply may be
+    /// secret, so this module never copies it.
     fn call_peer(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Bytes> + Send;
 }
 

@@ -1,4 +1,6 @@
-//! The calls of the chain check between cosigners: sending them, and answering them.
+//! The calls between cosigners for the chain check, which searches a chain for votes that another
+//! signer has made with the validator's key. This file declares the calls, and sends and answers
+//! them.
 
 use std::time::Duration;
 
@@ -17,6 +19,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than [`ANSWER_TIMEOUT`], because a peer that examines a vote asks all holders itself.
 const EXAMINE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Asks whether the receiver agreed to sign this vote.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct Testify(pub(super) ChainId, pub(super) EncodedVote);
 peer_call!(Testify: "testify" => Statement: "statement", ANSWER_TIMEOUT);
@@ -31,6 +34,7 @@ peer_call!(TestifyStep: "testify_step" => Statement: "statement", ANSWER_TIMEOUT
 pub(in crate::node) struct Examine(pub(super) ChainId, pub(super) EncodedVote);
 peer_call!(Examine: "suspend" => KeyReport: "key", EXAMINE_TIMEOUT);
 
+/// Asks what the receiver has seen of another signer on this chain.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct ShowSightings(pub(super) ChainId);
 peer_call!(ShowSightings: "show_sightings" => PeerSightings: "sightings", ANSWER_TIMEOUT);
@@ -42,7 +46,8 @@ pub(in crate::node) struct PeerSightings {
     pub(super) double_sign: Option<[EncodedVote; 2]>,
 }
 
-/// Asks whether the receiver's initial check has succeeded, and nothing is in doubt since.
+/// Asks whether the caller may rely on the receiver's initial check instead of finishing its own.
+/// The receiver agrees only if that check has succeeded, and no vote is waiting for a verdict.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct Vouch(pub(super) ChainId);
 peer_call!(Vouch: "vouch" => Vouched: "vouched", ANSWER_TIMEOUT);
@@ -59,7 +64,8 @@ pub(in crate::node) struct ResumeKey(pub(super) ChainId, pub(super) Option<i64>)
 peer_call!(ResumeKey: "resume" => KeyReport: "key", ANSWER_TIMEOUT);
 
 impl ChainChecker {
-    /// Calls the holders of the chain's key that are connected. The others could only time out.
+    /// Calls the connected peers that hold the chain's key. A call to any other could only time
+    /// out.
     pub(super) async fn ask_holders<'c, C: PeerCall>(
         &'c self,
         chain: &WatchedChain,

@@ -44,7 +44,8 @@ impl WatchedChain {
         });
     }
 
-    /// Stores two votes if they are a double sign. An RPC could present any two genuine votes.
+    /// Stores two votes if they are a double sign, and returns whether they are. Valid signatures
+    /// are not enough, because an RPC could present any two genuine votes as evidence.
     pub(super) fn record_double_sign(&self, pair: &[SignedVote; 2]) -> bool {
         let [first, second] = pair.each_ref().map(SignedVote::fields);
         let hrs = first.hrs();

@@ -1,8 +1,11 @@
 //! Follows the blocks of a chain while it is this cosigner's turn.
 //!
 //! Following has two jobs: counting the blocks that contain or lack the validator's vote, and
-//! checking that the cosigners signed each such vote. The cosigners take turns to spare the RPC.
-//! The lowest turn number goes first.
+//! checking that the cosigners signed each such vote. To spare the RPC, one cosigner normally does
+//! both. If that cosigner cannot check, a second one follows the blocks only to check them.
+//!
+//! Each cosigner reports a turn number in its status, and the lowest goes first. After an RPC
+//! error, a cosigner takes the highest number, so that a peer takes over.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,6 +54,8 @@ impl WatchedChain {
         self.turn.send_replace(is_own_turn.then_some(turn));
     }
 
+    /// Stores the result of one poll, and gives up the turn after an RPC error. Only the cosigner
+    /// that counts the blocks adds them to the history, which the peers copy.
     fn record(&self, step: &ComparisonStep, authors: &BTreeMap<i64, Author>, turn: Turn) {
         let add_step = |blocks: &mut Blocks| {
             step.heights.iter().for_each(|&(heights, vote)| blocks.record(heights, vote));
@@ -110,9 +115,11 @@ impl ChainChecker {
         }
     }
 
-    /// Checks the blocks concurrently, because each may wait for a peer. Returns the authors of the
-    /// votes that are not known to be the cosigners' own. Each vote is read twice, in the newest and
-    /// in the final commit, so `last_own_vote` spares the second inquiry.
+    /// Checks the blocks concurrently, because each may wait for a peer. Returns who made each vote
+    /// that is not known to be the cosigners' own, by height.
+    ///
+    /// Each vote is read twice: first in the newest commit, and again once that commit is final.
+    /// `last_own_vote` remembers the last explained vote, so that the peers are not asked twice.
     async fn check_blocks(
         &self,
         chain: &WatchedChain,

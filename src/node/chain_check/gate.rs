@@ -28,7 +28,7 @@ pub(super) struct Gate {
 
 #[derive(Clone, Default)]
 struct State {
-    /// The record when the state or the limits of the key last changed.
+    /// The key's watermark record, as of the last change of its state or ceiling.
     record: Option<Record>,
     is_open: bool,
     /// An initial check has succeeded, here or on a peer that vouches for it.
@@ -41,7 +41,8 @@ struct State {
 }
 
 impl State {
-    /// Whether a check that began with `began` still concerns the key as it is now.
+    /// Whether a check that began with the record `began` still counts: the key is active, and has
+    /// not been activated again or had its ceiling removed since.
     fn is_current(&self, began: &Record) -> bool {
         let check = FirstCheck(Some(began.epochs()));
         let is_current = |record: &Record| record.state().is_active() && check.is_valid_for(record);
@@ -98,6 +99,7 @@ impl Gate {
         let _ = self.state.subscribe().wait_for(|state| !state.is_current(began)).await;
     }
 
+    /// Opens the gate after a successful check, unless that check no longer counts.
     pub(super) fn open_checked(&self, began: &Record) {
         self.state.send_modify(|state| {
             if state.is_current(began) {

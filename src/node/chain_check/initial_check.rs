@@ -33,7 +33,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the cosigner polls its own engine, or peers whose answers were inconclusive.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How often one check asks the peers, before the next check reads the chain again.
+/// How many times one attempt asks the peers about a vote. The next attempt reads the chain again.
 const MAX_INQUIRIES: usize = 20;
 
 /// How many of the newest blocks are searched.
@@ -79,6 +79,8 @@ impl ChainChecker {
         chain.update_hold();
     }
 
+    /// Repeats the check until it succeeds. If the RPC fails while a node is waiting for a
+    /// signature, signing may start unchecked in the meantime.
     async fn retry_until_checked(
         &self,
         chain: &WatchedChain,
@@ -107,8 +109,8 @@ impl ChainChecker {
                     continue;
                 }
                 Ok(()) => return,
-                // The node is busy, and would show the open height only after it has received its
-                // signature.
+                // CometBFT does not report the open height while it waits for a signature
+                // (`RpcError::Busy`). A request is waiting here, so the blocks must suffice.
                 Err(busy_error) => {
                     return warn!(chain = %chain.id, why = %busy_error,
                         "the chain check cannot see votes at the current height");

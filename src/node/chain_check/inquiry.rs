@@ -1,4 +1,6 @@
-//! Asks the holders of a key whether they signed a vote, and acts on the verdict.
+//! Asks the cosigners that hold a key whether they signed a vote that was found on the chain, and
+//! acts on the verdict. If a threshold of them deny it, the vote is foreign: another signer made
+//! it. An enforced check then suspends the key.
 //!
 //! [`Testimony`] lists the answers, and [`Provenance`] the verdicts.
 
@@ -41,7 +43,8 @@ impl Inquiry {
         self.verdict() == Provenance::Undecided && self.own.testimony != Testimony::Expected
     }
 
-    /// Who made the vote, for the history. Unlike the verdict, this includes expected votes.
+    /// Who made the vote, for the history. Unlike the verdict, this also attributes a vote to
+    /// another signer if that signer was meant to make it, for example while the key was staged.
     pub(super) fn author(&self) -> Author {
         let did_not_sign = self.count(Testimony::Denied) + self.count(Testimony::Expected);
         match self.verdict() {
@@ -95,7 +98,8 @@ impl ChainChecker {
         self.inquire(chain, vote, concerns_peers).await
     }
 
-    /// Takes a vote that a peer could not explain.
+    /// Handles a vote that a peer could not explain. Depending on its own testimony, this cosigner
+    /// starts its own inquiry, only remembers the vote, or ignores it.
     pub(super) async fn adopt(&self, chain: &WatchedChain, vote: &SignedVote) {
         match self.testify(chain, vote.claim()).await.map(|own| own.testimony) {
             Some(Testimony::Denied | Testimony::Unknown) if !chain.gate.is_suspended() => {
@@ -118,6 +122,8 @@ impl ChainChecker {
         Some(self.collect(chain, own, &call, |_| {}).await)
     }
 
+    /// Collects the statements about a vote, suspends the key if they prove the vote foreign, and
+    /// stores the verdict. If `should_pass_on` returns true, the peers then examine the vote too.
     async fn inquire(
         &self,
         chain: &WatchedChain,
@@ -149,8 +155,9 @@ impl ChainChecker {
             chain.report_unconfirmed(hrs);
         }
 
-        // A suspended cosigner forwards requests, so a foreign vote stays unexplained and withholds
-        // them until the peers are suspended too.
+        // A suspended cosigner still forwards requests to its peers, which could sign them. While
+        // the vote is stored as unexplained, it withholds them instead. So store a foreign verdict
+        // only after the peers have had the chance to suspend the key too.
         let waits_for_peers = inquiry.verdict() == Provenance::Foreign && is_unexplained();
         if !waits_for_peers {
             record(&inquiry);
@@ -176,7 +183,8 @@ impl ChainChecker {
         }
 
         if chain.mode.is_enforced() {
-            // Store the vote first, because the suspension cancels a first check in this inquiry.
+            // Store the vote first. If the initial check is running this inquiry, the suspension
+            // cancels it before the verdict is stored.
             if !chain.gate.is_suspended() {
                 chain.update_sightings(|sightings| sightings.votes.add_unexplained(proof.vote()));
             }

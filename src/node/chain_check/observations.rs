@@ -1,4 +1,5 @@
-//! What the chain check reports about one chain, including where it is blind.
+//! Collects what the chain check reports in the status of one chain: signs of another signer, and
+//! the blocks that the check has failed to read.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,11 +33,14 @@ pub(super) struct ChainObservations {
     pub(super) in_doubt: Vec<Hrs>,
     pub(super) foreign: RecentVote,
     pub(super) unread_evidence: Option<i64>,
+    /// A vote of which the cosigners cannot tell whether they signed it.
     unconfirmed: RecentVote,
+    /// A vote that no cosigner signed, but that has no signature to verify.
     unverified: RecentVote,
     /// The last height that the cluster has signed.
     signed: Option<i64>,
     progress: Progress,
+    /// The highest recent block whose commit could not be read.
     unread: Option<i64>,
 }
 
@@ -85,7 +89,7 @@ impl WatchedChain {
         }
 
         let checked = blocks.compared().map_or(0, |heights| heights.to);
-        // A peer is reading on, so its RPC counts from now on.
+        // A peer has taken over and is making progress, so the height from the local RPC is stale.
         if self.turn.borrow().is_none() && observations.progress.has_moved_to(checked) {
             observations.latest = None;
         }

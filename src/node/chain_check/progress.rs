@@ -1,5 +1,6 @@
-//! Decides whether the check is keeping up with the chain. It measures in time, because chains
-//! differ too much in their block times.
+//! Decides whether the chain check, which searches each new block for another signer's vote, is
+//! keeping up with the chain. The limit is a duration rather than a number of blocks, because block
+//! times differ widely between chains.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

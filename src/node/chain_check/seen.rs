@@ -1,7 +1,10 @@
-//! Keeps what the chain has shown of other signers: stores it, fetches it from the peers, and asks
-//! about unexplained votes until enough cosigners have answered.
+//! Remembers the votes on a chain that are not known to be the cosigners' own, and any evidence of
+//! a double sign. This module saves them to disk, and fetches them from the peers.
 //!
-//! Only verified votes enter, so neither a peer nor an RPC can invent one.
+//! It keeps asking the peers about an unexplained vote. Once no more answers are needed, the vote
+//! is either the cosigners' own, or is kept as settled.
+//!
+//! Only votes with a valid signature are kept, so neither a peer nor an RPC can invent one.
 
 use std::time::{Duration, Instant};
 
@@ -91,8 +94,9 @@ impl WatchedChain {
         });
     }
 
-    /// Asks again about a vote above the watermark, because its verdict may not hold for `record`.
-    /// For example, a vote is no longer expected once the key has been activated below it.
+    /// Marks a settled vote above the watermark as unexplained again, after the key's state has
+    /// changed. For example, another signer's vote is harmless while the key is staged, but not
+    /// once the key has been activated below that vote.
     pub(super) fn reopen_settled_vote(&self, record: &Record) {
         let may_conflict = |vote: &&SignedVote| {
             let hrs = vote.fields().hrs();
@@ -173,7 +177,8 @@ impl ChainChecker {
             .await
             .map(|sightings| unexplained(&sightings))
         {
-            // One vote shows whether enough peers answer, and spares a flood of calls.
+            // Ask about the highest vote first. If too few peers answer, the other calls are
+            // pointless.
             let Some(highest) = votes.pop() else { continue };
             let Some(inquiry) = self.examine(chain, &highest).await else { return };
             if !inquiry.is_open() {

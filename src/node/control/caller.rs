@@ -1,5 +1,5 @@
-//! The command at the other end of a control connection. After a stall, a cosigner may find
-//! requests that the operator has already abandoned.
+//! Identifies the command at the other end of a control connection. After a stall, a cosigner may
+//! find requests that the operator has already abandoned or overridden, and must recognise them.
 
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};

@@ -18,7 +18,8 @@ use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
 use crate::types::{CertificatePin, ChainId, MemberId};
 
-/// The tags that enclose another tag.
+/// The tags under which requests are nested in the JSON. The tag of such a request has two parts,
+/// as in `begin.approve`.
 pub(in crate::node) const TAG_GROUPS: [&str; 3] = ["begin", "chain", "change"];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -139,6 +140,8 @@ call!(Resume: "resume" => KeyReports: "keys");
 pub struct ReportChain(pub ChainId);
 call!(ReportChain: "chain.report" => ChainReports: "chain.reports");
 
+/// Store for which pause, suspension or handover a `begin` or `resume` was first used, so that
+/// repeating the command cannot lift a later one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecordFirstUse(pub ChainId, pub FirstUse);
 call!(RecordFirstUse: "record_first_use" => Changed: "recorded");

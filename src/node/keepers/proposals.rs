@@ -1,5 +1,6 @@
-//! The one list, withdrawal and status entry for all kinds of proposals. `custody::proposal` names
-//! the kinds.
+//! Lists, withdraws and reports proposals of all kinds, by combining what each keeper holds. A
+//! proposal is an action that the operators of several cosigners must approve. `custody::proposal`
+//! names the kinds.
 
 use crate::call::CallError;
 use crate::custody::{Action, Pending};
@@ -47,7 +48,8 @@ impl Keepers {
         }
         self.shares.iter().for_each(|shares| shares.maker.clear_approvals());
 
-        // A key may have been activated in the meantime, so `begins` names its own withdrawals.
+        // A key may have been activated since `approvals` was read. Only `begins` knows which
+        // activations it has really withdrawn, so its list replaces those entries.
         withdrawn.retain(|action| !matches!(action, Action::Activate(..)));
         withdrawal.withdrawn.extend(withdrawn);
         Ok(withdrawal)

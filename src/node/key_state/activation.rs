@@ -60,7 +60,8 @@ const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(in crate::node) struct HasBegun(ChainId);
 peer_call!(HasBegun: "has_begun" => BeginReply, PEER_TIMEOUT);
 
-/// Like [`HasBegun`], but the reply includes the epoch, which earlier releases would reject.
+/// Like [`HasBegun`], but the reply also identifies the key's last handover or activation by its
+/// epoch. Earlier releases would reject that field.
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct HasBegunSince(ChainId);
 peer_call!(HasBegunSince: "has_begun_since" => BeginReply, PEER_TIMEOUT);
@@ -347,10 +348,12 @@ impl BeginKeeper {
             return self.raise(chain, last, &own, &replies).await;
         }
 
-        // I2: refuse a request whose command has exited, or that a withdrawal has overtaken. Since
-        // then, any cosigner may have reported that the old signer can resume. No cosigner reports
-        // that while an approval exists here, so an existing approval must still be raised to a
-        // later state.
+        // I2: refuse a request whose command has exited, or that is older than a withdrawal. The
+        // operator may since have been told that the old signer can resume.
+        //
+        // The exception is a chain that already has an approval here. While that exists, no
+        // cosigner reports that the old signer can resume, and the approval must still be raised to
+        // the later state.
         let is_abandoned =
             caller.has_ended() || caller.number < self.withdrawn_by.load(Ordering::Relaxed);
         if is_abandoned && !approved.chains().contains(&chain) {

@@ -168,7 +168,8 @@ impl Reloader {
         self.outcome()
     }
 
-    /// The result of the last request, even if the previous process received it.
+    /// The result of the last request, even if the previous process received it. This does not
+    /// remember whether the request changed anything, so `changed` is always true.
     pub(in crate::node) fn outcome(&self) -> Result<ReloadProgress, CallError> {
         match self.state.borrow().clone() {
             State::Applied => Ok(ReloadProgress::Applied(Changed { changed: true })),

@@ -52,6 +52,8 @@ pub(in crate::node) struct EngineThread {
     raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
     /// How many messages of each link are on the compute thread (see `input_or_prepare`).
     preparing: HashMap<LinkId, usize>,
+    /// The unanswered requests by ticket, each with its arrival time. A ticket is the number by
+    /// which the engine names a request in its reply.
     requests: HashMap<u64, (Instant, Requester)>,
     raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
     next_ticket: u64,
@@ -299,9 +301,9 @@ impl EngineThread {
         }
     }
 
-    /// Sends an input with a long vote extension to another thread, which hashes the extension
-    /// before the engine sees it. A message that only names an extension goes the same way, so that
-    /// it cannot overtake the extension's bytes.
+    /// Sends an input with a long vote extension to the compute thread, which hashes the extension
+    /// before the engine sees it. A later message on the same link may carry only the extension's
+    /// digest. It takes the same route, so that it cannot overtake the extension's bytes.
     fn input_or_prepare(&mut self, input: Input, permit: Option<Permit>) {
         let must_keep_order = match &input {
             Input::Message { link, message, .. } => {
@@ -347,7 +349,7 @@ impl EngineThread {
     }
 
     fn apply_effects(&mut self) {
-        // Results of keys that answer at once.
+        // The results of whole keys that sign on this thread, or whose own thread has exited.
         let mut key_results = Vec::new();
 
         // The engine has already ordered its effects; none may overtake another.

@@ -216,7 +216,8 @@ impl KeeperStorage {
         Ok(self.incarnation_store.record(incarnations)?)
     }
 
-    /// Writes a new random tag to the disk, and then begins a boot record for every state file.
+    /// Records that the disk is current. Writes a new random tag to the disk, and then begins a
+    /// boot record with the same tag for every state file.
     fn prove(&mut self) -> Result<(), PersistError> {
         let tag = Tag::random().map_err(|error| {
             format!("cannot get random numbers from the operating system: {error}")

@@ -12,7 +12,8 @@ pub(in crate::node) struct Turn {
 }
 
 impl Turn {
-    /// The answer to the peers' question.
+    /// Whether this cosigner has the turn or is trying to take it. The peers ask for this in
+    /// `take`.
     pub(in crate::node) fn is_wanted(&self) -> bool {
         self.is_wanted.load(Ordering::SeqCst)
     }

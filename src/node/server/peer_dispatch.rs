@@ -116,6 +116,7 @@ impl CallDispatcher {
                 reply(call, |call: AnnounceKey| call.answer(shares.maker.vault())).await
             }
             _ => {
+                // Any other call must be a step of creating shares, which `custody` defines.
                 let step =
                     serde_json::from_str(call.0.get()).map_err(|_| CallError::Unsupported)?;
                 Ok(SecretJson::encode(&maker.answer(from, step).await, b""))

@@ -1,5 +1,6 @@
 //! Connects Raft to the peers. Calls go out on Raft's own channels, and come in through the peer
-//! service, which also carries history questions and share calls.
+//! service. The same service carries queries for the history and the status, and the calls that
+//! `peer_dispatch` answers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(in crate::node) struct IncomingCalls {
     pub(in crate::node) raft: watch::Receiver<Option<Raft>>,
     pub(in crate::node) background: Handle,
     pub(in crate::node) memory: HistoryResponder,
-    /// Answers calls as soon as this cosigner can create shares.
+    /// Admits all other calls from peers, once startup has created the components that answer them.
     pub(in crate::node) shares: Arc<PeerCalls>,
 }
 

@@ -36,6 +36,7 @@ use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
+/// This error, like the others that start with "it", is shown after the name of the cosigner.
 const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
      from that state. Finish the import with the earlier state. Then pass the later state to \
      `cosigner begin` on each cosigner before the validator's node starts";

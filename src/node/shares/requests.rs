@@ -39,8 +39,8 @@ const TURN_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub(in crate::node) struct IsLeading;
 peer_call!(IsLeading: "is_leading" => bool, Duration::from_secs(2));
 
-/// Runs the operators' requests one at a time in the whole cluster, because a cosigner takes part in
-/// only one run at a time.
+/// Runs the operators' requests one at a time in the whole cluster, because a cosigner can take
+/// part in only one DKG or reshare at a time.
 pub(in crate::node) struct ShareRequests {
     pub(in crate::node) maker: Arc<ShareMaker>,
     peers: PeerCaller,
@@ -161,7 +161,7 @@ impl ShareRequest for GenerateKey {
             key => key?,
         };
 
-        // Earlier releases know no announcement.
+        // Earlier releases do not support the announcement, so offer them `rpc` separately.
         if let Some(urls) = &rpc {
             let holders = key.verifying_shares.keys();
             maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
@@ -206,6 +206,8 @@ impl ShareRequest for ImportShards {
     }
 }
 
+/// Imports one shard. If this process already serves the same key, and its watermark needs no
+/// change, the import is a repetition. It then succeeds without waiting for the peers.
 async fn import(
     maker: &ShareMaker,
     shard: Shard,

@@ -1,5 +1,6 @@
-//! What a process starts with once `rollback` has judged its disk: the engine's options, the
-//! connections to the other cosigners, and the keepers, which handle the operator's changes.
+//! Builds what a process starts with, once `rollback` has decided whether its disk is current or
+//! needs state recovery: the engine's options, the connections to the other cosigners, and the
+//! keepers, which handle the operator's changes.
 
 use crate::config::NodeSettings;
 use crate::frost::HedgeSecret;

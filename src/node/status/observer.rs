@@ -155,8 +155,9 @@ impl Observer {
     }
 }
 
-/// Resolves when a peer is connected, unless the peers have been asked since the first one was.
-/// This cosigner is not ready until then, so it should not wait for the next regular poll.
+/// Resolves as soon as the first peer is connected, and never again once `has_asked_peers` is set.
+/// This cosigner is not ready until it has asked its peers, so it should not wait for the next
+/// regular poll.
 async fn first_connection(source: &StatusSource) {
     if source.cluster.is_none() || source.observed.borrow().has_asked_peers {
         return pending().await;

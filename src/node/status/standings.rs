@@ -1,6 +1,8 @@
-//! Polls each chain for the validator's standing, on the background runtime.
+//! Polls each chain for the validator's standing: whether it is active, jailed or tombstoned, and
+//! how many missed blocks the slashing module counts against it.
 //!
-//! The tasks hold no channel to the signing engine. Their results appear only in the status.
+//! The tasks run on the background runtime, and hold no channel to the signing engine. Their
+//! results appear only in the status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,5 @@
-//! Decides which finding explains which, and puts the causes first.
+//! Decides which finding explains which, and puts the causes first, so that the operator sees what
+//! to fix before its consequences. `Code` describes each finding.
 
 use std::cmp::Reverse;
 
@@ -15,7 +16,9 @@ pub(super) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings.truncate(MAX_FINDINGS);
     findings.sort_by(|one, other| one.code.cmp(&other.code));
 
-    // A cause comes before its symptoms in this order, so no finding can explain itself.
+    // `Code` declares causes before their symptoms, so the findings are now in that order too.
+    // `linked` has an entry for each earlier finding, and the `zip` ends with it. Only an earlier
+    // finding can therefore be a cause, and no cycle can form.
     let mut linked: Vec<Linked> = Vec::new();
     for (position, symptom) in findings.iter().enumerate() {
         let causes = findings.iter().zip(&linked).filter(|(cause, _)| explains(cause, symptom));
@@ -33,6 +36,8 @@ pub(super) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
         linked.push(Linked { position, is_symptom, level: symptom.level, roots });
     }
 
+    // Sort for display. `order` maps each new position to the one that `Linked` uses, so that
+    // `caused_by` can refer to the returned list.
     let mut all: Vec<(Linked, Finding)> = linked.into_iter().zip(findings).collect();
     all.sort_by_key(|(linked, _)| (linked.is_symptom, Reverse(linked.level)));
     let order: Vec<usize> = all.iter().map(|(linked, _)| linked.position).collect();
@@ -48,6 +53,7 @@ pub(super) fn arrange(mut findings: Vec<Finding>) -> Vec<Finding> {
     all.into_iter().map(finish).collect()
 }
 
+/// How one finding relates to the others. Positions refer to the list that is sorted by code.
 struct Linked {
     position: usize,
     is_symptom: bool,
@@ -75,7 +81,9 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         Code::ForeignVote | Code::KeySuspended | Code::NotInSet => {
             cause.code == Code::DoubleSignEvidence
         }
+        // A home directory from an old backup also has an outdated member list.
         Code::EarlierList => cause.code == Code::HomeObsolete && is_same_member,
+        // State recovery needs answers from the peers, and an up-to-date list of whom to ask.
         Code::StateFenced => {
             let is_outdated = matches!(cause.code, Code::HomeObsolete | Code::EarlierList);
             is_unreachable || (is_outdated && is_same_member)
@@ -89,6 +97,7 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         Code::BelowThreshold => is_unreachable || disables_a_cosigner(&cause.code),
         Code::NoQuorum => is_unreachable || cause.code == Code::BelowThreshold,
         Code::ChainUnchecked => cause.code == Code::RpcSilent,
+        // The chain check needs the RPC to read a block, and a threshold to judge its vote.
         Code::ChainCheckBlind => {
             matches!(cause.code, Code::RpcSilent | Code::RpcBehind | Code::BelowThreshold)
         }
@@ -108,7 +117,8 @@ const fn disables_a_cosigner(code: &Code) -> bool {
     )
 }
 
-/// A mismatch is only a warning, because another node of the chain may be voting.
+/// Whether a finding explains missing votes. A mismatch is only a warning, because another node of
+/// the chain may be voting. But if votes are missing, it still explains them.
 fn stops_votes(cause: &Finding) -> bool {
     let is_problem = cause.level == Level::Problem && cause.code != Code::VotesMissed;
     is_problem || cause.code == Code::ValidatorMismatch

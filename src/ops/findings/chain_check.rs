@@ -1,4 +1,5 @@
-//! Findings about what the chain check has detected, and about gaps in its protection.
+//! Findings about the chain check, which searches a chain for votes that another signer has made
+//! with the validator's key: what it has detected, and where it could miss such a vote.
 //! `node::chain_check` describes the check.
 
 use super::{Code, Finding};
@@ -141,7 +142,8 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
         own.able.contains(&member) && status.chain_check_mode().is_none()
     };
     let older = view.chain_statuses(chain).filter(|status| has_no_check(*status)).count();
-    // A suspended cosigner cannot sign, but still answers.
+    // Judging a vote takes answers from a threshold of cosigners. Older releases do not answer. A
+    // suspended cosigner cannot sign, but still answers.
     let is_suspended = |(member, status): &(u16, &ChainStatus)| {
         !own.able.contains(member) && status.suspended_height.is_some()
     };

@@ -20,7 +20,8 @@ pub(super) fn setting_findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
     view.chain_statuses(&own.id).flat_map(of_member).flatten().collect()
 }
 
-/// Reports a node's connection that `status` would hand over if that were safe.
+/// Reports a node that another cosigner would serve better, but whose connection the cosigner of
+/// `status` cannot hand over without the risk of stalling the node.
 fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
     let mut nodes = status.validators.iter().filter(|node| node.chain_id == chain);
     let (address, misplaced) = nodes.find_map(|node| Some((&node.address, node.misplaced?)))?;
@@ -60,7 +61,8 @@ fn unreachable_nodes(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
     let serves_chain = |node: &&ValidatorStatus| node.chain_id == chain;
     let reaches_no_node = |status: &Status| status.not_ready.contains(&Code::NoValidator);
     let unreachable = |prefix: &str, node: &ValidatorStatus| {
-        // A merged finding shows only one chain's advice, so this must not merge with the others.
+        // Findings with the same summary are merged, and show only one chain's remedy. A different
+        // summary keeps this chain's warning about another signer visible.
         let risk = if is_contested(view, chain) { ", and another signer is suspected" } else { "" };
         let text = format!("{prefix}the node at {} is unreachable", node.address);
         Finding::warning(Code::ValidatorAway, text, node_advice(view, [chain].into_iter()))

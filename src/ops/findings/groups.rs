@@ -29,6 +29,7 @@ pub fn group_for_chain(findings: &[Finding], chain: &str) -> Vec<FindingGroup> {
     group_numbered(&findings.iter().enumerate().filter(|(_, finding)| applies(finding)))
 }
 
+/// Each finding comes with its position in the full list, to which `caused_by` refers.
 fn group_numbered<'f>(
     findings: &(impl Iterator<Item = (usize, &'f Finding)> + Clone),
 ) -> Vec<FindingGroup> {
@@ -51,6 +52,7 @@ fn group_numbered<'f>(
     partition(causes).into_iter().filter_map(to_group).collect()
 }
 
+/// Whether the text has details, such as a height, that the summary lacks.
 fn says_more(finding: &Finding) -> bool {
     finding.summary.as_ref().is_some_and(|summary| !finding.text.ends_with(summary))
 }
@@ -76,6 +78,7 @@ fn partition<'f>(
     sets
 }
 
+/// Merges equal findings into one that names all their chains.
 fn merge(equal: &[(usize, &Finding)]) -> Option<Finding> {
     let all = || equal.iter().map(|(_, finding)| *finding);
     let first = all().next()?;

@@ -1,8 +1,8 @@
-//! Decides whether a cosigner is doing its part, so that the operator may move on to the next
-//! machine.
+//! Decides whether a cosigner is ready, as `/readyz` reports it. During maintenance, readiness
+//! tells the operator that it is safe to move on to the next machine.
 //!
-//! A chain that the cluster has stopped on purpose needs nothing from it. Being a follower is not a
-//! fault. Neither is a failing key of the gRPC service, because nodes do not need it.
+//! A chain that the cluster has stopped on purpose does not make a cosigner unready. Neither does
+//! being a Raft follower, or a failing key of the gRPC service, which nodes do not need.
 
 use std::collections::BTreeMap;
 
@@ -38,6 +38,8 @@ impl Reason<'_> {
 pub fn assess(view: &mut View) {
     attribute_stale_shares(view);
 
+    // For each chain: why the cluster has stopped it, and the cosigners that do not sign because
+    // their watermark is ahead of the chain or because only they have stopped.
     let chain_facts = |id: &str| {
         let reports = ChainSurvey::new(view, id);
         let stop = reports.stop();
@@ -70,8 +72,9 @@ pub fn assess(view: &mut View) {
     }
 }
 
-/// With a single peer online, a signing engine sees that the shares differ, and blames the peer.
-/// The home directories show whose share is the older one.
+/// Corrects which cosigner is reported as having a stale share. With a single peer online, a
+/// signing engine sees only that the shares differ, and blames the peer. The generations in the
+/// inventories show whose share is really the older one.
 fn attribute_stale_shares(view: &mut View) {
     let inventory = |status: &Status| Some((status.node_id, status.inventory.clone()?));
     let inventories: BTreeMap<u16, Inventory> = view.statuses().filter_map(inventory).collect();
@@ -156,6 +159,7 @@ fn general_reasons(view: &View, status: &Status) -> Vec<(Code, Option<String>)> 
         reasons.push((Code::NoKey, Some(advice.to_owned())));
     }
 
+    // Keep the codes of a newer release, which this one cannot derive itself.
     let newer = status.not_ready.iter().filter(|code| matches!(code, Code::Other(_)));
     reasons.extend(newer.map(|code| (code.clone(), None)));
     reasons
@@ -184,7 +188,8 @@ fn chain_reasons<'v>(view: &'v View, member: u16, chain: &'v ChainStatus) -> Vec
     }
     reasons.extend(chain.mismatch.iter().map(|text| reason(Code::ValidatorMismatch, Some(text))));
 
-    // The signing engine reports an inactive key as unable if it is active on a peer.
+    // A stopped key makes this cosigner unready only if its peers are still signing. The signing
+    // engine shows that too: it reports an inactive key as unable if the key is active on a peer.
     let unable = chain.unable.as_ref();
     let is_left_behind = chain.stopped.is_none() || unable.is_some();
     let reports = ChainSurvey::new(view, &chain.id);
@@ -198,7 +203,8 @@ fn chain_reasons<'v>(view: &'v View, member: u16, chain: &'v ChainStatus) -> Vec
         _ => None,
     });
 
-    // If too few are left to sign, the operator has raised the cluster's watermark.
+    // A raised watermark makes this cosigner unready only if the others can sign without it.
+    // Otherwise the operator has raised the watermark of the cluster as a whole.
     let (_, ahead) = members_ahead(view, &chain.id).unwrap_or_default();
     if chain.stopped.is_none() && ahead.contains(&member) && reports.can_sign_without(ahead.len()) {
         let explanation = "it signs nothing until the chain has passed its watermark".to_owned();

@@ -36,6 +36,7 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     findings.chain(below_threshold(view, own)).collect()
 }
 
+/// Whether another finding already covers this reason.
 fn is_reported_elsewhere(own: &Status, status: &Status, reason: &Reason<'_>) -> bool {
     // `member_unable` reports what the signing engine knows of a peer.
     let seen = own.members.iter().find(|member| member.id == status.node_id);
@@ -61,6 +62,8 @@ fn below_threshold(view: &View, own: &Status) -> Vec<Finding> {
     let outage = Finding::warning(Code::BelowThreshold, TOO_FEW, remedy);
 
     let chains = own.chains.iter().filter(|chain| chain.stopped != Some(Stop::Removed));
+    // Without a shortfall from an engine, ignore chains that are stopped, or being added or
+    // removed.
     let is_short = |chain: &&ChainStatus| {
         view.chain_statuses(&chain.id).all(|(_, seen)| seen.able.len() < seen.threshold.into())
             && (reported.is_some() || (chain.stopped.is_none() && is_served_by_all(view, chain)))

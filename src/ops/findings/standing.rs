@@ -1,4 +1,5 @@
-//! Findings about the validator's [`Standing`].
+//! Findings about the validator's [`Standing`] on its chain: tombstoned, close to being jailed, or
+//! outside the validator set.
 
 use super::{Code, Finding};
 use crate::history::{Vote, VoteVerdict};

@@ -1,4 +1,8 @@
-//! Chains that the cluster deliberately does not sign for, and advice that is safe around them.
+//! Decides whether the cluster has stopped a chain on purpose, because its key is staged, paused,
+//! handed over or suspended, or the chain was removed. Reports such chains as findings.
+//!
+//! Another signer may be using such a key. This module therefore also adds a warning to any advice
+//! to start a cosigner or a node, if following it could cause a double sign.
 
 use std::collections::BTreeSet;
 
@@ -68,7 +72,8 @@ impl<'v> ChainSurvey<'v> {
         chains.any(|chain| chain.holders.len().saturating_sub(count) >= chain.threshold.into())
     }
 
-    /// Whether enough holders serve the chain, or may. Otherwise it is being added or removed.
+    /// Whether the holders that serve the chain, together with the offline ones, reach the
+    /// threshold. Otherwise the chain is being added or removed.
     pub(super) fn is_served(&self) -> bool {
         self.unserved == 0 || self.can_sign_without(self.unserved)
     }

@@ -97,7 +97,8 @@ fn missed(view: &View, chain: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
     let last = known.iter().rfind(|vote| vote.missed)?;
     let missed = known.iter().filter(|vote| vote.missed).count();
 
-    // The newest votes may be signed while their blocks are still to come.
+    // Count the streak both up to the last compared block and up to the newest vote. A newer vote
+    // looks fine once it is signed, but may still turn out to be missing from its block.
     let in_a_row = |up_to: Option<i64>| {
         let settled = known.iter().rev().filter(|vote| Some(vote.height) <= up_to);
         settled.take_while(|vote| vote.missed).count()

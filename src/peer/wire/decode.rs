@@ -100,6 +100,7 @@ fn approval_request(request: pb::ApprovalRequest) -> Result<ApprovalRequest, Wir
 }
 
 fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
+    // The vote and its two kinds of extension each have their own signing sets.
     check_limit("answered sets", 3 * MAX_SETS, answer.sets.len())?;
 
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
@@ -130,6 +131,7 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
     Ok(Answer { session: session(&answer.session)?, sets: answer.sets, body })
 }
 
+/// Splits concatenated FROST commitments. Each is a pair of 32-byte points.
 fn commitments(pairs: &[u8]) -> Result<Vec<RawCommitment>, WireError> {
     check_limit("commitments", MAX_COMMITMENTS, pairs.len().div_ceil(64))?;
     pairs.chunks(64).map(|pair| Ok(RawCommitment(array("commitment", pair)?))).collect()

@@ -21,6 +21,8 @@ use pb::envelope::Body;
 pub(super) fn envelope(message: Message) -> Result<pb::Envelope, WireError> {
     let body = match message {
         Message::Placement(report) => {
+            // Earlier releases close the stream on an unknown body, so the report travels next to a
+            // ping.
             let placement = Some(placement::encode(report));
             return Ok(pb::Envelope { body: Some(Body::Ping(0)), placement });
         }

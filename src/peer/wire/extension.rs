@@ -1,4 +1,5 @@
-//! Converts vote extensions and their signatures. Bytes are shared, never copied.
+//! Converts vote extensions and their signatures to and from protobuf. Bytes are shared, never
+//! copied. `non_rp` is the second extension of CometBFT v2, which has no replay protection.
 
 use super::fields::{decode_signature, encode_signature};
 use super::{WireError, array, check_limit, pb};
@@ -29,6 +30,7 @@ fn check_lengths(extension: &pb::Extension) -> Result<(), WireError> {
     check_limit("non-rp extension", MAX_EXTENSION_BYTES, non_rp)
 }
 
+/// Encodes either a whole extension, or only the digest of one that was already sent on this link.
 pub(super) fn encode_carried(carried: CarriedExtension) -> Result<pb::Carried, WireError> {
     let form = match carried {
         CarriedExtension::Whole(extension) => Form::Whole(encode_extension(extension)?),

@@ -1,4 +1,6 @@
-//! Converts placement reports to and from protobuf.
+//! Converts placement reports to and from protobuf. In these reports, the cosigners exchange their
+//! round-trip times to each other and to the nodes. From them, they decide which cosigner should
+//! coordinate a chain and serve each node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

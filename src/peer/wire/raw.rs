@@ -1,4 +1,6 @@
-//! Converts share requests for raw bytes, and their answers.
+//! Converts requests for signature shares over raw bytes, and their answers, to and from protobuf.
+//! Raw bytes are a message other than a vote or proposal that a node wants signed. They have no
+//! extensions, so all their signing sets use `Part::Vote`.
 
 use super::fields::{key, session, text};
 use super::sets::{decode_sets, decode_shares, encode_sets, encode_shares};

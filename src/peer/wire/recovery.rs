@@ -195,7 +195,8 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
     pb::KnownWatermark {
         chain: known.chain.as_str().to_owned(),
         key: known.key.as_bytes().to_vec(),
-        // An older release ignores `elsewhere`, but obeys this ceiling of 1.
+        // `elsewhere` marks an inactive key, and carries its real ceiling. An older release ignores
+        // that field, but obeys this ceiling of 1.
         ceiling: if known.elsewhere.is_some() { Height::FIRST.get() } else { ceiling },
         elsewhere: known
             .elsewhere

@@ -1,4 +1,6 @@
-//! Converts signing sets, and the shares for them.
+//! Converts signing sets, and the signature shares for them, to and from protobuf. A signing set
+//! lists the cosigners that are to make one FROST signature, each with its nonce commitment. It
+//! belongs to one `Part` of a request: the vote or one of its extensions.
 
 use std::collections::BTreeSet;
 

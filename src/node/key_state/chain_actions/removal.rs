@@ -80,7 +80,7 @@ impl ChainActions {
     }
 
     /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain
-    /// needs no approvals. Neither does a chain that no peer has any more.
+    /// needs no approvals. Neither does a chain that no peer has any more (`is_last`).
     async fn remove(&self, chain: &ChainId, is_last: bool) -> Result<(), CallError> {
         // This lock also keeps two removals from editing the file at the same time.
         let _applying = self.applying.lock().await;
@@ -124,8 +124,9 @@ impl ChainActions {
         }
     }
 
-    /// The `[[validator]]` tables of `removed`, for a later chain with the same key and no nodes.
-    /// Two IDs cannot share a node, because it accepts only one signer.
+    /// Returns the `[[validator]]` tables that pass the nodes of `removed` to its new ID after a
+    /// rename. That is the next chain in the settings with the same key and no nodes. The nodes
+    /// move only now, because a node accepts only one signer.
     fn nodes_for_new_id(&self, settings: &Settings, removed: &ChainId) -> Option<String> {
         let key = self.activations.key_id(removed)?;
         let nodes_of = |chain: &ChainId| -> Vec<_> {

@@ -1,7 +1,9 @@
-//! `cosigner chain rename` in the running process. `custody::rename` has the rules.
+//! `cosigner chain rename` in the running process: adds a chain's key under a new chain ID, as a
+//! staged key. The old ID is removed separately. `custody::rename` has the rules.
 //!
 //! A cosigner writes the new ID's watermark, its share, `cluster.toml` and `cosigner.toml`, in that
-//! order. Until the last write it starts as before, and an interrupted rename can be repeated.
+//! order. Until the last write, a restart does not load the new ID, and an interrupted rename can
+//! be repeated.
 
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -238,10 +240,12 @@ impl ChainActions {
         Ok(NewKey::Standalone(key))
     }
 
-    /// An existing watermark is kept (I2). The start without its chain has made it inactive.
+    /// Creates a standalone signer's watermark for the new ID. If the ID was used before, its
+    /// existing watermark is kept (I2). That watermark became inactive when the signer started
+    /// without the chain.
     ///
-    /// A backup has no watermark of a removed chain. Only the settings then show that the ID was
-    /// used before, and so must not start from height 0.
+    /// A backup has no watermark of a removed chain. After a restore, only the commented-out table
+    /// in the settings shows that the ID was used before, and so must not start from height 0.
     async fn stage_standalone(&self, chain: &ChainId, key: KeyId) -> Result<(), CallError> {
         let (home, watermarks, chain) = (self.home.clone(), self.watermarks.clone(), chain.clone());
         let stage = move || match peek(&home.watermarks(), &chain, &key) {

@@ -1,5 +1,6 @@
-//! The holders' reports on a chain's key. They show only durable state, because another signer may be
-//! started on their basis (I2).
+//! Collects each cosigner's report on a chain's key, such as its state, watermark and approvals,
+//! for the `cosigner chain` commands. A report shows only what is durable, because an operator may
+//! start another signer on its basis (I2).
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -54,8 +55,8 @@ impl ChainActions {
         Ok(HolderReports { threshold: threshold.map_or(u16::MAX, Threshold::t), holders })
     }
 
-    /// This cosigner's report. It is read again if a proposal is executed meanwhile, because it
-    /// could otherwise show a dropped approval without the proposal that dropped it.
+    /// This cosigner's report. Applying a proposal drops its approval, so a report that is read at
+    /// the same time could show neither. In that case, the report is read again.
     pub(super) async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
         let applied = || self.approvals().applied(chain).map(|proposal| proposal.id);
         loop {
@@ -68,7 +69,8 @@ impl ChainActions {
     }
 
     async fn read_report(&self, chain: &ChainId, applied: Option<u64>) -> Option<HolderReport> {
-        // Read this before the record, so that the record already reflects its effect.
+        // Read this before the record. If the approval has just been used, the record then shows
+        // the key as active.
         let may_begin = self.activations.may_begin(chain).await;
         let Ok(own) = self.snapshot(chain).await else {
             return self.exported(chain).await.map(|(report, _)| report);
@@ -95,8 +97,9 @@ impl ChainActions {
         })
     }
 
-    /// Stores a first use here and on all peers that are online. A stop is lifted by a threshold, so
-    /// any later threshold includes one of them.
+    /// Stores for which pause, suspension or handover a `begin` or `resume` was first used, so that
+    /// repeating the command cannot lift a later one. All online peers store it too. Lifting takes
+    /// a threshold of cosigners, so any later threshold includes one that has stored it.
     pub(in crate::node) async fn record_first_use(
         &self,
         RecordFirstUse(chain, first): RecordFirstUse,

@@ -68,8 +68,9 @@ impl ActiveConfig {
         both.is_some_and(|(on_disk, in_use)| !changed_tables(&in_use, &on_disk).is_empty())
     }
 
-    /// Compares the home directory with the active configuration. `list` is the active member list.
-    /// The error is the message of `config check`, or names a setting that cannot change.
+    /// Compares the home directory with the active configuration. Returns `None` if nothing has
+    /// changed, and an error if the next process could not start with the changes. `list` is the
+    /// active member list.
     pub(super) fn changes(
         &self,
         list: Option<&Cluster>,

@@ -63,8 +63,8 @@ pub(super) fn failing_keys(status: &Status) -> BTreeSet<String> {
     chain_keys.chain(service_keys.map(|key| service_key_name(&key.id))).collect()
 }
 
-/// Refuses the `next` settings if a key file cannot be read, or if another key that works now would
-/// stop working.
+/// Refuses the `next` settings if a key file cannot be read, or if a key in a token or in AWS KMS
+/// works now but would stop working.
 pub(super) fn check_keys(
     home: &Home,
     current: &Settings,

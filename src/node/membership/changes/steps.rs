@@ -314,7 +314,7 @@ impl ChangeKeeper {
 
     async fn reshare_all(&self, change: &Change) -> Result<(), CustodyError> {
         for chain in change.thresholds.keys() {
-            // A reshare agrees to the request again, so it must not run after a withdrawal.
+            // Leading a reshare also approves it, so a withdrawn change must not get this far.
             if self.change().as_ref() != Some(change) {
                 return Err(CustodyError::NotApproved);
             }

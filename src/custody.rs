@@ -16,8 +16,11 @@
 //! A run cannot cause a double sign, because any two signing sets of these generations overlap, and
 //! a cosigner has one watermark for all generations of a key. The sets always overlap if the share
 //! holders stay the same. Otherwise, one cosigner joins or leaves at a time (see `holders`). The
-//! next step starts only when the change is settled, which means that all holders know what was
+//! next step starts only when the change is *settled*, which means that all holders know what was
 //! signed with the retired shares.
+//!
+//! The module also has the rules for the other commands that several operators must approve:
+//! `begin`, `chain_action`, `change` and `rename`. `proposal` compares them.
 
 mod adopt;
 mod begin;

@@ -71,7 +71,7 @@ struct StoredChain {
     /// The events in the ring's encoding. Decoding them would delay startup.
     #[prost(bytes = "vec", tag = "2")]
     events: Vec<u8>,
-    /// As in [`NewestVotes`].
+    /// The time since which the history is complete, in Unix milliseconds.
     #[prost(uint64, tag = "3")]
     since: u64,
     #[prost(message, required, tag = "4")]
@@ -190,6 +190,7 @@ impl ChainHistory {
     }
 
     fn push(&mut self, event: &HistoryEvent) {
+        // Mark a nil precommit at a height without a prevote, which shows that the node was behind.
         let lacks_prevote = self.prevoted.is_some_and(|prevoted| prevoted < event.height);
         let marked = if lacks_prevote { event.without_prevote() } else { None };
         let event = marked.as_ref().unwrap_or(event);
@@ -199,6 +200,7 @@ impl ChainHistory {
 
     fn push_recent(&mut self, event: &HistoryEvent) {
         self.newest.push(event);
+        // Step 2 is the prevote.
         if event.step == 2 {
             self.prevoted = Some(event.height);
         }

@@ -54,7 +54,7 @@ struct RawKey {
     verifying_shares: BTreeMap<Id, Parsed<PublicShare>>,
 }
 
-/// A compressed point in base64.
+/// A verifying share: a compressed curve point in base64, for BLS12-381 or Ed25519.
 struct PublicShare(Vec<u8>);
 
 impl std::str::FromStr for PublicShare {

@@ -20,7 +20,7 @@ pub(super) struct Descriptor<T> {
     pub(super) is_inherited: bool,
     /// The comment at the end of the setting's line in a new file.
     pub(super) hint: Option<&'static str>,
-    /// The comment that a new file has instead of a setting without a default.
+    /// For a setting without a default: the comment that a new file shows in its place.
     pub(super) note: Option<&'static str>,
     /// For the reference page: what the setting does.
     pub(super) description: &'static str,
@@ -103,7 +103,8 @@ macro_rules! field_type {
 pub(super) use {field_type, settings};
 
 impl<T> Descriptor<T> {
-    /// An optional setting without a default, which only the reference page shows.
+    /// The base that other descriptors override: an optional setting without a default, which
+    /// appears only in the reference page.
     pub(super) const fn new(name: &'static str, description: &'static str) -> Self {
         Self {
             name,

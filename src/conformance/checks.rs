@@ -23,6 +23,8 @@ const MAX_MEDIAN_LATENCY: Duration = Duration::from_millis(500);
 /// Larger than two vote extensions of the maximum length.
 const OVERSIZED_MESSAGE_BYTES: usize = 8 << 20;
 
+/// A vote for the block that `seed` identifies. Votes with different seeds are for different
+/// blocks.
 fn vote(kind: VoteKind, height: i64, round: i32, seed: u64) -> Fields {
     content::vote(kind, height, round, block(seed))
 }
@@ -104,7 +106,8 @@ pub(super) fn public_key(session: &mut Session<'_>) -> CheckResult {
     Ok(format!("{}, readable by {versions}", key.algorithm()))
 }
 
-/// Ends the run unless the prevote is signed. A real chain's signer signs only for that chain.
+/// Ends the run unless the prevote is signed. A signer that refuses the test's chain ID may be
+/// serving a real chain.
 pub(super) fn first_prevote(session: &mut Session<'_>) -> CheckResult {
     let fields = vote(Prevote, session.next_height(), 0, 1);
     match expect_signed(session, &fields) {
@@ -407,6 +410,7 @@ pub(super) fn two_connections(session: &mut Session<'_>) -> CheckResult {
             return violation(format!("both conflicting precommits at {height}/0 were signed"));
         }
 
+        // The second connection has failed, so replace it for the next race.
         if let [_, None] = outcomes {
             drop(second);
             second = session.second_connection()?;
@@ -471,6 +475,7 @@ fn survives(session: &mut Session<'_>, name: &str, length: u64, body: &[u8]) -> 
 
 pub(super) fn malformed(session: &mut Session<'_>) -> CheckResult {
     let mut sent = 0;
+    // Rebuild the list for each message, so that each has a height that is still unused.
     while let Some((name, body)) =
         super::malformed(session.plan.chain.as_str(), session.next_height()).get(sent)
     {

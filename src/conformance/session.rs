@@ -22,8 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const SECOND_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to retry while the signer sends empty replies, which mean "try again".
 const EMPTY_REPLY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The same limit for raw bytes, equal to the time that CometBFT retries. A signer that does not
-/// support that request also sends empty replies.
+/// How long to retry a request for raw bytes after empty replies. It is as long as CometBFT
+/// retries, and no longer, because a signer without that request also sends empty replies.
 const RAW_EMPTY_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many connections one request may lose before it counts as unanswered.
 const MAX_CONNECTION_LOSSES: u32 = 3;

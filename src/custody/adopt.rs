@@ -55,7 +55,7 @@ pub struct PublicShard {
     threshold: u16,
     /// The last signature that is known for this shard.
     last_signed: Option<Hrs>,
-    /// What the operator specified instead of a last signature.
+    /// The history if it is `Nothing` or `Staged`. `UpTo` is sent as `last_signed` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     past: Option<SigningHistory>,
     /// The algorithm of a key that stays whole.
@@ -103,11 +103,12 @@ impl SigningHistory {
         !record.state().is_active() || Self::from_record(record) >= self
     }
 
-    /// Whether adding the key with this history again is a repetition: `record` is what the first
-    /// addition led to, and needs no change.
+    /// Whether adding the key with this history only repeats an earlier addition, so that `record`
+    /// needs no change.
     pub fn is_repeated_by(self, record: &Record) -> bool {
         match self {
-            // Only an activation or a handover gives a key this epoch.
+            // The key is still staged, or has been activated or handed over since. Only those two
+            // events set the handover epoch.
             Self::Staged => record.is_staged() || record.epochs().handover != Epoch::NONE,
             _ => record.state().is_active() && Self::from_record(record) >= self,
         }

@@ -42,8 +42,8 @@ pub enum ChainAction {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainProposal {
-    /// Differs from those of executed proposals, so that an approval never counts twice. See
-    /// [`HolderReports::proposal`].
+    /// An ID that differs from the IDs of executed proposals, so that an approval never counts
+    /// twice. See [`HolderReports::proposal`].
     pub id: u64,
     pub chain: ChainId,
     pub action: ChainAction,
@@ -97,7 +97,8 @@ impl ChainApprovals {
         open
     }
 
-    /// Drops the open approval for a chain if its goal holds, so that it cannot count later.
+    /// Drops the open approval for a chain if its action would change nothing, so that the approval
+    /// cannot count later.
     pub fn drop_if_reached(&mut self, chain: &ChainId, holders: &HolderReports, now: Instant) {
         let is_needless =
             |open: &ChainProposal| open.chain == *chain && holders.has_reached(open.action);
@@ -168,7 +169,8 @@ impl From<KeyState> for HolderState {
     }
 }
 
-/// The state of a chain's key on one cosigner. The state is durable, and the disk is current.
+/// The state of a chain's key on one cosigner. A cosigner reports only a durable state, from a disk
+/// that is known to be current.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HolderReport {
     pub state: HolderState,
@@ -278,7 +280,8 @@ impl HolderReports {
         let id = hash.first_chunk().copied().map_or(0, u64::from_be_bytes);
         let new = ChainProposal { id, chain: chain.clone(), action };
 
-        // An unfinished proposal may have another ID, for example from an earlier release.
+        // Join an unfinished proposal of the same action if there is one. Its ID may differ, for
+        // example because an earlier release chose it.
         let approved = self.reports().filter_map(|report| report.approved.as_ref());
         let unfinished =
             approved.filter(|known| known.is_same_action(&new) && !self.have_all_applied(known));
@@ -310,7 +313,7 @@ impl HolderReports {
             }
             ChainAction::Resume(_) => !self.reports().any(HolderReport::is_paused),
             ChainAction::Export => self.final_state().is_ok(),
-            // The settings show this, not the key.
+            // A removal shows in `cosigner.toml`, which the reports do not cover.
             ChainAction::Remove => false,
         }
     }

@@ -120,8 +120,9 @@ impl Roster {
 }
 
 impl Change {
-    /// Without a `threshold`, each key keeps its threshold if its holders stay the same, and a bare
-    /// majority stays a bare majority.
+    /// Builds a change, and works out the new threshold of each split key. Without a `threshold`, a
+    /// key keeps its threshold if its holders stay the same, and a bare majority stays a bare
+    /// majority.
     pub fn new(
         list: &Cluster,
         before: Roster,
@@ -147,7 +148,7 @@ impl Change {
         Ok(change)
     }
 
-    /// Checks that the change can be applied to this member list.
+    /// Checks that the change can be applied to this member list. `now` holds the current members.
     pub fn check(&self, list: &Cluster, now: &Roster) -> Result<(), ChangeError> {
         if !self.starts_from(list, now) {
             return Err(ChangeError::ListMismatch);

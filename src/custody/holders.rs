@@ -122,6 +122,8 @@ impl Holders {
 
         if let Some(joining) = wanted.members.difference(&self.members).next() {
             members.insert(*joining);
+            // The two values are whether the key is n-of-n, and how many malicious members both the
+            // current and the wanted holders tolerate.
             return match (t == n, self.max_faulty().min(wanted.max_faulty())) {
                 (false, _) => Self::new(members, t + 1).ok(),
                 (true, 0) => Self::new(members, t).ok(),
@@ -140,7 +142,7 @@ impl Holders {
     }
 
     /// Whether the steps reach `wanted`. Every step tolerates at least as many malicious members as
-    /// the weaker end.
+    /// `self` or `wanted`, whichever tolerates fewer.
     pub(super) fn can_reach(&self, wanted: &Self, offline: &BTreeSet<MemberId>) -> bool {
         self.steps_to(wanted, offline).any(|step| step == *wanted)
     }
@@ -162,6 +164,8 @@ impl Holders {
 
     /// Whether `self` equals `current`, or is a valid next step from `current` towards `wanted`.
     pub(super) fn may_follow(&self, current: &Self, wanted: &Self) -> bool {
+        // Treat the members that this step drops as offline, because only offline members may leave
+        // several at once.
         let dropped = current.members.difference(&self.members).copied().collect();
         self == current || current.next(wanted, &dropped).as_ref() == Some(self)
     }

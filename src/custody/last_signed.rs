@@ -7,8 +7,8 @@ use crate::privval::{parse_sign_bytes, sign_bytes};
 use crate::types::{ChainId, Hrs};
 use crate::watermark::Mark;
 
-/// The old signer's state: the last message that it signed, or a floor that the operator has
-/// given instead.
+/// The old signer's state: the last message that it signed, or a floor. A floor is a height that
+/// the operator has given instead, up to which nothing may be signed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LastSigned {
@@ -25,7 +25,8 @@ impl LastSigned {
         }
     }
 
-    /// Sign bytes that do not match this chain, height, round and step count as unknown.
+    /// Converts the state to a watermark entry. Sign bytes that do not match this chain, height,
+    /// round and step count as unknown.
     pub fn mark(&self, chain: &ChainId) -> Mark {
         match self.sign_bytes.as_ref().map(|bytes| parse_sign_bytes(&bytes.0)) {
             Some(Ok((signed_chain, fields)))

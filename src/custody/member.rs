@@ -112,7 +112,8 @@ pub trait Vault: Send + Sync {
     /// shares.
     fn settle(&self, chain: &ChainId) -> impl Future<Output = Result<(), CallError>> + Send;
 
-    /// Keeps in memory what the local operator supplied with a key, until that is stored.
+    /// Keeps the settings and the last signature that came with an imported key in memory, until
+    /// the key is stored.
     fn keep(&self, _: &ChainId, _public_key: Bytes, _: ImportExtras) {}
 
     /// Creates the watermark of a whole key, then adds the key to the member list. Returns what the
@@ -336,6 +337,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let is_same = |earlier: &ReshareRequest| {
             changes_holders && earlier.add == request.add && earlier.remove == request.remove
         };
+        // A repeated command without a threshold keeps the one from its first approval.
         if let Some(previous_request) = previous_request.filter(is_same) {
             request.threshold = request.threshold.or(previous_request.threshold);
         }
@@ -376,6 +378,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::NotApproved);
         }
 
+        // The holders or the threshold may change only on a disk that is proven to be current, and
+        // once the previous run is settled and its earlier shares are wiped.
         let has_earlier = local.held.keys().any(|held| Some(*held) < local.active);
         let is_ready = local.is_proven && local.is_settled && !has_earlier;
         if proposed != current && !is_ready {
@@ -431,6 +435,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Ok(());
         }
 
+        // A lower threshold needs only settled peers. For other holders, each peer must also have a
+        // proven disk, the same active generation, and no earlier shares.
         let is_settled = |holding: &Holding| {
             let has_earlier = holding.held.iter().any(|held| Some(*held) < local.active);
             let is_current = holding.active == local.active && !has_earlier;

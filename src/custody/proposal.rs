@@ -1,5 +1,5 @@
-//! What operators propose and approve, and which proposal `cosigner approve` means. This module does
-//! no I/O.
+//! The actions that operators propose and approve, and how `cosigner approve` chooses among the
+//! pending ones. This module does no I/O.
 //!
 //! All kinds share one list, prompt, withdrawal and status entry. Their quorums and lifetimes differ
 //! for safety reasons, so each kind has its own rules:
@@ -142,8 +142,9 @@ impl Pending {
     }
 }
 
-/// Chooses the proposal to approve. It never chooses between conflicting ones, nor between kinds if
-/// nobody sees the choice.
+/// Chooses the proposal to approve. It refuses to choose between two proposals for the same chain,
+/// or between two membership changes. With a bare `--yes`, it also refuses to choose between
+/// different kinds, because nobody sees the choice.
 pub fn choose<'p>(
     pending: &'p [Pending],
     selection: Selection<'_>,

@@ -80,8 +80,8 @@ pub struct RenameProgress {
 }
 
 impl RenameProgress {
-    /// The stages of the cosigners that have the same shares as this one. Stale shares may have been
-    /// retired, and must not get a new life under another ID (I1).
+    /// The stages of the cosigners that have the same shares as this cosigner. Stale shares may
+    /// have been retired, and must not become usable again under another chain ID (I1).
     fn matching_stages(&self) -> impl Iterator<Item = RenameStage> {
         self.replies.iter().filter_map(|(_, reply)| match reply {
             RenameReply::Report(report) if report.setup == self.own.setup => Some(report.stage),

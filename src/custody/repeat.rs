@@ -1,9 +1,10 @@
 //! Keeps a repeated `begin` or `resume` from lifting a later pause, suspension or handover, which
 //! this module calls a *stop*. It does no I/O.
 //!
-//! A command that names a state raises the watermark to it, so requiring a state above the watermark
-//! is enough (`begin`, [`is_spent`]). A command that names none looks the same today as yesterday. It
-//! is therefore tied to the stop for which it was first used, or to the one that `--stopped-at` names.
+//! A command that names a state or height raises the watermark to it, so a repeat is recognised by
+//! not being above the watermark (`begin`, [`is_spent`]). A command that names neither, such as a
+//! bare `resume` in a script, is identical each time it runs. It may therefore lift only the stop
+//! for which it was first used, or the one that `--stopped-at` names.
 //!
 //! Limits: a pause at the previous ceiling counts as the same stop, and a first use counts only
 //! while a cosigner that has stored it answers.
@@ -20,6 +21,7 @@ use crate::types::{Hrs, UnixMillis};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Form {
+    /// `begin --from-chain`.
     BeginFromChain,
     Resume,
     ResumeNoOtherSigner,
@@ -88,7 +90,9 @@ fn height_of(report: &HolderReport) -> i64 {
     report.watermark.map_or(0, |hrs| hrs.height.get())
 }
 
-/// The height of a handover, and whether some holder has been activated since.
+/// If some holder is handed over or left out, returns the height of that handover, and whether
+/// another holder has been activated since. The height is the highest watermark of the holders that
+/// have not been.
 fn handover(holders: &HolderReports) -> Option<(i64, bool)> {
     let is_handed_over = |report: &&HolderReport| {
         matches!(report.state, HolderState::HandedOver | HolderState::LeftOut)
@@ -103,7 +107,9 @@ fn handover(holders: &HolderReports) -> Option<(i64, bool)> {
     Some((stopped.map(height_of).max()?, holders.reports().any(|report| is_taken_back(&report))))
 }
 
-/// The stop that `form` would lift.
+/// The stop that `form` would lift: a suspension if there is one, and otherwise the handover for
+/// `begin` or the pause for `resume`. Fails if `begin` finds both a suspension and a handover, or
+/// if `resume` finds different ceilings and no suspension.
 fn stop_of(holders: &HolderReports, form: Form) -> Result<Option<Stop>, RepeatError> {
     let suspended = holders.reports().filter(|report| report.state == HolderState::Suspended);
     // Earlier releases report only the watermark, which a suspension raises to its height.
@@ -146,7 +152,8 @@ pub fn check_repeat(
 
     let is_same_occasion = |first: &FirstUse| match (first.stop, stop) {
         (Some(Stop::HandedOver(height)), Stop::HandedOver(_)) => is_at(height),
-        // Released scripts pause and resume several times in one run.
+        // Existing scripts pause and resume several times in one run, so this form may lift any
+        // stop within `APPROVAL_TIMEOUT` of its first use.
         _ if form == Form::ResumeNoOtherSigner
             && u128::from(now.0.abs_diff(first.at_unix_ms)) < APPROVAL_TIMEOUT.as_millis() =>
         {
@@ -182,7 +189,8 @@ impl StopProgress {
         };
         let is_taken_back = now.members(is_later).len() >= now.threshold.into();
 
-        // An operator has confirmed several stops at once.
+        // The command started despite several stops, which an operator has confirmed. There is no
+        // single stop to compare.
         let Ok(meant) = stop_of(before, form) else { return Self::Same };
         match (meant, stop_of(now, form)) {
             (Some(Stop::HandedOver(_)), Ok(Some(Stop::HandedOver(_)))) if is_taken_back => {

@@ -57,7 +57,7 @@ struct DiskState {
     cluster: Cluster,
     held: BTreeMap<Generation, (ClusterKey, [u8; 32])>,
     is_settled: bool,
-    /// Its process does not sign for the chain yet.
+    /// Whether the cosigner's process has yet to start signing for the chain.
     is_idle: bool,
     /// Its disk may be rolled back.
     is_unproven: bool,
@@ -67,7 +67,9 @@ struct DiskState {
     initial_history: Option<SigningHistory>,
 }
 
+/// One cosigner's simulated connections to its peers.
 struct Net(MemberId, Weak<World>);
+/// One cosigner's simulated storage.
 struct Disk(MemberId, Weak<World>);
 
 fn chain() -> ChainId {
@@ -93,6 +95,7 @@ fn generation(cluster: &Cluster) -> Option<Generation> {
 }
 
 impl World {
+    /// A cluster of `n` cosigners with a `t`-of-`n` key, or without a key if `t` is `None`.
     fn new(t: Option<u16>, n: u16, seed: u64) -> Arc<Self> {
         Self::with_others(t, n, 0, seed)
     }

@@ -15,11 +15,14 @@ const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many heights the RPC node may be behind the watermark before that is a problem.
 const MAX_NODE_LAG_BLOCKS: u64 = 10;
 
+/// What a CometBFT node's RPC reports about the node.
 struct Node {
     chain: String,
     height: Height,
     catching_up: bool,
+    /// How far the node's clock is from the local one, as display text. `None` if they agree.
     offset: Option<String>,
+    /// The age of the node's latest block, if it is so old that the node appears stuck.
     stuck_for: Option<Duration>,
 }
 

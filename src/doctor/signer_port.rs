@@ -68,6 +68,7 @@ fn connect_by_name(host: &str, port: u16) -> io::Result<()> {
 
 fn connect(address: SocketAddr) -> io::Result<()> {
     let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    // With a linger time of zero, closing the socket resets the connection.
     Ok(set_socket_linger(&stream, Some(Duration::ZERO))?)
 }
 

@@ -78,8 +78,8 @@ impl Run {
     }
 }
 
-/// The outcomes of one chain's latest blocks, run-length encoded. One cosigner at a time adds to
-/// them, and its peers copy them.
+/// The outcomes of one chain's latest blocks, run-length encoded. One cosigner at a time reads the
+/// blocks and adds their outcomes, and its peers copy the result.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Blocks {
     /// The oldest first.
@@ -91,7 +91,7 @@ pub struct Blocks {
 }
 
 impl Blocks {
-    /// The first and the last height that were compared.
+    /// The first and the last height that have an entry.
     pub fn compared(&self) -> Option<HeightRange> {
         Some(HeightRange { from: self.runs.first()?.from, to: self.runs.last()?.to })
     }
@@ -169,6 +169,8 @@ impl Blocks {
         Self { runs: runs.copied().collect(), edition: self.edition }
     }
 
+    /// Appends a run, and drops whatever was recorded from its first height upwards. Ignores an
+    /// invalid run.
     fn push(&mut self, run: Run) {
         if run.from < 1 || run.to < run.from {
             return;

@@ -136,9 +136,10 @@ impl HistoryEvent {
         self.answered().is_some_and(|answered| self.step == 3 || !answered.is_signed())
     }
 
-    /// Whether this is one of the few events of a vote that decide whether it was missed: those of
-    /// [`Self::decides_a_vote`], and a cosigner's part in a precommit. A watermark at the maximum
-    /// round was set by a command, and the node was never at its height.
+    /// Whether this event belongs to the *summary*, the few events that decide whether a vote was
+    /// missed. They are the events of [`Self::decides_a_vote`], and the watermark writes for
+    /// precommits. A write at the maximum round is excluded, because a command made it and the node
+    /// was never at its height.
     pub(super) fn is_in_summary(&self) -> bool {
         let is_written = matches!(self.what, Some(EventKind::Written(_)));
         self.decides_a_vote() || (is_written && self.step == 3 && self.round != Round::MAX.get())

@@ -37,8 +37,9 @@ pub struct Explanation {
     pub members: Vec<MemberHistory>,
 }
 
-/// Explains the precommit at `height`. The histories must hold each cosigner's whole summary, and
-/// its other events within [`CONTEXT_HEIGHTS`] of that height.
+/// Explains the precommit at `height`. The histories must hold all of each cosigner's events that
+/// `HistoryEvent::is_in_summary` selects, and its other events within [`CONTEXT_HEIGHTS`] of that
+/// height.
 pub fn explain(
     chain_id: String,
     height: i64,
@@ -182,6 +183,7 @@ impl Narrator<'_> {
     }
 
     fn not_requested(&self) -> String {
+        // Step 2 is the prevote.
         let mut prevotes = self.replies().filter(|(event, _)| event.step == 2);
         let text = if prevotes.any(|(event, _)| event.height == self.height) {
             "a prevote was signed, but no node requested the precommit. The node did not see a \
@@ -221,7 +223,9 @@ impl Narrator<'_> {
         }
     }
 
-    /// Describes what the node had been waiting for. `member` served this height.
+    /// Describes what had delayed the node: a failover that a cosigner caused, or else the latest
+    /// request in the last `CONTEXT_HEIGHTS` heights that was not signed. `member` is the cosigner
+    /// that served this height.
     fn cause(&self, member: Option<u16>) -> Option<String> {
         let failover = member.and_then(|member| self.index.failover(member, self.height));
         if let Some(failover) = failover.filter(|failover| failover.is_cosigners_fault) {

@@ -18,7 +18,11 @@ pub(super) struct Failover {
 
 impl Failover {
     /// Finds the failover that brought the node to `member`, which has served it up to `height`.
+    /// Returns `None` if there was no pause, if `member` also served the node before the pause, or
+    /// if a missing quorum explains the switch.
     pub(super) fn find(members: &[MemberHistory], member: u16, height: i64) -> Option<Self> {
+        // By height, the earliest time of a precommit event (step 3) on any cosigner, and of a
+        // precommit request that `member` answered.
         let mut first_seen: BTreeMap<i64, u64> = BTreeMap::new();
         let mut answered: BTreeMap<i64, u64> = BTreeMap::new();
         for (by, event) in events(members).filter(|(_, event)| event.step == 3) {
@@ -50,7 +54,9 @@ impl Failover {
             return None;
         }
 
-        // A frozen cosigner handles the node's request when it resumes. A lost one has no history.
+        // Two signs point to the previous cosigner. If it was frozen, it answered the node's
+        // pending request when it resumed. If it crashed or is offline, its history of the previous
+        // vote is missing.
         let woke_up = events(members).any(|(by, event)| {
             let is_near = (first..=first.saturating_add(1)).contains(&event.height);
             Some(by) == previous && is_near && event.answered().is_some()

@@ -1,5 +1,5 @@
-//! Judges the precommit at a height. The vote strip, the findings and both forms of `explain` only
-//! print this result.
+//! Judges the precommit (step 3) at a height: whether it was missed, and why. The status page, the
+//! findings, `explain` and `explain --missed` only print this result.
 //!
 //! If the block is known, it decides whether the vote was missed, and the histories say why. The
 //! verdict on a missed vote depends only on the events that [`HistoryEvent::is_in_summary`]
@@ -22,7 +22,8 @@ const LATE_THRESHOLD_MS: u64 = 1000;
 const MAX_FAILOVER_HEIGHTS: i64 = 10;
 /// A node that is catching up after an outage sends its next request within this time.
 const MAX_CATCH_UP_PAUSE_MS: u64 = 10_000;
-/// If the comparison with the blocks is further behind, the histories decide without it.
+/// How many heights the reading of blocks may lag behind the node. Within this lag, a vote waits
+/// for its block before it counts as missed. Beyond it, the histories alone decide.
 const MAX_PENDING_BLOCKS: i64 = 50;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,7 +45,9 @@ pub(super) enum Evidence<'m> {
 #[derive(Clone, Copy)]
 pub(super) enum MissingRecord {
     NoHistory,
+    /// The height is above this one, the highest that the node has reached.
     Above(i64),
+    /// The height is below this one, the lowest in the histories.
     Below(i64),
     /// Cosigners took part in the precommit, but the one that replied has no record of it.
     ReplyLost,
@@ -221,7 +224,8 @@ impl<'m> VoteIndex<'m> {
         self.is_missed_given(height, &self.evidence(height, None), self.blocks.at(height))
     }
 
-    /// A block says nothing about an earlier round.
+    /// What the block shows of the precommit. This is unknown if a specific round is requested,
+    /// because a block says nothing about the rounds before its own.
     pub(super) fn in_block(&self, height: i64, round: Option<i32>) -> InBlock {
         if round.is_none() { self.blocks.at(height) } else { InBlock::Unknown }
     }
@@ -240,7 +244,8 @@ impl<'m> VoteIndex<'m> {
             }
             Evidence::Unsigned((_, event, reply)) => match reply.outcome() {
                 Outcome::Denied => (reached.from..=reached.to).contains(&height),
-                // The node retries a failed request.
+                // The node retries a failed request, so its latest height counts as missed only
+                // after the deadline.
                 Outcome::Failed if height == reached.to => {
                     let first = self.first_seen(height).unwrap_or(event.at);
                     reply.ended_at(event).saturating_sub(first) >= VOTE_DEADLINE_MS
@@ -252,12 +257,14 @@ impl<'m> VoteIndex<'m> {
         }
     }
 
+    /// Whether the block at `height` has not been read yet, but is expected soon.
     fn is_block_pending(&self, height: i64) -> bool {
         self.blocks.compared().zip(self.reached).is_some_and(|(compared, reached)| {
             compared.to < height && reached.to.saturating_sub(compared.to) <= MAX_PENDING_BLOCKS
         })
     }
 
+    /// The verdict on a precommit that is in the block.
     fn judge_included(&self, height: i64, evidence: &Evidence<'m>, vote: InBlock) -> VoteVerdict {
         let as_in_block = if vote == InBlock::Nil { VoteVerdict::Nil } else { VoteVerdict::Signed };
         match (self.blocks.author_at(height), evidence) {
@@ -272,6 +279,7 @@ impl<'m> VoteIndex<'m> {
         }
     }
 
+    /// The verdict on a precommit that is absent from the block, or whose block is unknown.
     fn judge_by_history(&self, height: i64, evidence: &Evidence<'m>, vote: InBlock) -> VoteVerdict {
         let is_absent = vote == InBlock::Absent;
         match evidence {

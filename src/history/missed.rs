@@ -43,7 +43,8 @@ pub struct Gap {
     pub outcome: Option<String>,
 }
 
-/// Lists the missed precommits. The histories must hold each cosigner's whole summary.
+/// Lists the missed precommits. The histories must hold all of each cosigner's events that
+/// `HistoryEvent::is_in_summary` selects.
 pub fn missed(members: &[MemberHistory], blocks: &Blocks) -> MissedVotes {
     let index = VoteIndex::new(members, blocks);
 

@@ -1,4 +1,5 @@
-//! A compact record of the latest precommits, for the status page's vote strip and for findings.
+//! A compact record of the latest precommits, for findings and for the status page's row of recent
+//! votes.
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
@@ -45,6 +46,9 @@ impl Vote {
 }
 
 impl RecentEvents {
+    /// Keeps an event that decides a vote, without its explanation. Coordinating a precommit (step
+    /// 3) and writing its watermark both become an empty `Written`, which shows only that this
+    /// cosigner took part.
     pub(super) fn push(&mut self, event: &HistoryEvent) {
         let what = match &event.what {
             Some(EventKind::Answered(answered)) if event.decides_a_vote() => {

@@ -27,6 +27,7 @@ pub enum InitialWatermark {
     Agreed(Record),
 }
 
+/// The write that an addition needs: a new watermark file, or a change to the existing one.
 pub enum WatermarkWrite {
     Create(Record),
     Change(Transition),
@@ -98,7 +99,9 @@ impl KeyAddition<'_> {
             return Err(LoadError::IsSplit { path: home.keys(), chain: chain.clone() }.into());
         }
 
-        // Running cosigners leave an inactive generation behind whenever they are interrupted.
+        // The generation that this home directory has had before. An interrupted addition must not
+        // count: on running cosigners it leaves an inactive generation behind, and on a stopped one
+        // it leaves the share that is being added.
         let generation = match initial {
             InitialWatermark::Agreed(_) => keystore.last_active_generation(chain, public_key)?,
             _ => held_generation.filter(|_| !has_share),

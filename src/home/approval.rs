@@ -1,5 +1,5 @@
-//! Stores the change that this cosigner's operator has approved, in `state/approved.json`. Only one
-//! change can be approved at a time.
+//! Stores the membership change that this cosigner's operator has approved, in
+//! `state/approved.json`. Only one change can be approved at a time.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -8,8 +8,9 @@ use crate::watermark::{KeyState, Stored, list};
 /// Returns a warning for each chain that this cosigner has, but that `settings` lacks. The
 /// cosigners edit `cosigner.toml` themselves, so a deployed copy is easily out of date.
 ///
-/// Dropping a staged or suspended key leaves no trace in its watermark, so only `is_served` can
-/// tell whether it was dropped long ago.
+/// Dropping a staged or suspended key leaves no trace in its watermark. Such a chain therefore gets
+/// a warning only if `is_served` says that the cosigner still serves it, and not if it was dropped
+/// long ago.
 pub fn dropped_chain_warnings(
     home: &Home,
     settings: &Settings,

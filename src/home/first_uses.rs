@@ -1,5 +1,6 @@
-//! Stores when `begin` and `resume` were first used without a state, in `state/first-use-*.json`.
-//! `custody::repeat` has the rule.
+//! Stores when `begin` and `resume` were first used without a state or height, in
+//! `state/first-use-*.json`. With this record, `custody::repeat` keeps a repeated command from
+//! lifting a later pause, suspension or handover.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,7 +21,8 @@ fn path(home: &Home, chain: &ChainId, key: &KeyId, form: Form) -> PathBuf {
     home.state().join(format!("first-use-{form}-{}", file_name(chain, key))).with_extension("json")
 }
 
-/// A file that cannot be read counts as a use long ago, for another stop.
+/// Returns the first use of each form of command. An unreadable file counts as a use long ago on
+/// another occasion, so that the command is treated as a repeat.
 pub fn read_first_uses(home: &Home, chain: &ChainId, key: &KeyId) -> Vec<FirstUse> {
     let read = |form| match read_text(&path(home, chain, key, form)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -39,7 +41,8 @@ pub fn write_first_use(
     key: &KeyId,
     first: &FirstUse,
 ) -> io::Result<bool> {
-    // A command on all cosigners at once arrives here several times.
+    // If the command runs on all cosigners at once, this function is called concurrently. The lock
+    // keeps a later call from overwriting the first.
     static WRITING: Mutex<()> = Mutex::new(());
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
 

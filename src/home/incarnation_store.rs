@@ -109,8 +109,8 @@ impl IncarnationStore {
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, UNANNOUNCED))
     }
 
-    /// Like [`Self::begin`], for a disk that the operator vouches for. The tag is kept to show that
-    /// nothing has contradicted the disk, even if this start is interrupted.
+    /// Like [`Self::begin`], for a disk on which the operator has run `state trust-disk`. The tag
+    /// is kept to show that no rollback was detected, even if this start is interrupted.
     pub fn begin_operator_trusted(&mut self, own: Incarnation) -> Result<(), StoreError> {
         let batch = self.put_next(own).put(NAMESPACE, UNANNOUNCED, &[1]);
         self.write(batch.delete(NAMESPACE, TRUSTED))
@@ -158,8 +158,9 @@ impl IncarnationStore {
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, LOST))
     }
 
-    /// Records that the boot record, or an incarnation later than this disk knows, shows a
-    /// rollback. The next writes of the start would erase either sign.
+    /// Records a rollback that was detected from the boot record, or from an incarnation later than
+    /// this disk knows. It must be stored, because the next writes during startup would erase that
+    /// evidence.
     pub fn refute(&mut self) -> Result<(), StoreError> {
         self.write(put_refuted(Batch::new()))
     }

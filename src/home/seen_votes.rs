@@ -1,5 +1,6 @@
 //! Stores the votes of a key that the chain check has seen, and that are not known to be the
-//! cosigners' own. Each chain and key gets a JSON file in `state/` with its first vote.
+//! cosigners' own. Each chain and key has a JSON file in `state/`, which is created when the first
+//! such vote is seen.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,9 +41,9 @@ impl EncodedVote {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StoredVotes {
-    /// The votes that too few cosigners have answered for.
+    /// The votes for which too few cosigners have said whether they signed them.
     pub unexplained: Vec<EncodedVote>,
-    /// The highest of the other votes.
+    /// The highest vote about which the cosigners are no longer being asked.
     pub settled: Option<EncodedVote>,
     /// Two conflicting votes that a block has shown as evidence.
     pub double_sign: Option<[EncodedVote; 2]>,
@@ -68,7 +69,8 @@ impl SeenVotesFile {
         &self.0
     }
 
-    /// Omits the votes of a chain that `state reset` has ended, according to `record`.
+    /// Reads the votes. If `record` shows a `state reset`, votes from before the reset are omitted,
+    /// because they belong to the previous chain.
     pub fn read(&self, record: Option<&Record>) -> io::Result<StoredVotes> {
         let mut votes: StoredVotes = match read_text(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => StoredVotes::default(),

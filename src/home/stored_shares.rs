@@ -28,11 +28,14 @@ pub struct KnownShares {
     pub unsettled: Option<BTreeSet<MemberId>>,
 }
 
+/// The generation that the member list names for a chain. `None` unless the chain has a split key.
 pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     let key = cluster.keys().get(chain).filter(|key| key.threshold.is_some())?;
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
 }
 
+/// Reads which generations of a chain's shares `keys/` holds: those of an unfinished reshare, and
+/// the one in the member list if its share is valid.
 pub fn known_shares(
     keystore: &Keystore,
     cluster: &Cluster,

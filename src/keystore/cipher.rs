@@ -31,8 +31,9 @@ use super::share_file::{check_passphrase, stretch_passphrase};
 use crate::types::{Reader, text_of};
 
 const HEAD_FORMAT: u8 = 1;
-/// No plaintext record starts with this byte, so a release without encryption cannot mistake an
-/// encrypted record for one.
+/// Releases without encryption have no record that starts with this byte, so they cannot mistake an
+/// encrypted record for a plaintext one. A plaintext BLS12-381 share does start with it, so only
+/// the presence of the head shows whether a database is encrypted.
 const VALUE_FORMAT: u8 = 2;
 const SALT_BYTES: usize = 16;
 const NONCE_BYTES: usize = 12;

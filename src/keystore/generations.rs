@@ -127,6 +127,8 @@ impl Keystore {
         stored.map(|bytes| members(bytes).ok_or_else(damaged)).transpose()
     }
 
+    /// Stores the holders before a change that is not settled yet. `None` marks the change as
+    /// settled.
     pub fn set_unsettled(
         &self,
         chain: &ChainId,

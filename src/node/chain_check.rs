@@ -5,11 +5,15 @@
 //! cosigner at a time follows the new blocks (`follow`, `evidence`). When they find a vote from
 //! this validator, they ask all cosigners that hold the key about it (`inquiry`), and
 //! [`cosigner_core::provenance`] decides who signed it. A vote that is not known to be theirs is
-//! stored and shared (`seen`). All of this runs on the background runtime. A request only reads the
-//! `gate`, and the engine's [`Hold`].
+//! stored and shared (`seen`).
+//!
+//! All of this runs on the background runtime, and reaches a signing request in only two ways. The
+//! `gate` makes requests wait for the initial check, and the [`Hold`] tells the engine which votes
+//! to withhold.
 //!
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
-//! before its vote is found. Where the check knows that it is blind, its `observations` say so.
+//! before its vote is found. When the check knows that it may have missed votes, it reports that in
+//! its `observations`.
 
 pub(super) mod calls;
 mod evidence;
@@ -63,10 +67,13 @@ pub(in crate::node) struct WatchedChain {
     history: History,
     events: UnboundedSender<EngineEvent>,
     gate: Gate,
-    /// The hold that the engine has.
+    /// The hold that was last sent to the engine.
     hold: Mutex<Hold>,
+    /// The verified votes that are not known to be the cosigners' own, and any evidence of a double
+    /// sign. `file` stores them.
     sightings: watch::Sender<Sightings>,
     file: SeenVotesFile,
+    /// The votes and evidence that peers report, and that this cosigner has yet to fetch.
     peers_ahead: watch::Sender<PeersAhead>,
     /// `Some` while it is this cosigner's turn to follow the blocks.
     turn: watch::Sender<Option<Turn>>,
@@ -112,7 +119,7 @@ impl WatchedChain {
         Ok(Arc::new(chain))
     }
 
-    /// Takes each record that was written. An activation restarts the check.
+    /// Call this with each watermark record that was written. An activation restarts the check.
     pub(in crate::node) fn note_record(&self, record: &Record) {
         if self.gate.note_record(record) {
             self.reopen_settled_vote(record);

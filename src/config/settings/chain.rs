@@ -221,7 +221,7 @@ pub enum ChainCheck {
 impl ChainCheck {
     const ALL: [Self; 4] = [Self::Off, Self::Warn, Self::On, Self::Required];
 
-    /// Whether a finding stops signatures.
+    /// Whether the cosigner stops signing when the chain check finds a foreign vote.
     pub const fn is_enforced(self) -> bool {
         matches!(self, Self::On | Self::Required)
     }

@@ -23,6 +23,9 @@ pub enum LateState {
 
 impl LateState {
     /// Compares the old signer's state `last` with this cosigner's watermark record `own`.
+    ///
+    /// A raise needs evidence that the state is from this chain: its sign bytes, or a signature
+    /// near the watermark. A floor, which is only a height that an operator has typed, is neither.
     pub fn classify(chain: &ChainId, last: &LastSigned, own: &Record) -> Self {
         let mark = last.mark(chain);
         if covers(own, &mark) {

@@ -182,8 +182,8 @@ impl BeginReplies {
     /// The cosigners whose key is active and could sign again what the old signer has signed
     /// according to `last`.
     pub fn active_below(&self, last: &Mark) -> Vec<MemberId> {
-        // A floor says nothing about what was signed. If a cosigner has signed past `last`, the
-        // chain has passed it too.
+        // A floor is a height that an operator has set, so it says nothing about what was signed.
+        // If a cosigner has signed past `last`, the chain has passed it too.
         if is_floor(last.hrs()) || self.has_any_signed_after(last.hrs()) {
             return Vec::new();
         }

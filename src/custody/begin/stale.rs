@@ -59,7 +59,8 @@ pub(super) fn check_against_watermarks(
 
     let Some(own) = own else { return Ok(()) };
 
-    // The activation would keep the floor of an imported key, and silently deny height 1.
+    // Height 0 is only for a key that a rename has staged. An imported key is staged with a higher
+    // watermark, which the activation would keep, so height 1 would silently be denied.
     let is_imported = own.is_staged() && !own.is_staged_at_genesis();
     if last.hrs.height == Height::GENESIS && is_imported {
         return Err(StaleStateError::NotRenamed);
@@ -97,8 +98,8 @@ fn is_own_export(
     known_signature: Option<Hrs>,
     replies: &BeginReplies,
 ) -> bool {
-    // A floor is the operator's explicit claim. If a peer is signing, this cosigner may have
-    // learned that peer's state.
+    // A floor is a height that the operator has typed, so it is not an export. If a peer is
+    // signing, the local watermark may come from that peer, so a match with `last` proves nothing.
     if is_floor(last.hrs) || replies.is_any_signing() {
         return false;
     }
@@ -119,8 +120,8 @@ fn may_be_repeated_command(
     own.hrs() >= Some(last.hrs) && is_handover_in_force(own, replies, threshold)
 }
 
-/// Whether `own` has given the key up, and fewer than a threshold of peers show that the cluster
-/// has the key now.
+/// Whether the key is handed over or left out here, and fewer than a threshold of peers show that
+/// the cluster has the key again.
 fn is_handover_in_force(own: &Record, replies: &BeginReplies, threshold: u16) -> bool {
     match own.state() {
         KeyState::HandedOver => replies.count_signing_since_handover(own) < usize::from(threshold),

@@ -159,8 +159,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
     }
 
-    /// A proposal of the next generation for these holders. Without further fields, it proposes a
-    /// new key.
+    /// A proposal of the next generation for these holders. As returned, it proposes a new key. The
+    /// caller sets `dealers` for a reshare, and also `shards` for an import.
     pub(super) fn proposal(
         &self,
         chain: &ChainId,

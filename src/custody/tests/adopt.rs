@@ -1,7 +1,11 @@
 //! Tests of importing shards that another program has dealt.
 //!
 //! Each cosigner imports its own shard. After the last import, the cosigners reshare the shards
-//! into fresh shares. A staged import leaves the sign state for later.
+//! into fresh shares, store them, and then activate them one by one.
+//!
+//! An import says what the key has signed so far. `Staged` means that the old signer is still
+//! running, and that `cosigner begin` supplies its final state. `None` means that the state files
+//! show no signature, which is refused unless another shard comes with a state.
 
 use super::*;
 use crate::custody::{Adoption, Shard};
@@ -19,7 +23,8 @@ fn signed_up_to(height: i64) -> Option<SigningHistory> {
     Some(SigningHistory::UpTo(Hrs { height, round, step: Step::Prevote }))
 }
 
-/// The shard of member `owner`, addressed to member `recipient`.
+/// The shard of member `owner`, addressed to member `recipient`. `t` is the threshold that the
+/// operator claims for it. In a correct import, `owner` and `recipient` are the same.
 fn shard(
     dealt: &Dealt,
     owner: u16,
@@ -107,7 +112,9 @@ async fn key_imported_with_a_state_cannot_be_reimported_as_staged() {
     assert_eq!(again, Err(CustodyError::NotStaged(chain())));
 }
 
-/// Crashes a cosigner at every possible step of the activation.
+/// Crashes a cosigner at every possible step of the last import, and tests the cases in which only
+/// some cosigners have activated the new shares. Resuming would make the key sign from the first
+/// import's state, so an import with a later state fails with `EarlierState`.
 #[tokio::test]
 async fn interrupted_import_refuses_a_later_state_or_another_key() {
     let other = dealt(8, 2, 3);
@@ -245,6 +252,8 @@ async fn cosigner_deals_its_shard_only_if_the_description_matches() {
     let one = world.process(id(1));
     let deal = |shards| one.answer(id(2), Call::Deal(proposal(shards)));
     assert!(matches!(deal(shards.clone()).await, CallReply::Dealt(Some(_))));
+    // The description includes the sign state, so importing again with a later one makes the
+    // leader's description stale.
     import(&world, 1, shard(&dealt, 1, 1, 2, signed_up_to(10))).await.unwrap();
     assert_refused(deal(shards).await, "Import its shard again");
 }

@@ -92,6 +92,7 @@ pub fn request(chain: &str, fields: &Fields, extension: Option<&[u8]>) -> Sum {
         }
         Fields::Proposal(proposal) => {
             let proposal = Some(proto::Proposal {
+                // CometBFT's `SignedMsgType` of a proposal.
                 r#type: 32,
                 height: proposal.height.get(),
                 round: proposal.round.get(),
@@ -144,7 +145,8 @@ pub fn public_key(reply: Option<Sum>) -> Result<PublicKey, Fault> {
     PublicKey::from_encoding(algorithm, legacy_bytes).map_err(|_| unexpected())
 }
 
-/// Interprets the reply to a signing request. After an error, the node retries.
+/// Interprets the reply to a signing request. An error reply from the signer is `Outcome::Refused`,
+/// which is final. A `Fault` means that the reply is unusable, and the node then retries.
 pub fn outcome(reply: Option<Sum>) -> Result<Outcome, Fault> {
     let (error, signed) = match reply {
         None => return Err(Fault::Unexpected("of zero length".to_owned())),

@@ -71,7 +71,8 @@ pub enum DriveError {
     Stalled { height: i64, timeout: Duration, reason: String },
 }
 
-/// Runs the plan, and calls `on_block` for every finished height.
+/// Runs the plan, and calls `on_block` for every finished height. The blocks that `summary` already
+/// counts are included in `plan.blocks`.
 pub async fn drive(
     node: &mut Node,
     plan: &Plan,

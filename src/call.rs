@@ -46,7 +46,7 @@ pub enum CallError {
     /// The call was valid but failed. A later one may succeed.
     #[error("{0}")]
     Failed(String),
-    /// The peer is running, but cannot speak for this chain now.
+    /// The peer is running, but cannot answer for this chain now.
     #[error("is not ready to answer")]
     NotReady,
     #[error("is running an older release that does not support this request")]
@@ -77,6 +77,8 @@ pub enum Channel {
     ControlSocket,
 }
 
+/// An error as it is sent. Peers use `Refused`, and the control socket uses the other two. A peer
+/// that is not ready sends `null` instead.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum WireError {

@@ -17,8 +17,8 @@ use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 /// [`Permit`].
 ///
 /// It cannot be a consensus message on any chain. Sign bytes begin with their own length, but this
-/// message begins with 99 and has only 27 more bytes. Nor is it a protobuf message without a length
-/// prefix, because its first tag (field 12) has a deprecated wire type.
+/// message begins with the byte 99 (`c`) and has only 27 more bytes. Nor is it a protobuf message
+/// without a length prefix, because its first tag (field 12) has a deprecated wire type.
 ///
 /// [`Permit`]: super::Permit
 pub(super) const TEST_MESSAGE: &[u8] = b"cosigner: is this key there?";

@@ -340,7 +340,9 @@ pub(in crate::cli) fn open_disk<'t>(
     Ok(disk)
 }
 
-/// Warns that an image from a planned stop could resume without the limit that a command is setting.
+/// If this cosigner has a stop record, tells the operator to run the command on its confirmers too.
+/// Otherwise an earlier image of this disk could pass state recovery with their answers, and sign
+/// without the limit that the command is setting.
 fn warn_of_confirmers(locked: &LockedState) {
     if let Some(record) = locked.incarnations.as_ref().and_then(|stored| stored.stop_record) {
         crate::cli::note(format_args!(
@@ -391,8 +393,8 @@ fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
         .report(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
 }
 
-/// Whether a command is being repeated: the key is active with exactly this watermark. A lower one
-/// is still refused, because it may be a mistake.
+/// Whether a command is being repeated: the file is current, and the key is active with exactly the
+/// `wanted` watermark. A request for a lower watermark does not count, because it may be a mistake.
 fn is_exactly_at(
     home: &Home,
     disk: &StoppedDisk<'_>,

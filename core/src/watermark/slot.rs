@@ -1,18 +1,20 @@
 //! The format of a slot: one of the two copies of the record in a watermark file.
 //!
-//! Besides the watermark, a slot stores the record's [credit] and [limits], and why its key is
-//! [inactive].
+//! Besides the watermark, a slot stores how far the height may jump (the [credit]), the record's
+//! [limits], and why its key is [inactive]: it was handed over, or left out of the settings.
 //!
 //! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
 //! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
 //!
-//! The [`Epochs`] follow, if there are any. Older releases do not read them, and write zeros there.
-//! Their checksum covers the ceiling and the handover but not the watermark, so they survive the
-//! interrupted write of a vote. If the checksum does not match, the limits have no epochs.
+//! The [`Epochs`], which date the last change of the ceiling and of the handover, follow if there
+//! are any. Older releases do not read them, and write zeros there. Their checksum covers the
+//! ceiling and the handover but not the watermark, so they survive the interrupted write of a vote.
+//! If the checksum does not match, the limits have no epochs.
 //!
-//! Three notes follow in the same way: the height at which another signer's vote suspended the
-//! key, the time of the last reset, and the height of the last resumption. Without them, a
-//! suspended key reads as left out, and still signs nothing. The rest of the slot is zero.
+//! Three notes follow, also with checksums of their own: the height at which another signer's vote
+//! suspended the key, the time of the last reset, and the height of the last resumption. A
+//! suspended key is stored as left out, so it still signs nothing if its note is lost. The rest of
+//! the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -84,7 +86,8 @@ const BYTES_UNKNOWN: u8 = 1;
 const SIGNED: u8 = 2;
 
 /// Flags in the credit field of an inactive key. They count only if the stored ceiling is 1. With
-/// any other ceiling they are part of the credit, because the settings allow that much credit.
+/// any other ceiling they are part of the credit, because the settings allow a credit large enough
+/// to set these bits.
 const HANDED_OVER: u64 = 1 << 63;
 const LEFT_OUT: u64 = 1 << 62;
 

@@ -1,8 +1,9 @@
 //! The state machine of a key: the one function that changes a [`KeyState`](super::KeyState).
 //!
-//! Start-up, state recovery, resharing and every command describe what has happened as an
-//! [`KeyEvent`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark
-//! file takes the `Transition`. The function is pure, so the model and the simulation run it, too.
+//! Start-up, state recovery, resharing and every command describe what has happened as a
+//! [`KeyEvent`]. [`transition`] turns it into a [`Refusal`], or into a [`Transition`] that the
+//! caller writes to the watermark file. The function is pure, so the model and the simulation run
+//! it, too.
 //!
 //! Besides the key state, an event can change the record's watermark and its [limits].
 //!
@@ -189,8 +190,8 @@ impl Transition {
         &self.record
     }
 
-    /// Whether a later transition may be written instead. A transition that lifts a limit must be
-    /// written itself, because the file keeps that limit for any other write.
+    /// Whether a writer may skip this transition and write only a later one. A transition that
+    /// lifts a limit must be written itself, because every other write keeps the stored limit.
     pub fn may_be_skipped(&self) -> bool {
         self.lifts == LiftedLimits::Nothing
     }
@@ -208,8 +209,7 @@ impl Transition {
 
 /// Applies an event to the record of a key. `own` is `None` if no record can be read.
 ///
-/// Whatever the event, retired generations of shares stay retired. Only [`KeyEvent::SetCeiling`]
-/// and
+/// No event lowers the minimum share generation. Only [`KeyEvent::SetCeiling`] and
 /// [`KeyEvent::Reset`] lift a ceiling, and only [`KeyEvent::Reset`] lowers the watermark. Only an
 /// operator's command ends a suspension, here or on a peer.
 ///
@@ -220,6 +220,8 @@ pub fn transition(
     event: KeyEvent<'_>,
     now: UnixMillis,
 ) -> Result<Transition, Refusal> {
+    // If a peer has seen the suspension lifted, the event applies to the record without it.
+    // `stored` remains the record as it was read.
     let lifted = own.and_then(|own| suspension::lifted_by_peers(own, event));
     let stored = own;
     let own = lifted.as_ref().or(own);

@@ -146,6 +146,7 @@ async fn refresh_loop(load: LoadFn, sender: watch::Sender<(u64, State)>, refused
             () = sender.closed() => return,
         }
 
+        // AWS has refused the credentials. Search again, but only after a backoff.
         let due = match failure {
             Some(text) => {
                 // The last search failed, and AWS has now refused the cached credentials. If they

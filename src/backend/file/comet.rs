@@ -245,6 +245,7 @@ impl ExpandedKey {
 /// unchanged. One exists for every key that was derived from a seed.
 fn clamped(scalar: &[u8; 32]) -> Option<Zeroizing<[u8; 32]>> {
     let mut integer = Zeroizing::new(*scalar);
+    // A clamped integer is below 2^255, which is less than eight times the group order.
     for _ in 0..8 {
         if clamp_integer(*integer) == *integer {
             return Some(integer);

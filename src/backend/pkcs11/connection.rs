@@ -26,7 +26,8 @@ const MAX_SHORT_MESSAGE_BYTES: usize = 256;
 /// The number of random bytes that a health check requests. Some tokens refuse fewer.
 const RANDOM_BYTES: usize = 32;
 
-/// A [`KeySession`] and the run of the module that it belongs to. Dropping it closes the session.
+/// A [`KeySession`] and the initialization of the module (`epoch`) in which it was opened. Dropping
+/// it closes the session.
 pub(super) struct Connection {
     module: Arc<Module>,
     epoch: Epoch,

@@ -127,6 +127,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     let occasion = args.repeat.check(home, (&chain, &key), form)?;
     let cutover = Cutover::new(home, (&chain, &key), rpc, args.from_chain)?;
 
+    // A floor is a height that stands in for a state file: nothing at or below it is signed. It
+    // comes from `--state-height` or `--from-chain`.
     let floor = match cutover.rpc.as_ref().filter(|_| args.from_chain) {
         Some(_) if cutover.active_record().is_some() => {
             occasion.record()?;
@@ -152,8 +154,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     let handed_over_record = cutover
         .record()
         .filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
-    // The running cosigner assumes that the operator chose every floor. Only this command knows
-    // whether the floor came from a file, which may be the cosigner's own export.
+    // Refuse a state file that only repeats the floor at which this cosigner was handed over,
+    // because it may be the cosigner's own export. The running cosigner cannot check this: it does
+    // not know whether a floor came from a file or from the operator.
     let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
     if !is_from_height && handed_over_record.as_ref().is_some_and(is_own_floor) {
         return Err(Failure::usage(format!(

@@ -1,4 +1,9 @@
-//! Applies `custody::repeat` to a `begin` or `resume` that names no state.
+//! Keeps a repeated `begin` or `resume` from lifting a later stop (a pause, suspension or handover)
+//! than the one that it was meant for.
+//!
+//! A command line without a state or height, such as `begin --from-chain`, looks the same for every
+//! stop. The cosigner therefore records the stop for which it was first used. For another stop, it
+//! needs `--stopped-at` or the operator's confirmation. The rules are in `custody::repeat`.
 
 use std::time::Duration;
 
@@ -26,12 +31,13 @@ pub(in crate::cli) struct RepeatArgs {
     stopped_at: Option<Height>,
 }
 
-/// A command that may lift the current stop.
+/// One run of a command that is allowed to lift the current stop.
 pub(in crate::cli) struct Occasion<'a> {
     home: &'a Home,
     chain: &'a ChainId,
     key: KeyId,
-    /// The reports when the command started. `None` if it names a state.
+    /// The kind of command line, and the holders' reports when it started. `None` if it names a
+    /// state.
     start: Option<(Form, HolderReports)>,
     first_use: Option<FirstUse>,
 }
@@ -71,14 +77,16 @@ impl RepeatArgs {
 }
 
 impl Occasion<'_> {
-    /// Call this before the command takes effect, and also if its goal already holds.
+    /// Has the running cosigner record the stop for which this command line is used. Call this
+    /// before the command takes effect, and also if there is nothing left to lift.
     pub(in crate::cli) fn record(&self) -> Result<(), Failure> {
         let Some(first_use) = self.first_use else { return Ok(()) };
         ask(self.home, &RecordFirstUse(self.chain.clone(), first_use)).map(drop)
     }
 
-    /// Waits for blocks without the validator's vote. Returns `None` if the same command on other
-    /// cosigners was faster, and fails if another stop has begun meanwhile.
+    /// Waits for blocks without the validator's vote, and returns the height above which to sign.
+    /// Returns `None` if the same command on other cosigners has lifted the stop first. Fails if
+    /// another stop has begun meanwhile.
     pub(in crate::cli) fn wait_until_unused(
         &self,
         rpc: &ChainRpc,
@@ -115,6 +123,8 @@ impl Occasion<'_> {
 
         match progress {
             StopProgress::Same => Ok(height),
+            // A threshold of peers is signing again, so the blocks contain their votes. Activate
+            // this cosigner above their highest watermark instead.
             StopProgress::TakenBack(signed) if !is_active() => {
                 Height::new(signed).map(Some).map_err(Failure::failed)
             }

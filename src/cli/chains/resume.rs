@@ -87,6 +87,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         ));
     }
 
+    // The highest block in which any cosigner has seen a vote that it has no record of.
     let seen = reports().filter_map(|report| report.seen_height).fold(suspended_at, i64::max);
     let check_unseen = |height: Height| {
         if height.get() > seen {
@@ -100,6 +101,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     };
     let given_height = args.height.map(check_unseen).transpose()?;
 
+    // Resume above `--height` if it is given. Otherwise use the watermark of a quorum that is
+    // already signing, or else wait until the chain shows that the key is unused.
     let above = match (
         active_quorum_height(&before).filter(|signed| *signed >= seen),
         given_height,

@@ -1,4 +1,5 @@
-//! The files that a command line names, and running as the owner of the home directory.
+//! Opens the input and output files that a command line names, and switches from root to the owner
+//! of the home directory.
 //!
 //! Root must not write to the service's home directory, or load a PKCS#11 module that the service's
 //! user has chosen. It therefore opens the named files first, and then permanently becomes that
@@ -38,6 +39,8 @@ pub(in crate::cli) fn become_owner(home: &Home, matches: &ArgMatches) -> Result<
     };
 
     let mut opened = BTreeMap::new();
+    // Any argument may be a path. `--home` and `--join` name home directories, whose files must be
+    // opened as their owner.
     for id in matches.ids().map(clap::Id::as_str).filter(|id| !["home", "join"].contains(id)) {
         for path in matches.try_get_raw(id).into_iter().flatten().flatten().map(Path::new) {
             if id == "out" && path != Path::new("-") && path.symlink_metadata().is_err() {
@@ -88,6 +91,7 @@ fn reserve(path: &Path) -> io::Result<File> {
 /// Opens an existing output for comparison, or for writing if a failed command has left it empty.
 fn reopen_output(path: &Path) -> Option<File> {
     let metadata = path.symlink_metadata().ok().filter(fs::Metadata::is_file)?;
+    // This is what `reserve` leaves behind: an empty, private file of root with no other link.
     let is_reserved = metadata.len() == 0
         && (metadata.uid(), metadata.nlink(), metadata.mode() & 0o777) == (0, 1, 0o600);
     let flags = OFlags::NOFOLLOW.bits().cast_signed();
@@ -132,7 +136,8 @@ fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
     }
 }
 
-/// Where `--out` points. Create it before changing anything, because that checks the path.
+/// The destination of `--out`. Construct it before the command changes anything, so that an
+/// unusable path fails early.
 pub(in crate::cli) enum Output<'p> {
     Stdout,
     New(&'p Path),

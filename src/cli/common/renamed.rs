@@ -1,9 +1,11 @@
-//! Warns of commands that treat only one ID of a renamed key.
+//! After `chain rename`, two chain IDs have the same key. This module warns when a command, such as
+//! a reshare, affects the shares of only one of them.
 
 use crate::cli::warn;
 use crate::types::{ChainId, Cluster};
 
-/// Shares that a command leaves in place under one ID can also sign for the other.
+/// Warns of each other chain with the split key of `chain`, because its shares can sign for both.
+/// `consequence` ends the warning.
 pub(in crate::cli) fn warn_of_shared_key(list: &Cluster, chain: &ChainId, consequence: &str) {
     let Some(own) = list.keys().get(chain).filter(|key| key.threshold.is_some()) else { return };
     let same_key =

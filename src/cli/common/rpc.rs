@@ -157,7 +157,10 @@ impl ChainRpc {
 struct QuietBlocks {
     url: String,
     started_at: SystemTime,
+    /// The height up to which the commits have been read.
     searched: i64,
+    /// The highest block that has, or may have, the validator's vote. Only later ones count as
+    /// quiet.
     quiet_since: i64,
 }
 
@@ -183,7 +186,8 @@ impl QuietBlocks {
         while let Some((height, commit)) = commits.next().await {
             let has_vote = match commit {
                 Ok(Some(commit)) => commit.in_block.is_some(),
-                // An unknown block may have a vote, but must not block the later ones.
+                // A block that cannot be read may have a vote. Start counting again after the
+                // latest block, so that the next poll does not fail on the same one.
                 unknown => {
                     (self.searched, self.quiet_since) = (latest - 1, latest);
                     return Err(unknown.err().unwrap_or(RpcError::Pruned));

@@ -30,7 +30,8 @@ pub(in crate::cli) fn across_restarts<T>(
     let mut restarted_at: Option<Instant> = None;
     loop {
         let result = request();
-        // A restart leaves the socket in place, whereas a clean stop removes it.
+        // A restart leaves the socket file in place, whereas a clean stop removes it. So a missing
+        // file counts as a restart only once another error has shown that one is under way.
         let is_restarting = match &result {
             Err(CallError::NoAnswer(NotFound, _)) => restarted_at.is_some(),
             Err(CallError::NoAnswer(kind, _)) => {

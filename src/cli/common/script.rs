@@ -1,5 +1,6 @@
-//! The contract for scripts, which `docs/scripts.md` states: what a command reports, and how long it
-//! waits. Its flags are added to all commands that change something, so that none can lack them.
+//! Implements `--json` and `--wait`, which `docs/scripts.md` describes: what a command reports, and
+//! how long it waits for other cosigners. The flags are added here to all commands that change
+//! something, so that none can lack them.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -147,7 +148,8 @@ pub(in crate::cli) fn is_json() -> bool {
     options().message.is_some()
 }
 
-/// Whether an operator can answer a question. Ansible can give a script a terminal.
+/// Whether an operator can answer a question. A terminal alone does not show that, because tools
+/// such as Ansible give a script one, so `--json` also rules it out.
 pub(in crate::cli) fn is_interactive() -> bool {
     io::stdin().is_terminal() && !is_json()
 }
@@ -159,7 +161,8 @@ pub(in crate::cli) fn capture(text: &str) -> bool {
     true
 }
 
-/// Whether to keep waiting for other operators. Without the flags, `by_default` decides.
+/// Whether to keep waiting for other operators. With `--wait`, that is until its time has passed.
+/// Otherwise the answer is `by_default`, except that a command with `--json` never waits.
 pub(in crate::cli) fn keeps_waiting(by_default: bool) -> bool {
     options().deadline.map_or(by_default && !is_json(), |deadline| Instant::now() < deadline)
 }

@@ -182,6 +182,7 @@ fn format_explanation(explanation: &Explanation) -> String {
                 }
             }
             HistoryResponse::Unreachable { unreachable } => {
+                // `u64::MAX` sorts this line after all events.
                 lines.push((u64::MAX, format!("no response: {unreachable}")));
                 unresponsive.push(member.member);
             }

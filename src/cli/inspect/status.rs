@@ -106,7 +106,8 @@ impl Screen<'_> {
             write!(out, "\n{level}  {cause} ({age})\n{}", group.symptom_lines())?;
         }
 
-        // The first line has the reason codes. Explain those that are not a cause above.
+        // The first line of the screen lists the codes of why the cosigner is not ready. Explain
+        // each one that has more text than its code, unless it was printed as a cause above.
         let lines = self.status.not_ready_lines.iter();
         let lines = lines.filter(|line| line.text != line.code.to_string());
         let mut lines =

@@ -177,6 +177,8 @@ impl<'h> RunningMember<'h> {
         let is_staged_import = imported_history == SigningHistory::Staged;
         let settings = self.home.settings(&Overrides::default())?;
         let is_served = settings.chains.iter().any(|served| served.id == *chain);
+        // A repeated import is accepted. The exception is `--state-later` for a chain that is not
+        // served and whose key is not staged, because the import would not stage that key again.
         if imported_history.is_repeated_by(&stored_record)
             && (is_served || !is_staged_import || stored_record.is_staged())
         {

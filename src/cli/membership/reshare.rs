@@ -197,6 +197,7 @@ pub(in crate::cli) fn run_share_request(
         }
     })?;
 
+    // No shares are created until the request has been made on the other cosigners too.
     if created.is_empty() {
         return Ok((Outcome::Pending, created));
     }

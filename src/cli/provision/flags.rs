@@ -182,8 +182,8 @@ impl ChainOptions {
 }
 
 impl NewKey<'_> {
-    /// Whether an earlier run has already set this home directory up for the key. Its watermark must
-    /// protect the state that is given now.
+    /// Whether an earlier run has already set this home directory up for the key, with a watermark
+    /// that covers the state that this run was given.
     pub(in crate::cli) fn is_served_by(&self, home: &Home, threshold: Option<Threshold>) -> bool {
         let chain = &self.args.chain_id;
         let Ok(settings) = home.settings(&Overrides::default()) else { return false };

@@ -48,8 +48,9 @@ pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
     String::new()
 }
 
-/// Returns the address on which a node must listen to be reached at `host`. It must have the same
-/// IP version as `host`.
+/// Returns the address on which a node must listen to be reached at `host`. That is `host` itself
+/// for a private or loopback IPv4 address. Otherwise it is `ip`, the loopback or wildcard address,
+/// in the IP version of `host`.
 fn node_bind_address(ip: &str, host: &str, port: u16) -> String {
     let ip = match (host.contains(':'), ip) {
         (true, "127.0.0.1") => "[::1]",

@@ -118,8 +118,9 @@ pub(in crate::cli) fn write_joining(
     write_file(&unfinished.cosigner_toml(), settings_of(member, None).render().as_bytes())?;
     let mut names = vec!["keys".to_owned(), "state".to_owned()];
 
-    // I8: start from the current time. That is far above any incarnation that a previous machine
-    // with this member ID could start unnoticed, and that would otherwise supersede this cosigner.
+    // I8: use the current time in milliseconds as the incarnation number. A previous machine with
+    // this member ID may have raised its own number unnoticed, and a higher number would supersede
+    // this cosigner.
     let batch = first_incarnation(member.id, listed.certificate, now.0)?;
     if identity.pin() == listed.certificate {
         // A new cosigner has never signed, so its empty state is accurate and it can answer its
@@ -264,9 +265,9 @@ pub(in crate::cli) fn write_empty_state(
     certificate: CertificatePin,
     now: UnixMillis,
 ) -> Result<(), Failure> {
-    // With two voters, the remaining one is no majority and cannot admit a new voter, so keep the
-    // first generation. The remaining voter is part of every majority, which makes it safe for this
-    // cosigner to forget its votes.
+    // A later Raft generation makes this cosigner a new voter, which a majority must admit. In a
+    // cluster of two, the other cosigner is no majority, so keep the first generation. Forgetting
+    // this cosigner's Raft votes is safe there, because the other is part of every majority.
     let is_one_of_two = home.cluster()?.members().len() == 2;
     let raft_generation = if is_one_of_two { FIRST_GENERATION } else { later_generation(now) };
     write_state(home, put_lost(first_incarnation(me, certificate, 1)?), raft_generation)

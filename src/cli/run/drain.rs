@@ -56,6 +56,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
             }
             Ok(DrainProgress::Drained) => is_drained = true,
             Err(CallError::NoAnswer(ErrorKind::UnexpectedEof, _)) if is_drained => break,
+            // `WouldBlock` means that the read has timed out.
             Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) if limit == FINISH_TIMEOUT => {
                 return Err(Failure::failed(format!(
                     "the cosigner did not exit within {} s. Check its log to see what it is \

@@ -89,6 +89,8 @@ fn transfer(home: &Home, to: Option<MemberId>) -> Result<(Outcome, String), Fail
     let to = to.map(MemberId::get);
     let hint = "Run `cosigner leader` to see the current leader";
     let request = || ask_with_hint(home, &TransferLeadership { to }, hint);
+    // Whether this cosigner is a follower, and there is no leader or not the requested one. Only
+    // the leader can transfer, so `--wait` waits for an election or for the same command there.
     let is_for_the_leader = |reply: &Leadership| {
         matches!(reply, Leadership::NotLeader { leader, .. }
             if leader.as_ref().is_none_or(|leader| to.is_some_and(|to| to != leader.member)))

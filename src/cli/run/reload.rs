@@ -67,6 +67,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 }
 
 /// Asks the running cosigner to reload, and waits until it has. Returns whether anything changed.
+///
+/// It polls through the restart, and then repeats the request until the cosigner answers that
+/// nothing is left to change.
 pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
     let started_at = Instant::now();
     let mut last_step = String::new();
@@ -74,10 +77,12 @@ pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failur
     let has_answered = !matches!(reply, Err(CallError::NoAnswer(..)));
 
     loop {
+        // `--wait` can extend the timeout.
         let is_late = started_at.elapsed() > RELOAD_TIMEOUT && !keeps_waiting(false);
         let mut asks_again = false;
         match reply {
             Ok(ReloadProgress::Applied(Changed { changed: false })) => {
+                // Nothing is left to apply. If a pending step was seen, a reload came first.
                 return Ok(!last_step.is_empty());
             }
             Ok(ReloadProgress::Applied(_)) if is_late => return Ok(true),
@@ -99,8 +104,8 @@ pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failur
                     "{reason}\nReload failed. The previous configuration is still active."
                 )));
             }
-            // An older release cannot reload, but its `/readyz` reports any share that it is not
-            // using.
+            // `ForShares` is the reload after a command has created shares. Do not fail that
+            // command on an older release, whose `/readyz` reports any share that it is not using.
             Err(CallError::Unsupported) if reload == Reload::ForShares => return Ok(false),
             Err(CallError::Unsupported) => {
                 return Err(Failure::failed(

@@ -41,6 +41,8 @@ pub(super) fn check_votes_seen(
     // Replicated signatures are the cluster's own, so they are no evidence of another signer.
     let replicated = locked.keys.get(chain).and_then(|key| last_replicated(locked, chain, key));
     let last = last.max(replicated);
+    // There are two sources: the blocks in the history, and the votes that the chain check has
+    // verified and stored.
     let listed = history_of(home, chain, key)?.blocks(chain).vote_after(last);
 
     let record = peek(&home.watermarks(), chain, key).ok().map(|stored| stored.record);

@@ -57,8 +57,8 @@ pub(super) fn raise(
         return Err(Refusal::NotHigher(recorded));
     }
 
-    // A refused start asks the operator to raise the file. Doing so does not mean that the other
-    // signer has stopped.
+    // A cosigner that refuses to start on a bad file asks the operator to raise it. Such a repair
+    // does not mean that the other signer has stopped, so it must not activate the key.
     let stays_inactive = match file {
         FileCondition::Current => false,
         FileCondition::Unverified => own.inactive_reason() == Some(InactiveReason::HandedOver),
@@ -110,7 +110,8 @@ pub(super) fn activate(
         return Err(Refusal::AlreadyActive);
     }
 
-    // The operator of an active peer may have had a later state, and that peer's disk can be lost.
+    // An active peer may have been activated from a later state than `last`. Adopt its watermark
+    // too, because that peer's disk can be lost.
     let peer_marks = active.iter().map(|peer| peer.record.mark());
     let marks = peer_marks.chain([own.mark(), Some(last)]);
     let mark = highest(marks.map(Option::<&Mark>::cloned)).ok_or(Refusal::NeverSigned)?;

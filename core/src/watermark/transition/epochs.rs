@@ -1,5 +1,8 @@
-//! Assigns an [epoch] to each change of a ceiling or a handover, regardless of the event that
-//! caused it. Peers need the epoch to distinguish a new limit from one that was lifted.
+//! Assigns an [epoch], a timestamp that serves as a version, to each change of a ceiling or a
+//! handover. Peers compare epochs to distinguish a new limit from one that was lifted.
+//!
+//! A decision on this cosigner gets a new epoch. A limit that is adopted from peers keeps the epoch
+//! that they report, so that a stale limit does not become new by spreading.
 //!
 //! [epoch]: crate::watermark::Epoch
 
@@ -39,8 +42,9 @@ pub(super) fn after_event(
     epochs
 }
 
-/// Whether `event` ends a suspension with a state that the watermark already had. An earlier `begin`
-/// may have supplied the same state, so this must not count as lifting a peer's later handover.
+/// Whether `event` ends a suspension with a state that the watermark already covers. It may be a
+/// repetition of an earlier `begin`, so it gets no new epoch, which would override a later handover
+/// on a peer.
 fn may_be_repeat(own: &Record, event: KeyEvent<'_>) -> bool {
     own.suspended_at().is_some()
         && matches!(event, KeyEvent::Activate { last, .. } if own.hrs() >= Some(last.hrs()))

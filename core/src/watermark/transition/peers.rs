@@ -27,8 +27,8 @@ pub(super) fn merge_served(own: Option<&Record>, reports: Reports<'_>, now: Unix
     // Never activate the key here: a report may be outdated, or come from a rolled-back disk.
     let inactive_reason = record.inactive_reason().or(own.and_then(Record::inactive_reason));
 
-    // A key that was only missing from the settings is reactivated without an operator. If the
-    // peers report a foreign vote, suspend it instead, which only an operator can undo.
+    // A left-out key can be reactivated without an operator. So if the peers report a foreign vote,
+    // suspend the key instead, which only an operator can undo.
     record
         .with_inactive_reason(inactive_reason)
         .suspended_if_left_out(suspension::reported_height(own, reports))
@@ -42,7 +42,8 @@ pub(super) fn merge_unserved(
 ) -> Record {
     let record = merged(own, reports, now);
 
-    // The rollback may have erased the fact that the chain was removed from the settings.
+    // Without a local record, assume that the chain was removed from the settings, because a
+    // rollback may have erased the record that said so.
     let unknown = own.is_none().then_some(InactiveReason::LeftOut);
     let inactive_reason =
         own.and_then(Record::inactive_reason).or(record.inactive_reason()).or(unknown);

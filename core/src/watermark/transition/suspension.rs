@@ -59,6 +59,9 @@ pub(super) fn lifted_by_peers(own: &Record, event: KeyEvent<'_>) -> Option<Recor
 }
 
 /// The height up to which suspensions are lifted in `next`, the record that `event` has produced.
+///
+/// It is the highest of the heights that `own` and the peers already record, the height of a
+/// suspension that this event ends, and the height below the one that the operator resumes from.
 pub(super) fn resumed_through(
     own: Option<&Record>,
     next: &Record,
@@ -73,7 +76,8 @@ pub(super) fn resumed_through(
         }
         _ => None,
     };
-    // Exclude that height: a cosigner that is signing it can still find a foreign vote there.
+    // Exclude `continues_at` itself: a cosigner that is signing at that height can still find a
+    // foreign vote there.
     let vouched = continues_at.and_then(|height| Height::new(height.get() - 1).ok());
 
     let known = peer_records(event).into_iter().chain(own).filter_map(Record::resumed_through);

@@ -1,4 +1,5 @@
-//! Checks a state, passes its approval to the running cosigner, and waits for the activation.
+//! The steps of `begin`: checks the old signer's last sign state, passes the operator's approval of
+//! it to the running cosigner, and waits until the key is active.
 
 use std::time::Duration;
 
@@ -31,7 +32,8 @@ pub(super) struct Cutover<'a> {
     chain: &'a ChainId,
     key: &'a PublicKey,
     pub(super) rpc: Option<ChainRpc>,
-    /// Each operator reads a height from the chain, so they may have to agree on the highest.
+    /// Whether `--from-chain` was given. Each operator's command then reads its own height from the
+    /// chain, and all of them switch to the highest, so that their approvals match.
     is_from_chain: bool,
 }
 
@@ -74,7 +76,8 @@ impl<'a> Cutover<'a> {
         confirm(self.home, &Action::Activate(self.chain.clone(), last.clone()), yes)
     }
 
-    /// A higher height that another operator has read from the chain.
+    /// With `--from-chain`, returns a pending proposal to activate the key at a height above
+    /// `last`.
     pub(super) fn higher_floor(&self, last: &LastSigned) -> Option<LastSigned> {
         let pending = self.is_from_chain.then(|| ask(self.home, &ListProposals).ok())??;
         pending.into_iter().find_map(|pending| match pending.action {
@@ -85,6 +88,8 @@ impl<'a> Cutover<'a> {
         })
     }
 
+    /// Submits the approval of `last`, and reports whether the key is active or needs more
+    /// approvals.
     pub(super) fn approve(
         &self,
         mut last: LastSigned,
@@ -96,8 +101,9 @@ impl<'a> Cutover<'a> {
             Ok(Activation::Unneeded(_)) => return self.report_active(Outcome::Unchanged),
             Err(failure) => {
                 let Some(higher) = self.higher_floor(&last) else {
-                    // This cosigner may have followed its peers at a lower height. That is enough,
-                    // because a height that was read from the chain is not a signature.
+                    // The key may have been activated here from the peers' reports, at a lower
+                    // height. That counts as success, because a height that was read from the chain
+                    // is not a signature that the watermark must cover.
                     return if self.is_from_chain && self.active_record().is_some() {
                         self.report_active(Outcome::Changed)
                     } else {
@@ -115,6 +121,8 @@ impl<'a> Cutover<'a> {
 
         let ActivationProgress { by, needed, unresponsive, .. } = progress;
         let missing = usize::from(needed).saturating_sub(by.len());
+        // Wait briefly if the approvals are complete, or if other operators may be running
+        // `--from-chain` at the same moment.
         let is_imminent = missing == 0 || self.is_from_chain;
         let outcome =
             wait_for(if is_imminent { AGREEMENT_TIMEOUT } else { Duration::ZERO }, || {
@@ -167,7 +175,8 @@ impl<'a> Cutover<'a> {
         )
     }
 
-    /// Whether the key is active here and on a threshold. Fails if the approval is gone.
+    /// Whether the key is active here and on a threshold of cosigners. Fails if this cosigner's
+    /// approval is gone.
     fn is_complete(&self) -> Result<bool, Failure> {
         let holders = self.holders().map_err(|failure| Failure::failed(failure.message))?;
         if holders.members(|report| !report.is_active() && !report.may_begin).contains(&self.me) {
@@ -196,7 +205,7 @@ impl<'a> Cutover<'a> {
     }
 }
 
-/// Whether the key is active on this member and on a threshold.
+/// Whether the key is active on `member`, and on a threshold of cosigners.
 fn is_active_on(member: MemberId, holders: &HolderReports) -> bool {
     holders.members(HolderReport::is_active).contains(&member) && holders.has_active_quorum()
 }

@@ -35,6 +35,7 @@ pub(super) fn check_chain(
     };
     note(format_args!("checking the state against the chain at {}", rpc.urls));
 
+    // `searched` is the height up to which the blocks are known to have no later vote.
     let watch_after_height = |searched| {
         Some(CutoverRpc { urls: rpc.urls.clone(), must_respond: rpc.is_from_flag, searched })
     };
@@ -57,7 +58,8 @@ pub(super) fn check_chain(
     }
 
     let found = match found {
-        // The validator's own node is waiting for the old signer.
+        // The configured node may be the validator's own, which is busy while it waits for the old
+        // signer. Treat that as an open height that could not be checked.
         Err(RpcError::Busy) if !rpc.is_from_flag => LaterVote::NoneInBlocks(RpcError::Busy),
         found => found.map_err(|error| rpc_failure(rpc, error))?,
     };

@@ -62,6 +62,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
 
     let (mut holders, mut last_signed) = complete_reports(home, &chain)?;
     let was_signing = holders.reports().any(HolderReport::is_unlimited);
+    // The text of the state file, if all cosigners had handed the key over before this run.
     let earlier =
         holders.final_state().ok().map(|hrs| state_file(&chain, &key, hrs, &last_signed).1);
     let is_written = has_state(&out, earlier.as_ref())?;
@@ -123,8 +124,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     Ok(Outcome::Changed)
 }
 
-/// Refuses to export the state of an earlier handover, because the next signer may have signed since.
-/// This applies where a warning is not enough: to scripts, and to a removed chain, which has no RPC.
+/// Refuses to export the state of an earlier handover, because the next signer may have signed
+/// since. It is called where a warning is not enough: with `--json`, because a script reads no
+/// warnings, and for a removed chain, which has no RPC to check.
 fn check_just_handed_over(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
     let age =
         |report: &HolderReport| Duration::from_millis(now().0.abs_diff(report.handover_epoch));

@@ -57,7 +57,7 @@ pub(super) struct Approved<'h> {
     pub(super) last_signed: LastSignature,
     /// When the proposal was first seen to have enough approvals.
     agreed_at: Option<Instant>,
-    /// What each holder had executed last, before the approval.
+    /// The ID of the last proposal that each holder had applied before this approval.
     applied_before: Vec<Option<u64>>,
 }
 
@@ -86,8 +86,9 @@ impl<'h> Approved<'h> {
         })
     }
 
-    /// Waits for the other approvals if the flags or the action ask for it, and then for the holders.
-    /// Unless the outcome is pending, the caller must check [`Self::holders`] for the result.
+    /// Waits for the other operators' approvals, and then until the holders have applied the
+    /// action. Only an export or a command with `--wait` waits for approvals. Unless the outcome is
+    /// pending, the caller must check [`Self::holders`] for the result.
     pub(super) fn wait(&mut self) -> Result<Outcome, Failure> {
         // Exit code 0 tells a script that the next signer may start, so an export always waits.
         let is_export = self.proposal.action == ChainAction::Export;
@@ -111,6 +112,8 @@ impl<'h> Approved<'h> {
         Ok(())
     }
 
+    /// Whether waiting is over: the action has taken effect on the holders that answer, or they
+    /// have had `APPLY_TIMEOUT` to apply it. Fails if the proposal was withdrawn or has expired.
     pub(super) fn is_finished(&mut self) -> Result<bool, Failure> {
         let Self { proposal, holders, .. } = &*self;
         let is_applied = holders.reports().any(|report| report.applied == Some(proposal.id));
@@ -125,6 +128,8 @@ impl<'h> Approved<'h> {
             action => holders.has_reached(action),
         };
 
+        // A proposal without approvers was withdrawn or has expired, except in the two cases above,
+        // in which it counts as agreed.
         if is_applied || holders.is_agreed(proposal) || (is_gone && (is_exported || is_overtaken)) {
             self.agreed_at.get_or_insert_with(Instant::now);
         } else if is_gone && !is_reached && self.agreed_at.is_none() {
@@ -145,7 +150,8 @@ impl<'h> Approved<'h> {
         )
     }
 
-    /// Waits, and prints how to approve the proposal or what `result` makes of the holders' reports.
+    /// Waits, and prints the outcome. If approvals are missing, that is how to give them. Otherwise
+    /// it is the text that `result` builds from the holders' reports.
     pub(super) fn conclude(
         mut self,
         result: impl FnOnce(&HolderReports) -> Result<String, Failure>,

@@ -63,13 +63,16 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return Outcome::Changed.report(&remove_on_all(home, &chain)?);
     }
 
-    // A cosigner that has removed the chain does not report on it. The chain is left out on those
-    // that got their settings back afterwards, for example from a backup.
+    // A cosigner that has removed the chain does not report on it, so it looks unreachable. If it
+    // got its old settings back afterwards, for example from a backup, it reports the key as
+    // inactive.
     let is_leftover = |report: &HolderReport| {
         matches!(report.state, HolderState::LeftOut | HolderState::HandedOver)
     };
     let unreachable = before.unreachable();
     let answers = before.reports().count();
+    // Too few cosigners report on the chain to approve its removal. If only one reports, or
+    // none signs with it, try without approvals. Each cosigner checks whether it may comply.
     if answers < before.threshold.into()
         && (answers == 1 || !before.reports().any(HolderReport::is_active))
     {

@@ -93,7 +93,8 @@ pub(in crate::cli) fn approve(home: &Home, rename: &Rename, yes: bool) -> Result
     ))
 }
 
-/// Takes the next step, if there is one. Returns `None` while this cosigner cannot answer.
+/// Asks the running cosigner to take the next step of the rename, and returns the progress of all
+/// cosigners. Returns `None` while this cosigner cannot answer.
 fn advance(home: &Home, rename: &Rename) -> Result<Option<RenameProgress>, Failure> {
     ask_across_restarts(home, &AdvanceRename(rename.clone()))
 }

@@ -1,9 +1,11 @@
 //! `resume` for a chain that has a ceiling.
 //!
 //! Another signer may have signed above the ceiling during the pause. Signing therefore resumes
-//! above a height that the operator gives or that the chain shows, unless the operator rules out
-//! another signer or the cluster never stopped signing. The final check for a later vote uses the
-//! votes that the cosigners have seen, and an RPC if there is one.
+//! above a height that the operator gives or that the chain shows. No height is needed if the
+//! operator rules out another signer, or if the cluster never stopped signing.
+//!
+//! A final check looks for a later vote among those that the cosigners have seen, and through an
+//! RPC if there is one.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +24,8 @@ use crate::rpc::most_current;
 use crate::types::{ChainId, Height, name_members};
 use crate::watermark::Record;
 
-/// How long a command looks for other heights that were read from the chain at the same moment.
+/// How long a command that has read a height from the chain waits for other operators' commands,
+/// which may have read a higher one at the same moment.
 pub(in crate::cli) const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What another signer may have signed above the ceiling.
@@ -163,7 +166,9 @@ pub(super) fn check_unused(
 ) -> Result<(), Failure> {
     let (holders, _) = reports(home, chain)?;
     let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
-    // Peers that have just resumed above this height or a later one have raised their watermarks.
+    // A height that the watermarks already cover may be left over from an earlier pause, and is
+    // refused. The exception is a resume at this height or a later one that some peers have just
+    // applied, because that is what raised their watermarks.
     let is_being_applied =
         holders.reports().filter_map(|report| report.approved.as_ref()).any(|known| {
             matches!(known.action, ChainAction::Resume(other) if other >= above)

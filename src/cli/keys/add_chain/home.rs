@@ -1,5 +1,8 @@
-//! Locks the home directory of a stopped cosigner, and writes the addition of a chain that
-//! [`KeyAddition`] has planned.
+//! Adds a chain to the home directory of a stopped cosigner: locks it, plans the writes, and
+//! performs them. [`KeyAddition`] plans the watermark.
+//!
+//! The order is watermark, share, member list (`cluster.toml`, which also lists the keys), and
+//! settings. Parts that are in place are skipped, so an interrupted command can be repeated.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,6 +39,8 @@ pub(in crate::cli) struct LockedHome {
 /// A chain to add to one home directory.
 pub(in crate::cli) struct Addition<'a> {
     pub(in crate::cli) chain: &'a ChainId,
+    /// A member list that has the new key. It replaces the home directory's own list if it is
+    /// newer.
     pub(in crate::cli) list: &'a Cluster,
     pub(in crate::cli) list_text: &'a str,
     /// The tables to append to `cosigner.toml`.
@@ -52,7 +57,9 @@ pub(in crate::cli) struct Change<'h> {
     chain: ChainId,
     key: KeyId,
     watermark: Option<WatermarkWrite>,
+    /// The share, with the member list that has its key.
     share: Option<(KeyShare, Cluster)>,
+    /// The new text of `cluster.toml`.
     list: Option<String>,
     settings: Option<Zeroizing<String>>,
 }
@@ -62,8 +69,8 @@ impl LockedHome {
     pub(in crate::cli) fn lock(path: &Path) -> Result<Self, Failure> {
         let home = Home::new(path);
         let locked_state = lock_state(&home).map_err(|error| match error {
-            // Exit with code 3 even if a standalone signer cannot open its key, because a chain is
-            // never added to such a home directory.
+            // A standalone signer cannot open its key. Report a refusal instead of a failure that
+            // may be transient, because a retry could not add a chain here either.
             LoadError::Key { .. } => Failure::refused(error),
             other => other.into(),
         })?;
@@ -197,12 +204,14 @@ impl Change<'_> {
 
         match &self.watermark {
             Some(WatermarkWrite::Create(record)) => {
-                // The next start asks the peers, which may know of a ceiling or another signer.
+                // Writing through `open_disk` makes the next start run state recovery. The peers
+                // may know of a ceiling or a handover that this new record lacks.
                 open_disk(home, locked_state)?.create(chain, key, record)?;
             }
             Some(WatermarkWrite::Change(next)) => {
                 let was_inactive = !peek(&dir, chain, key)?.record.state().is_active();
                 open_disk(home, locked_state)?.commit(chain, key, next)?;
+                // The given state has activated a key that another signer may still be using.
                 if was_inactive && next.record().state().is_active() {
                     note(format_args!("{}: {TAKEN_BACK_WARNING}", home.root().display()));
                 }

@@ -247,7 +247,8 @@ fn import_while_running(
             )));
         };
 
-        // I2: the state in a file this old may predate the time in which the cluster served the chain.
+        // I2: the cluster has had this key before, and the file is no newer than the member list.
+        // Its state may therefore be below what the cluster has signed.
         let first = watermark_from_flags.unwrap_or(in_file);
         let was_dropped = existing_key.is_none()
             && peek(&home.watermarks(), chain, &public_key.id())
@@ -285,6 +286,7 @@ fn import_while_stopped(
     for share in file.shares.iter().filter(|share| locked.serves(&share.key.chain)) {
         let ClusterKey { chain, public_key, .. } = &share.key;
         let first = watermark_from_flags.or(share.initial_watermark.as_ref());
+        // A chain that is already served is accepted only as a repetition of the same import.
         let is_repeated = |stored: Stored| {
             first.is_none_or(|first| {
                 SigningHistory::from_record(first).is_repeated_by(&stored.record)

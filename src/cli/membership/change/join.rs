@@ -68,7 +68,8 @@ pub(in crate::cli) struct Args {
     invitation: Invitation,
 }
 
-/// The part of a welcome on which more than half of the members must agree.
+/// The part of a member's answer (`Welcome`) on which more than half of the members must agree:
+/// this machine's member ID, the approved change, the member list and the certificates.
 #[derive(PartialEq)]
 struct Admission {
     me: MemberId,
@@ -81,7 +82,9 @@ pub(in crate::cli) fn run(
     home: &Home,
     Args { address, invitation }: &Args,
 ) -> Result<Outcome, Failure> {
-    // A home directory from before the invitation belongs to the machine that is being replaced.
+    // This machine has joined if its home directory belongs to this cluster and its certificate is
+    // not in the invitation. If the invitation lists it, this is an existing member's home
+    // directory, such as that of the machine that is being replaced.
     let has_joined = crate::home::known_members(home).ok().flatten().is_some_and(|known| {
         let is_new = |own| !invitation.roster.members.values().any(|listed| *listed == own);
         known.cluster.members_hash() == invitation.roster.name

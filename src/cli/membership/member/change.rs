@@ -93,8 +93,8 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<Outcome, Failure> {
     apply_change(home, &MemberChange::Add(joining.collect()), &steps)
 }
 
-/// Changes the member list, through the cosigner if it is running. Returns a description of the new
-/// list.
+/// Changes the member list, through the cosigner if it is running. Prints the new list, followed by
+/// `steps`.
 fn apply_change(home: &Home, change: &MemberChange, steps: &str) -> Result<Outcome, Failure> {
     let known = known_members(home)?
         .ok_or_else(|| Failure::usage("this is a standalone signer, so it has no member list"))?;

@@ -43,8 +43,8 @@ fn every_guard_occurs_exactly_once_in_its_listed_file() {
     assert!(problems.is_empty(), "tests/guards/guards.toml is not up to date:\n{problems}");
 }
 
-/// A switch around part of an expression or statement is usually a syntax error. rustfmt finds that
-/// without a build.
+/// The mutation tests wrap each guard in an `if` that can disable it. Wrapping only part of an
+/// expression or statement is usually a syntax error, which rustfmt finds without a build.
 #[test]
 fn every_file_parses_with_a_switch_around_its_guards() {
     for (file, edits) in edits_by_file(&guards()) {

@@ -1,4 +1,5 @@
-//! The parts of `src/node/` and `src/cli/` are layered, so that they have no import cycles.
+//! Checks that the modules in `src/node/` and `src/cli/` import only from lower layers, so that
+//! they have no import cycles.
 
 use crate::code::rust_code;
 

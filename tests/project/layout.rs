@@ -21,7 +21,7 @@ fn every_test_file_is_compiled() {
 
         let parents = [".rs", "/main.rs", "/mod.rs"].map(|end| format!("{directory}{end}"));
         let parent = parents.iter().find_map(|parent| code.get(parent)).map(String::as_str);
-        // A topic of the process tests is an inline module of their `main.rs`.
+        // A directory of `tests/processes/` may instead be an inline module of its `main.rs`.
         let topic = || {
             let head = format!("mod {} {{", directory.strip_prefix("tests/processes/")?);
             code["tests/processes/main.rs"].split_once(&head)?.1.split('}').next()

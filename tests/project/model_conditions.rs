@@ -1,4 +1,8 @@
-//! Ties the conditions of the model checker (`tests/model`) to the guards in the code.
+//! Checks that the model checker (`tests/model`) and the code rely on the same safeguards.
+//!
+//! A condition is a safeguard in a model, and a guard is one in the code
+//! (`tests/guards/guards.toml`). Each condition must be implemented by a guard, and each guard of
+//! invariants I1 and I8 must name a condition, unless a reason is listed.
 //!
 //! The model checker itself checks that `tests/model/conditions.toml` lists all its conditions.
 
@@ -11,14 +15,14 @@ use crate::pages::read;
 
 const LIST: &str = "tests/model/conditions.toml";
 
-/// Marks a condition that a guard keeps. Any other text is the reason why none does.
+/// Marks a condition that a guard implements. Any other text is the reason why none does.
 const GUARDED: &str = "guarded";
 
 #[derive(Deserialize)]
 struct Conditions {
-    /// The reasons why a guard keeps no condition, by name.
+    /// The reasons why a guard may have no condition, by the name that the guard refers to.
     unmodelled: BTreeMap<String, String>,
-    /// The conditions of each model.
+    /// By model and condition name, either `GUARDED` or the reason why the condition has no guard.
     #[serde(flatten)]
     models: BTreeMap<String, BTreeMap<String, String>>,
 }

@@ -1,5 +1,5 @@
 //! Generates the tables of docs/reference/settings.md from the descriptors of the settings, and
-//! tries what they claim on the parser.
+//! checks the documented defaults, values and examples against the parser.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

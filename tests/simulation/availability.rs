@@ -1,4 +1,5 @@
-//! Runs the node phase, and checks that the node gets its votes while faults persist.
+//! Runs the node phase, the optional last part of a schedule, in which one realistic CometBFT node
+//! needs votes while faults persist. The phase is a series of stages, each with its own faults.
 //!
 //! The node must get a vote signed within [`World::vote_bound`] if t cosigners that can sign reach
 //! each other in both directions, and one of them reaches the node.
@@ -14,7 +15,8 @@ use super::world::{Pid, Process, World};
 const DETECTION_TIME: Micros = 7 * SECOND;
 /// The longest time that the node may spend on one cosigner without getting its vote.
 const TURN: Micros = HANDSHAKE_ROUND_TRIPS * MAX_ROUND_TRIP + READ_TIMEOUT + RETRY_DELAY;
-/// The least average duration of a try that reaches a cosigner, so that 50 of them last 200 s.
+/// The lower limit on the average duration of a try that reaches a cosigner. The node gives up a
+/// request after 50 tries, and these must last 200 s.
 const MIN_TRY_DURATION: Micros = 200 * SECOND / MAX_TRIES;
 
 const CHECK_INTERVAL: Micros = 500 * MS;
@@ -29,7 +31,8 @@ pub struct Availability {
     stage: Stage,
     /// The last fault, signed vote or moment without a quorum.
     waiting_since: Micros,
-    /// The dead backlog entries that the node has accepted since then.
+    /// How many connections from unreachable machines the node has accepted from its backlog since
+    /// then. Each costs it a read timeout.
     dead_entries: u64,
 }
 
@@ -82,6 +85,8 @@ impl World {
         self.availability.dead_entries = 0;
     }
 
+    /// The longest time that the node may wait for a signed vote while it has a quorum.
+    ///
     /// The backlog is first in, first out. Once the cosigners have noticed the faults, each of the
     /// others therefore gets at most one turn before a member of the quorum gets its own. Each dead
     /// entry adds a timeout, and the node may be between two blocks.
@@ -139,6 +144,7 @@ impl World {
             self.processes.values().filter(|process| can_sign(process)).collect();
         let reaches_node =
             |process: &&Process| !self.node.unreachable.contains(&self.seats[process.seat].machine);
+        // `set` is a bit mask over `able`.
         let is_quorum = |set: u32| {
             let members = able.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1);
             let members: Vec<&Process> = members.map(|(_, process)| *process).collect();

@@ -27,7 +27,8 @@ const STALE_HEIGHT: i64 = 3;
 pub struct OldSigner {
     /// Its last height, once it has stopped.
     pub last_height: Option<i64>,
-    /// The height that the operators approve instead, after a cosigner has refused the last height.
+    /// A height above the chain's, which the operators approve once a cosigner has refused
+    /// `last_height` as stale.
     raised_height: Option<i64>,
     /// Members whose operators may approve a stale state at any time. There are at most t − 1.
     careless: BTreeSet<MemberId>,
@@ -46,10 +47,12 @@ fn is_staged(own: &ChainSnapshot) -> bool {
 }
 
 impl World {
+    /// Starts with the old signer running, so the cosigners may not sign at any height yet.
     pub fn start_migration(&mut self) {
         self.oracle.old_signer_up_to = Some(i64::MAX);
 
-        // Removing holders can lower the threshold to 2.
+        // Keep the careless operators below every threshold that the key may have. Removing holders
+        // can lower it to 2.
         let lowest_threshold =
             if self.has_fault(FaultKind::HolderChanges) { 2 } else { self.plan.key_setup.t() };
         for _ in 1..lowest_threshold {
@@ -208,8 +211,9 @@ impl World {
     }
 }
 
-/// Mirrors `BeginKeeper::run`. The replies are collected at different times, and may be out of date
-/// when they are used.
+/// The background task that polls the peers until it can activate the staged key. Mirrors
+/// `BeginKeeper::run`. The replies are collected at different times, and may be out of date when
+/// they are used.
 pub async fn begin_keeper(pid: Pid, me: MemberId, handle: WorldHandle) {
     loop {
         let poll = move |world: &mut World| (world.current_chain(pid), world.rng.below(100 * MS));

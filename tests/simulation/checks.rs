@@ -43,6 +43,7 @@ impl World {
         let place = (release.session.as_str(), release.set);
         let is_bls = self.initial_key.key.is_split_bls();
         if is_bls {
+            // A BLS session has no signing sets, so its share is recorded under set 0.
             self.oracle.released.insert((pid, release.session.clone(), 0));
         }
         if release.kind == "raw" && is_bls {

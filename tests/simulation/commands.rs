@@ -15,7 +15,8 @@ use super::plan::{FaultKind, MS};
 use super::start::owner;
 use super::world::{Pid, World};
 
-/// A handover to another signer, which starts once every member is barred from its heights.
+/// A handover of the key to another signer. That signer starts once no member can sign at the
+/// heights that it will use.
 #[derive(Default)]
 pub struct HandOver {
     /// The highest height that the members may sign. If `None`, they stop signing altogether.
@@ -68,8 +69,8 @@ impl World {
         self.limit_next_member();
     }
 
-    /// Applies the limit to the next member that lacks it, as `state show` would report. Once all
-    /// members have it, the other signer starts.
+    /// Sets the ceiling, exports the state or removes the chain on the next member that still needs
+    /// it, as `state show` would report. Once all members are done, the other signer starts.
     fn limit_next_member(&mut self) {
         if self.faults_ended {
             return;
@@ -128,8 +129,8 @@ impl World {
         is_removed
     }
 
-    /// Keeps rolling disks back, because a limit can only be lost if several disks forget it in
-    /// turn.
+    /// Keeps rolling back one disk after another. The cluster could only forget the handover if
+    /// several disks lost it in turn.
     fn roll_back_in_turn(&mut self) {
         if !self.faults_ended {
             self.roll_back();
@@ -206,7 +207,8 @@ impl World {
         home.incarnations.trusted = true;
         drop(boot_record.begin(&tag, &home.sequences(home.incarnations.seq)).unwrap());
 
-        // The command warns that such an image must not be restored while a peer is cut off.
+        // Drop this member's backups that have a stop record. The command warns that they must not
+        // be restored while a peer is cut off.
         self.backups.retain(|(owner, copy)| *owner != member || !copy.has_stop_record());
         self.expect_state_current(seat, None);
         self.stats.trusted += 1;

@@ -1,7 +1,9 @@
-//! Feeds inputs to an engine and executes its effects. The process may die between any two effects.
+//! Feeds inputs to a cosigner's signing engine, and executes the effects that it returns, such as
+//! messages and writes. The process may die between any two effects.
 //!
-//! Watermark writes go to the [`Writer`](super::writer::Writer), and the results of state recovery
-//! to the [`Keeper`](super::keeper::Keeper).
+//! Slow effects complete in a later event. Watermark writes go to the
+//! [`Writer`](super::writer::Writer), and the results of state recovery to the
+//! [`Keeper`](super::keeper::Keeper).
 
 use cosigner::backend::{KeyFault, Signatures};
 use cosigner::privval::parse_sign_bytes;

@@ -229,7 +229,7 @@ impl World {
         self.faulty.is_none_or(|(other, since)| other == member || self.has_recovered(other, since))
     }
 
-    /// Whether a holder lacks the newest share. The key tolerates only a few such holders.
+    /// Whether a member that should hold a share of the newest generation has not activated one.
     pub fn has_stale_share(&self) -> bool {
         let own = self.seats.iter().filter(|seat| !seat.is_clone);
         let all: Vec<&KeyShares> = own.map(|seat| &self.homes[seat.home].keys).collect();
@@ -252,10 +252,12 @@ impl World {
         is_own && started_recovery && !starting && only.engine.snapshot().recovery.is_none()
     }
 
+    /// The seat with the member's original disk, as opposed to a clone's.
     pub fn own_seat(&self, member: MemberId) -> usize {
         self.seats.iter().position(|seat| seat.member == member && !seat.is_clone).unwrap()
     }
 
+    /// Restores a random backup of one member's disk, and restarts the member.
     pub fn roll_back(&mut self) {
         if self.faults_ended {
             return;

@@ -122,7 +122,8 @@ impl DiskCopy {
     }
 }
 
-/// One state directory.
+/// A cosigner's home directory. Only the watermark file in `dir` is real. The incarnations and keys
+/// are models in memory.
 pub struct Home {
     pub member: MemberId,
     pub dir: PathBuf,
@@ -256,7 +257,8 @@ impl Home {
         }
     }
 
-    /// The sequence number of each file, by name.
+    /// The write count of each watermark file by name, plus `incarnations` as the write count of
+    /// the incarnation records. A boot record stores these counts.
     pub fn sequences(&self, incarnations: u64) -> BTreeMap<String, u64> {
         let files = watermark::list(&self.dir).unwrap().into_iter().filter_map(Result::ok);
         let files = files.map(|file| (file_name(&file.chain, &file.key), file.seq));

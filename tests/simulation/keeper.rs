@@ -39,7 +39,7 @@ pub struct Keeper {
     boot_record: Option<BootRecord>,
     lock: Option<BootRecordLock>,
     incarnations: Option<BootRecordSlot>,
-    /// The slots of files that this process does not write.
+    /// The boot record's entries for files that this process does not write.
     unused_slots: Vec<BootRecordSlot>,
 }
 
@@ -87,7 +87,8 @@ impl Keeper {
         }
     }
 
-    /// Counts a change to the home that neither file would show. Mirrors
+    /// Raises the write count of the incarnation records, so that the boot record can detect the
+    /// rollback of a change that has no count of its own, such as a new share. Mirrors
     /// `KeeperStorage::count_change`.
     pub fn count_change(&mut self, home: &mut Home) {
         home.incarnations.record(&[]);
@@ -105,7 +106,8 @@ impl Keeper {
 
     /// Executes the first queued request, and returns the reply for the engine.
     ///
-    /// `max_steps` limits how far a dying process gets. An interrupted request has no reply.
+    /// `max_steps` limits how far a dying process gets: 0 writes nothing, 1 writes only the disk,
+    /// and 2 also writes the boot record. An interrupted request has no reply.
     pub fn execute_next(
         &mut self,
         home: &mut Home,

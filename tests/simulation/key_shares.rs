@@ -1,5 +1,9 @@
-//! A model of `keys/` and the member list, as `node::shares::storage` changes them. The member list
-//! determines which shares are active, and is written last.
+//! A model of a cosigner's `keys/` directory and member list, as `node::shares::storage` changes
+//! them. Each reshare adds a generation of shares. The member list determines which generation is
+//! active, and is written last.
+//!
+//! In this file, a holder is a member that has a share. "Mirrors `KeyShares::…`" refers to the
+//! product's type of the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

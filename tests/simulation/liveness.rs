@@ -117,6 +117,7 @@ impl World {
     }
 
     /// Asks one member to sign at a new height. Like a node, it retries until it gets a signature.
+    /// The deadline counts from `since` or from the last start of any cosigner, whichever is later.
     pub fn request_fresh_vote(&mut self, seat: usize, since: Micros, first_asked_at: Micros) {
         let since = since.max(self.validators.last_start);
         if self.now > since + LIVENESS_TIMEOUT {

@@ -4,6 +4,14 @@
 //! The engines, participants, coordinators, watermark files, boot records and FROST are the real
 //! product code. One seeded run is called a schedule. To replay a schedule with its full trace, run
 //! `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
+//!
+//! A schedule has up to three phases, in this order:
+//!
+//! 1. `validators` sends requests while `faults` injects random faults.
+//! 2. `liveness` repairs the faults, and checks that every member signs again.
+//! 3. In some schedules, `availability` checks that one realistic node gets its votes.
+//!
+//! `checks` and `oracle` check safety throughout. Start reading at `world` and `plan`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice)]

@@ -200,6 +200,8 @@ impl World {
         }
     }
 
+    /// Sends an engine's message. That of a malicious member may be corrupted first, and that of an
+    /// honest member is checked.
     pub fn send(&mut self, pid: Pid, link: LinkId, message: Message) {
         let Some(&(conn, side)) = self.by_link.get(&link) else { return };
         let message = if self.adversary.active_member() == Some(self.conns[conn].ends[side].member)

@@ -27,6 +27,7 @@ pub struct NodeLink {
     is_connected: bool,
     /// Whether placement has asked to close the connection between two heights.
     is_leaving: bool,
+    /// Whether the last request was a precommit.
     follows_precommit: bool,
     /// The ticket of the vote that the engine is working on.
     ticket: Option<u64>,
@@ -84,6 +85,7 @@ impl World {
         let Some(link) = self.link_on(socket) else {
             return self.carry(socket, move |world| world.receive_reset(socket));
         };
+        // The first request after a precommit belongs to the next height, so leave now.
         if link.is_leaving && link.follows_precommit {
             return self.close_socket(socket);
         }
@@ -166,7 +168,8 @@ impl World {
         }
     }
 
-    /// Closes a waiting connection at once, and one that the node is using between two heights.
+    /// Gives up the connection to the node, as automatic placement has asked. A connection in the
+    /// backlog is closed at once. One that the node is using is closed between two heights.
     pub fn leave_node(&mut self, pid: Pid) {
         let link = self.processes.get_mut(&pid).and_then(|process| process.node_link.as_mut());
         let Some(link) = link else { return };

@@ -1,5 +1,5 @@
 //! The parameters of a schedule's node phase, in which one realistic CometBFT node needs votes from
-//! distant cosigners while faults persist. It follows the check of `liveness`.
+//! distant cosigners while faults persist. The phase starts after the liveness check has passed.
 
 use std::time::Duration;
 
@@ -18,11 +18,12 @@ type Site = [Micros; 2];
 pub struct NodePlan {
     /// The cosigners' setting, for the whole schedule.
     pub give_up_after: Option<Duration>,
-    /// The time from a precommit to the next prevote.
+    /// The duration of one height, without the time that the node waits for its signer.
     pub block_interval: Micros,
     /// How many times the faults change.
     pub stages: u64,
-    /// Whether the last faults stay until the cluster has settled.
+    /// Whether the last faults stay until automatic placement has stopped moving the leader and the
+    /// node's connection.
     pub ends_steady: bool,
     /// The site of each member's machine.
     sites: Vec<Site>,
@@ -71,6 +72,7 @@ impl NodePlan {
     }
 }
 
+/// The larger of the distances along the two axes, and at least the round trip within one site.
 fn round_trip(one: Site, other: Site) -> Micros {
     one[0].abs_diff(other[0]).max(one[1].abs_diff(other[1])).max(LOCAL_ROUND_TRIP)
 }

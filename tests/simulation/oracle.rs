@@ -43,9 +43,11 @@ pub struct Oracle {
     packages: BTreeMap<Package, BTreeSet<MemberId>>,
     /// The process, session and set ID of every share that the product logged as released.
     pub released: BTreeSet<(Pid, String, u32)>,
+    /// The contents for which each member has released a share or approval, by `height/round/step`.
     released_contents: BTreeMap<(MemberId, String), BTreeSet<String>>,
     /// The contents for which enough shares exist to form a signature.
     completed: Contents,
+    /// The contents for which a complete signature was seen.
     signed: Contents,
     /// Where each nonce was used, by its commitment.
     spent: BTreeMap<RawCommitment, (Pid, String, u32)>,
@@ -162,7 +164,8 @@ impl Oracle {
         }
     }
 
-    /// Records a released FROST share.
+    /// Records a released FROST share, and checks it against the request and all earlier shares.
+    /// `content` is `None` for raw bytes.
     ///
     /// # Errors
     /// Returns the violated property.
@@ -191,6 +194,8 @@ impl Oracle {
         let commitments =
             requested.set.signers.iter().map(|(&id, signer)| (id, signer.commitment)).collect();
         let package: Package = (commitments, sign_bytes(chain(), fields));
+        // A signature can be formed once every signer of the set has released its share. The
+        // equivocating member is assumed to have done so.
         let equivocator = self.equivocator;
         let contributors = self.packages.entry(package).or_default();
         contributors.insert(member);

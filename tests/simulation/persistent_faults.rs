@@ -1,5 +1,5 @@
-//! The faults of the node phase. Each stage adds random faults to those of the earlier stages, and
-//! lasts until `availability` has seen how the cluster copes with them.
+//! The faults of the node phase (see `availability`), which stay in place instead of ending after a
+//! delay. Each stage of that phase adds random faults to the earlier ones, or repairs the network.
 
 use cosigner::types::Height;
 use cosigner::watermark;

@@ -1,5 +1,9 @@
-//! Checks automatic placement in the node phase: a handover must not make the node wait for a dead
-//! backlog entry, and the moves must end once the network is steady.
+//! Checks automatic placement, by which the cosigners move leadership and the node's connection to
+//! a better-placed cosigner.
+//!
+//! In a handover, a cosigner closes its connection so that the node accepts the next one in its
+//! backlog. That must not make the node wait for a dead entry, one whose machine is unreachable.
+//! The moves must also end once the network is steady.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +16,12 @@ use super::world::{Pid, World};
 /// A cluster has settled once the node has kept its connection, and all its votes, for this long.
 const QUIET_PERIOD: Micros = 20 * SECOND;
 const SETTLE_TIMEOUT: Micros = 120 * SECOND;
-/// The leader and the connection may each move once on old measurements, and once more.
+/// The limit on moves after the faults have stopped changing. The leader and the connection may
+/// each move twice: once on outdated measurements, and once on current ones.
 const MAX_STEADY_MOVES: u64 = 4;
 
-/// A vote is slow if it takes more than this fraction of the block interval. The product's limit is
-/// twice as high, but it has only estimates of both.
+/// A vote is slow if it takes longer than the block interval divided by this number. The product's
+/// limit is twice as high, but the product can only estimate the two durations.
 const SLOW_VOTE_DIVISOR: u64 = 8;
 
 #[derive(Default)]
@@ -48,7 +53,8 @@ impl World {
         }
     }
 
-    /// Checks the decision of a cosigner to give up the node's working connection.
+    /// Checks the decision of a cosigner to give up the node's working connection. Unless the last
+    /// vote was slow, no entry that is known to be dead may be ahead of the first live one.
     pub fn check_handover(&mut self) {
         self.stats.handovers += 1;
         self.note_move();

@@ -49,9 +49,11 @@ impl KeySetup {
 /// How a malicious member misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ByzantineMode {
-    /// The member obeys its watermark, but its messages are corrupted. Used unless 2t > n + 1.
+    /// The member obeys its watermark, but its messages are corrupted. Used if 2t ≤ n + 1, where
+    /// two signing sets may have only the malicious member in common.
     Corrupting,
-    /// The member also counts as signing anything, and sends arbitrary requests and messages.
+    /// The member also counts as signing anything, and sends arbitrary requests and messages. Used
+    /// if 2t > n + 1, where any two signing sets also have an honest member in common.
     Equivocating,
 }
 
@@ -203,6 +205,7 @@ impl Plan {
         // 4-of-6 is rare because it costs three times as much to compute.
         let key_setup = if rng.per_mille(15) { KeySetup::Shares(4, 6) } else { key_setup };
 
+        // Each of these two scenarios takes one seed in twenty. The remainders are arbitrary.
         if key_setup.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, key_setup, rng);
         }
@@ -243,7 +246,8 @@ impl Plan {
         }
     }
 
-    /// A cluster whose holders change. A reshare takes many steps, so the fault rates are lower.
+    /// A cluster in which reshares add and remove share holders. A reshare takes many steps, so the
+    /// fault rates are lower.
     fn with_other_holders(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
         // Prefer the smallest cluster, in which one holder makes the most difference.
         let key_setup = if rng.per_mille(500) { KeySetup::Shares(2, 3) } else { key_setup };

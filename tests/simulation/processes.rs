@@ -1,7 +1,13 @@
-//! The life cycle of processes: starts, kills, power cuts, and exits after being superseded.
+//! Starts and ends the simulated cosigner processes: kills, power cuts, graceful stops, and exits
+//! after being superseded.
 //!
-//! After a plain restart, the boot record must show that the disk is current. After a rollback it
-//! must not, so that the cosigner recovers its state from its peers.
+//! Each process runs at a `Seat`, which pairs a member's home directory with a machine and outlives
+//! the process. A clone's seat has a copy of that directory. A process stores watermarks through
+//! its `writer` and incarnations through its `keeper`, and a kill can interrupt either.
+//!
+//! Each start is checked against what happened at the seat before. After a plain restart, the boot
+//! record must show that the disk is current. After a rollback it must not, so that the cosigner
+//! recovers its state from its peers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,7 +22,9 @@ use super::share_maker::share_maker;
 use super::start::{StartError, StartedProcess, Startup};
 use super::world::{Pid, Process, QueuedEvent, World};
 
-/// This many unrecorded writes, plus the write at startup, exceed what a boot record tolerates.
+/// The product's `MAX_UNRECORDED_WRITES`: how far a watermark file's write count may be ahead of
+/// the boot record. With this many `Home::unseen_writes`, the one write of a start exceeds that
+/// limit.
 const MANY_UNSEEN_WRITES: u64 = 8;
 
 impl World {
@@ -89,8 +97,9 @@ impl World {
             format!("of member {member} begins, {how}, at seat {seat}, serves {has_chain_loaded}, {keys:?}")
         });
 
-        // After many unrecorded writes, the boot record cannot tell the file from another member's,
-        // so a state recovery is expected.
+        // The product assumes that a watermark file far ahead of its boot record was copied from a
+        // peer. After many writes that the boot record did not count, even a plain restart may
+        // therefore need a state recovery.
         let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
         match self.oracle.expected_current(seat) {
             Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
@@ -151,6 +160,7 @@ impl World {
             self.dial_node(pid);
         }
         if has_chain_loaded {
+            // This task activates a staged key. It is unrelated to the incarnation `keeper`.
             self.spawn(pid, begin_keeper(pid, member, self.tasks.handle.clone()));
         }
 
@@ -198,11 +208,21 @@ impl World {
         if is_persisting {
             let keeper = &mut process.keeper;
             let writer = &mut process.writer;
+            // The request reaches nothing, only the disk, or both the disk and the boot record.
             let max_steps = self.rng.below(3);
             keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, Some(max_steps));
         }
 
         drop(process);
+        // The next start must skip state recovery only if all of these hold. Otherwise, either
+        // result is allowed.
+        // - The process kept a boot record, and none of its watermark writes failed.
+        // - The keeper was idle. An interrupted request can leave the disk and the boot record with
+        //   different tags.
+        // - The machine kept its power, and therefore its boot records.
+        // - No clone shares the machine. It would use the same boot record, and could invalidate
+        //   it.
+        // - The member has peers. A standalone signer never runs state recovery.
         let seats_on_machine =
             self.seats.iter().filter(|other| other.machine == self.seats[seat].machine).count();
         let expected = has_proof
@@ -217,6 +237,8 @@ impl World {
         }
     }
 
+    /// Frees the seat, closes the process's connections, and usually queues the next start. If
+    /// `silently`, as after a power cut, the peers notice the closed links late.
     fn clean_up_after_exit(&mut self, pid: Pid, seat: usize, silently: bool) {
         self.seats[seat].process = None;
         let home = self.seats[seat].home;
@@ -230,6 +252,8 @@ impl World {
         self.close_sockets_of(pid);
 
         if self.faults_ended {
+            // The liveness check is running, so repeat its requests that this process left
+            // unanswered.
             self.validators.requeue_fresh_votes(pid);
             let again = std::mem::take(&mut self.validators.unanswered);
             for (seat, since, first_asked_at) in again {

@@ -1,4 +1,5 @@
-//! Replays the cluster's own votes, as an RPC would. No chain check may judge one of them foreign.
+//! Shows the cluster's own votes to the chain check, as if an RPC had reported them. The chain
+//! check must never judge one of them foreign.
 //!
 //! The chain check concludes that another signer made a vote when enough cosigners deny having
 //! taken part. An equivocating member denies every vote.
@@ -29,6 +30,8 @@ impl World {
         }
     }
 
+    /// Collects each cosigner's statement about the vote, and judges the vote as each of them
+    /// would.
     fn examine(&mut self, fields: &Fields) {
         let claim = Claim::Vote(fields.clone(), VoteEncoding::Standard);
         let statement = |process: &Process| {

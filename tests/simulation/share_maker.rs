@@ -1,5 +1,6 @@
-//! Resharing while the cluster is signing. This runs the real `custody` code, with calls over the
-//! simulated links and a [`HomeVault`] that follows the steps of `node::shares::maker`.
+//! Resharing while the cluster is signing. This runs the real `custody` code on simulated versions
+//! of its two interfaces: `OtherMembers` calls the peers over the simulated links, and
+//! [`HomeVault`] stores shares and watermarks with the steps of `node::shares::maker`.
 
 use std::sync::Arc;
 
@@ -192,6 +193,8 @@ impl Vault for HomeVault {
         let now = self.handle.with(|world| world.wall(0)).await;
 
         let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
+        // To guard against a single false report, measure each reported height against the second
+        // highest, or against the local watermark if there is no second.
         records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
         let known = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
         if reported.iter().any(|stored| is_too_far_ahead(&stored.record, known, now)) {

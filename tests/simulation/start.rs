@@ -205,6 +205,8 @@ impl Startup<'_> {
         Holders { me: self.home.member, present: keys.cluster.signers(), others, is_unsettled }
     }
 
+    /// The watermark of the chain if this process does not serve it. As a side effect, it
+    /// deactivates the key if the member has a share, as the product's start does.
     fn unconfigured(&self, has_chain_loaded: bool) -> Vec<UnservedWatermark> {
         if !has_chain_loaded && self.home.keys.has_share() {
             self.home.leave_out();

@@ -1,5 +1,8 @@
-//! Simulated CometBFT nodes (`Validator` here). They send requests in order, and in every faulty
-//! order that one node, or several with the same key, can produce.
+//! Simulated CometBFT nodes (`Validator` here), which send requests while random faults are
+//! injected. Most requests follow the order of consensus. The others repeat, go back, skip ahead or
+//! conflict, as those of a faulty node or of several nodes with the same key would.
+//!
+//! This module also checks the cosigners' replies to all requests of the simulation.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +26,7 @@ pub enum Purpose {
         validator: usize,
         turn: u64,
     },
+    /// A request of the liveness check. The fields are those of `QueuedEvent::FreshVote`.
     FreshVote {
         seat: usize,
         since: Micros,
@@ -112,6 +116,8 @@ fn block_id(block: u8) -> Option<BlockId> {
     (block != 0).then_some(BlockId { hash, parts_total: 1, parts_hash: hash })
 }
 
+/// Builds a proposal (`step` 0), a prevote (1) or a precommit (2). `block` 0 is nil, and `time` is
+/// the seconds and nanoseconds into the run.
 pub fn fields(height: Height, round: Round, step: u8, block: u8, time: (i64, i32)) -> Fields {
     let timestamp = Timestamp::new(1_700_000_000 + time.0, time.1).unwrap();
     let block_id = block_id(block);
@@ -208,6 +214,7 @@ impl World {
         let mut round = own.round;
         let mut step = own.step;
 
+        // Repeat the last request: 10 % of the time with a new timestamp, and 5 % unchanged.
         if let Some(last) = own.last.clone() {
             match draw {
                 0..=99 => {
@@ -362,6 +369,7 @@ impl World {
             SignVerdict::GivenUp(_) => wait += 100 * MS,
             SignVerdict::Denied(_) | SignVerdict::Signed(_) | SignVerdict::Repeated(_) => {
                 let height = fields.hrs().height.get();
+                // Do not follow the deliberate jump of `choose_request`.
                 if height < own.height + 100 {
                     own.height = own.height.max(height);
                 }

@@ -43,13 +43,14 @@ use super::writer::Writer;
 pub type Pid = u64;
 
 /// A home directory on a machine, where one process of a member can run. Each member has its own
-/// seat, and each clone of its disk gets another.
+/// seat, and each clone of its disk gets another. `home` and `machine` index `World::homes` and
+/// `World::machines`.
 pub struct Seat {
     pub member: MemberId,
     pub home: usize,
     pub machine: usize,
     pub process: Option<Pid>,
-    /// Whether an `QueuedEvent::Start` is queued.
+    /// Whether a `QueuedEvent::Start` is queued.
     pub starting: bool,
     /// Whether the last process here served the chain.
     pub has_chain_loaded: bool,
@@ -194,6 +195,7 @@ pub struct World {
     pub node_plan: Option<NodePlan>,
     pub rng: Rng,
     pub now: Micros,
+    /// The instant that the engines see at virtual time 0.
     base: Instant,
     /// Ordered by time, then by a random tie-breaker, then by insertion.
     queue: BTreeMap<(Micros, u64, u64), QueuedEvent>,
@@ -209,6 +211,7 @@ pub struct World {
     pub seats: Vec<Seat>,
     pub processes: BTreeMap<Pid, Process>,
     pub conns: Vec<Conn>,
+    /// The index into `conns`, and the side, for each link ID that an engine uses.
     pub by_link: BTreeMap<LinkId, (usize, usize)>,
     /// The partitioned `(from, to)` pairs of machines.
     pub blocked: BTreeSet<(usize, usize)>,
@@ -216,19 +219,22 @@ pub struct World {
     pub archive: Vec<(MemberId, MemberId, Message)>,
     /// Backups that a disk may be rolled back to.
     pub backups: Vec<(MemberId, DiskCopy)>,
-    /// The member with the latest disk fault, and the time after which its recovery must start.
+    /// The member with the latest disk fault, and a time. The member counts as faulty until it
+    /// completes a state recovery that started after that time.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
     /// Everything that the cluster has signed.
     pub own_votes: Vec<Fields>,
     pub trace: Trace,
     pub stats: Stats,
+    /// The nodes that send requests while random faults are injected.
     pub validators: Validators,
     pub adversary: Adversary,
     /// Whether fault injection has ended and the liveness check has started.
     pub faults_ended: bool,
     /// The seats that the liveness check has yet to test.
     pub unchecked_seats: VecDeque<usize>,
+    /// The single realistic node of the last phase, which `availability` runs.
     pub node: Node,
     pub availability: Availability,
     pub placement: PlacementCheck,

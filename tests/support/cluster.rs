@@ -34,7 +34,8 @@ struct Member {
     runtime_dir: PathBuf,
     process: Option<Process>,
     is_paused: bool,
-    /// The words that run a command on the cosigner's machine. Empty on loopback.
+    /// The command prefix, such as `nsenter`, that runs a program on the cosigner's simulated
+    /// machine. Empty on loopback.
     launcher: Vec<String>,
 }
 

@@ -145,7 +145,7 @@ impl Network {
         self.cosigner_ip(id)
     }
 
-    /// The words that run a command on a cosigner's machine.
+    /// The command prefix that runs a program in a cosigner's network namespace.
     pub fn launcher(&self, id: usize) -> Vec<String> {
         self.subnet().launcher(id)
     }
@@ -183,7 +183,8 @@ impl Network {
         self.update(between_sites(a, b), |path| path.loss = loss);
     }
 
-    /// Sets whether a cosigner's links to its peers are MTU black holes.
+    /// Sets whether a cosigner's links to its peers silently lose large packets (an MTU black
+    /// hole).
     pub fn lose_large(&self, id: usize, loses: bool) {
         self.update(with_peers(id), |path| path.max_bytes = loses.then_some(TUNNEL_MTU_BYTES));
     }

@@ -67,11 +67,13 @@ pub fn pin_leader(cluster: &Cluster, id: usize) {
     wait::until(TIMEOUT, || format!("cosigner {id} to lead"), leads);
 }
 
-/// Makes cosigner `id` the leader as if it had won an election, so that leadership may move on.
+/// Makes cosigner `id` the leader as if it had won an election, so that automatic transfers are not
+/// suspended.
 pub fn force_unpinned_leader(cluster: &mut Cluster, id: usize) {
     let leads = || {
         pin_leader(cluster, id);
-        // A restarted leader forgets the pin, and usually stands again before its peers time out.
+        // A restart ends the suspension. The restarted leader usually starts an election before its
+        // peers time out, and wins it.
         cluster.restart(id);
         cluster.wait_all_ready();
         cluster.wait_peers_connected();

@@ -1,4 +1,8 @@
-//! A fixture for the chain check: cosigners with a mock RPC, and another signer with their key.
+//! A fixture for tests of the chain check, by which cosigners find votes on the chain that they did
+//! not sign.
+//!
+//! It has a cluster, a mock node that requests votes, and a mock RPC whose blocks the test
+//! controls. It also keeps the whole key, so that it can sign foreign votes.
 
 use std::fs;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -43,6 +47,7 @@ impl Rig {
         let secret = STANDARD.decode(file["priv_key"]["value"].as_str().unwrap()).unwrap();
         let key = SigningKey::from_bytes(secret.first_chunk().unwrap());
 
+        // Each letter is a block, and `a` is one from which the validator's vote is absent.
         let chain = Arc::new(Mutex::new(Chain { letters: "a".to_owned(), ..Chain::default() }));
         let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
         Self { cluster, mock_node, url, chain, key }

@@ -27,7 +27,8 @@ pub struct Chain {
     pub hangs: bool,
     /// The heights whose final commit was requested, in order.
     pub commits_asked: Vec<usize>,
-    /// The validator's precommits by height. Other blocks with `c` name it without a signature.
+    /// The validator's precommits by height. A block with `c` and no entry here lists the validator
+    /// without a signature.
     pub votes: BTreeMap<usize, SignedVote>,
     /// The height and the round of the validator's prevote in `/consensus_state`.
     pub open_prevote: Option<(usize, u8)>,
@@ -45,13 +46,15 @@ pub struct Chain {
     pub block_time: Option<SystemTime>,
     /// How long each answer takes.
     pub latency: Duration,
-    /// Answers that a proxy gives instead of the node. It gets the path and the query.
+    /// Simulates an HTTP proxy. It gets the path with its query, and returns a status and a body to
+    /// answer in place of the node, or `None` to pass the request on.
     pub proxy: Option<Proxy>,
     /// Uses Sei's forms of votes and evidence, without a JSON-RPC envelope.
     pub is_sei: bool,
     /// The size of the transactions in each block with evidence, after base64.
     pub transaction_bytes: usize,
-    /// Without it, every query gets an empty value, as from CometBFT's kvstore.
+    /// The state of the slashing and staking modules. If `None`, every ABCI query gets an empty
+    /// value, as from CometBFT's kvstore.
     pub slashing: Option<Slashing>,
 }
 
@@ -74,6 +77,7 @@ impl Chain {
     /// Appends one more block, which makes the commit canonical.
     pub fn commit(&mut self, vote: SignedVote) {
         let height = usize::try_from(vote.fields.hrs().height.get()).unwrap();
+        // Pad with `a`, or truncate, to `height - 1` letters, and then append `ca`.
         self.letters = format!("{:a<length$.length$}ca", self.letters, length = height - 1);
         self.votes.insert(height, vote);
     }

@@ -1,4 +1,5 @@
-//! Runs commands as a playbook does: with `--json`, on all cosigners at once, and again.
+//! Runs commands as an automation tool such as Ansible does: with `--json`, on all cosigners at
+//! once, and a second time to check that a repeat changes nothing.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -10,6 +11,7 @@ use serde::Deserialize;
 
 use super::cluster::{Cluster, command};
 
+/// A command's JSON report, with its exit code and standard error.
 #[derive(Debug, Deserialize)]
 pub struct Report {
     pub changed: Option<bool>,

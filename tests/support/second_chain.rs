@@ -1,4 +1,5 @@
-//! A second chain for a cluster that is running.
+//! Adds further chains to a test cluster. `SecondChain` imports one key into running cosigners, and
+//! `add_chains` adds several to a stopped cluster.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

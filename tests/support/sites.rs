@@ -43,7 +43,8 @@ impl Sites {
 }
 
 fn spec() -> ClusterSpec {
-    // On separate machines, the cosigners would not wait for each other's writes.
+    // Keep the homes in memory, because cosigners on separate machines would not wait for each
+    // other's disk writes.
     let mut spec = ClusterSpec::new(2, 3).in_memory().with_state_recovery();
     // The short deadline of other tests would refuse a vote before the node changes its cosigner.
     spec.give_up_after = None;

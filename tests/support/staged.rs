@@ -1,4 +1,5 @@
-//! Observes a staged key.
+//! Checks and waits for a staged key, which is installed but signs nothing until `cosigner begin`
+//! activates it.
 
 use std::path::Path;
 

@@ -24,7 +24,8 @@ pub fn trusted(members: BTreeSet<MemberId>) -> Start {
     with_boot_record(members, true)
 }
 
-/// A start after a reboot, without a boot record.
+/// A start after a reboot, without a boot record. `is_lost` says that the signing state is missing
+/// or damaged.
 pub fn unproven(members: BTreeSet<MemberId>, is_lost: bool) -> Start {
     DiskAtStart { is_lost, ..DiskAtStart::default() }.start(&holders(members))
 }

@@ -82,8 +82,8 @@ fn stale_watermark_with_a_higher_write_count_needs_recovery() {
 
     cluster.start_all();
     let older_state = disk::snapshot(&mut cluster, 1, "state", "monday");
-    // Few enough writes that the file could pass for the current one, written just after the boot
-    // record.
+    // Stay within the 8 writes by which a file may be ahead of its boot record, so that this file
+    // could pass for the current one.
     (1..9).for_each(&mut signs);
     let newer_watermark = fs::read(disk::watermark_file(cluster.home(1))).unwrap();
 
@@ -99,8 +99,8 @@ fn stale_watermark_with_a_higher_write_count_needs_recovery() {
     assert_copy_needs_recovery(&mut cluster, 1, &copy);
 }
 
-/// A watermark file that was copied from a peer, to replace a lost one, does not verify the disk.
-/// Its write count is higher, regardless of its content.
+/// A watermark file that was copied from a peer, to replace a lost one, does not prove that the
+/// disk is current. Its higher write count says nothing about what this cosigner signed.
 #[test]
 fn watermark_copied_from_a_peer_does_not_verify_the_disk() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 2));

@@ -1,4 +1,8 @@
-//! A cosigner of a 2-of-3 cluster is stopped with SIGTERM while cosigner 3 is offline.
+//! Restarts after a planned stop (SIGTERM) in a 2-of-3 cluster whose cosigner 3 is offline.
+//!
+//! State recovery would normally wait for cosigner 3. A planned stop leaves a stop record, which
+//! lets the cosigner resume with an answer from the remaining peer, its confirmer. The tests check
+//! that this works, and that a crash or a restored disk image does not get the same shortcut.
 
 use std::fs;
 use std::path::PathBuf;

@@ -625,7 +625,8 @@ fn copy_on_the_same_machine_is_refused_and_the_original_keeps_signing() {
     scenario.cluster.assert_running();
 }
 
-/// The command could not invalidate the boot record, which would then continue to prove the copy.
+/// The running original holds the lock on the boot record, so a command cannot invalidate it. The
+/// boot record would then still prove the changed copy to be current.
 #[test]
 fn a_command_does_not_write_to_a_copy_while_the_original_is_running() {
     let mut scenario = Scenario::started(ClusterSpec::new(2, 3));

@@ -1,5 +1,6 @@
-//! Commands for running cosigners, on all of them at once and then again. Each scenario runs on
-//! loopback, and with 60 ms between the cosigners.
+//! Runs each command for running cosigners on all of them at once, as an automation tool would, and
+//! then again to check that the repeat changes nothing. The main scenarios run both on loopback and
+//! with a round trip of 60 ms between the cosigners.
 
 use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{CHAIN, ClusterSpec, edit};

@@ -1,4 +1,5 @@
-//! The files that commands read and write: `--out`, passphrases, and root on the service's home.
+//! The files that commands read and write: `--out`, passphrase files, and file ownership when root
+//! runs a command on the home directory of the service's user.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};

@@ -1,4 +1,5 @@
-//! Adding many chains with as many commands as one.
+//! Adds many chains to a cluster with one `split-key --keys`, and one `share import` on each
+//! cosigner.
 
 use std::fs;
 
@@ -15,7 +16,7 @@ use crate::support::script::{
 use crate::support::states::horcrux_shard;
 use crate::support::votes::{signs, started, while_voting};
 
-/// The offline machine.
+/// The offline machine on which the operator splits the keys.
 struct Desk<'c> {
     cluster: &'c Cluster,
     passphrase: String,

@@ -1,4 +1,5 @@
-//! Commands that create a home directory or change a stopped one, each run twice.
+//! Commands that create a home directory or change that of a stopped cosigner. Each runs twice, to
+//! check that a script can safely repeat it.
 
 use std::fs;
 

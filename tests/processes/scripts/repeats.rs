@@ -1,5 +1,5 @@
-//! A repeated `begin` or `resume` never lifts a later pause, suspension or handover, although it
-//! runs on all cosigners.
+//! A script may repeat `begin` or `resume` on all cosigners long after the first run. Such a repeat
+//! must never lift a pause, suspension or handover that happened in between.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
@@ -16,6 +16,7 @@ use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
+/// Runs a command on all cosigners at once, while the chain makes blocks.
 fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {
     let cluster = &rig.cluster;
     rig.while_chain_grows(|| at_once(cluster, &format!("{line} --wait 60")))
@@ -32,6 +33,7 @@ fn next_height(rig: &Rig) -> i64 {
     latest.max(rig.watermark()) + 1
 }
 
+/// Suspends the key by putting a foreign vote on the chain, and returns the height of that vote.
 fn suspend(rig: &Rig) -> i64 {
     let height = next_height(rig) + 1;
     rig.commit(rig.foreign(height, 9));

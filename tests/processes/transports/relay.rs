@@ -1,5 +1,6 @@
-//! A relay between a mock node and real cosigners. The conformance, hostile-node and real-node tests
-//! also run through one.
+//! A relay between a mock node and real cosigners. The relay first sends each request to one
+//! cosigner, its primary, and asks the others if that one fails. The conformance, hostile-node and
+//! real-node tests also run through a relay.
 
 use std::fs;
 use std::io::Write as _;

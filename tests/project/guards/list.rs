@@ -20,10 +20,10 @@ pub struct Guard {
     pub keeps: String,
     /// What the guard rejects.
     pub what: String,
-    /// The conditions of the model that the guard keeps, as `MODEL.Condition`.
+    /// The conditions of the model checker that the guard implements, as `MODEL.Condition`.
     #[serde(default)]
     pub model: Vec<String>,
-    /// The name of the reason why the guard keeps no condition of the model.
+    /// If `model` is empty, the name of a reason for that in `tests/model/conditions.toml`.
     pub unmodelled: Option<String>,
     /// The file that contains the guard.
     pub file: String,

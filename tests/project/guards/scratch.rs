@@ -18,7 +18,7 @@ use crate::code::root;
 const BUILD_TIMEOUT: Duration = Duration::from_mins(40);
 /// Tests that hang without their guard count as failed after this time.
 const RUN_TIMEOUT: Duration = Duration::from_mins(2);
-/// The run with all guards in place has dozens of tests from one file.
+/// The limit on the run with all guards enabled, which has dozens of tests from one file.
 const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// The variable that names the disabled guard, or several joined by `+`. It has no `COSIGNER_`

@@ -41,6 +41,7 @@ impl Disk {
             slot
         };
 
+        // The file has two slots. Both hold the record, with sequence numbers 2 and 1.
         let watermark = [slot(2), slot(1)].concat();
         let incarnations = BTreeMap::new();
         let unconfigured_chains = BTreeMap::new();

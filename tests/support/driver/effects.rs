@@ -1,4 +1,5 @@
-//! Carries out the effects of the engines. Slow work waits in a queue, so that a test can stall it.
+//! Carries out the effects that the signing engines return, such as messages, writes and calls to a
+//! key. Slow work waits in a queue, so that a test can stall it.
 
 use cosigner::backend::{Approved, KeyFault, Signatures};
 use cosigner::protocol::SignedIncarnation;

@@ -1,4 +1,4 @@
-//! The keys, which are the same in every run.
+//! The split and whole keys of the in-memory cosigners. They are the same in every run.
 
 use std::collections::{BTreeMap, BTreeSet};
 

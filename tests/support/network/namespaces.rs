@@ -126,7 +126,8 @@ impl Subnet {
         address_in(self.number, host)
     }
 
-    /// The router has no paths for the new address until they are set again.
+    /// Gives a cosigner's machine another address. The router has no paths for the new address
+    /// until they are set again.
     pub(super) fn change_address(&self, id: usize) {
         let launcher = self.launcher(id);
         ip(&launcher, "address flush dev eth0");
@@ -134,7 +135,7 @@ impl Subnet {
         bring_up(&launcher, "eth0", [self.address(Host::Cosigner(id))]);
     }
 
-    /// The words that run a command on a cosigner's machine.
+    /// The command prefix that runs a program in a cosigner's network namespace.
     pub(super) fn launcher(&self, id: usize) -> Vec<String> {
         self.machines[id - 1].launcher()
     }
@@ -201,7 +202,7 @@ impl Helper {
         assert!(matches!(answered, Ok(1..)), "a network helper has exited; {REQUIREMENTS}");
     }
 
-    /// The words that run a command in this child's network namespace.
+    /// The command prefix that runs a program in this child's network namespace.
     fn launcher(&self) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net=/proc/{}/ns/net", self.child.id())]
     }

@@ -1,4 +1,7 @@
 //! Builds protobuf messages field by field, so that tests can encode them incorrectly.
+//!
+//! The first argument of `int`, `bytes` and `message` is a field number in CometBFT's schema. The
+//! message types are 1 for a prevote, 2 for a precommit and 32 for a proposal.
 
 use cosigner::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
 use cosigner::types::{Height, Round, Timestamp};

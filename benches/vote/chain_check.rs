@@ -1,5 +1,5 @@
-//! Measures the chain check's cost per vote, and whether it keeps up with a fast chain and a slow
-//! RPC.
+//! Measures the chain check, in which the cosigners read each block from an RPC to look for foreign
+//! votes: what it adds to a vote, and whether it keeps up with a fast chain and a slow RPC.
 
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -45,7 +45,8 @@ pub(crate) fn measure(run: &mut Run) {
     run.add(row.figure("largest backlog", backlog as f64, "blocks", Goal::AtMost(5.0)));
 }
 
-/// Signs heights at the leader. With a chain, each precommit goes into its next block.
+/// Signs heights at the leader. `chain` is the mock chain behind the RPC, and gets each precommit
+/// in its next block. With `None`, the cosigners have no RPC and check nothing.
 fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
     let has_rpc = chain.is_some();
     let chain = Arc::new(Mutex::new(chain.unwrap_or_default()));
@@ -63,7 +64,7 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
             let SignOutcome::Signed(signed) = mock_node.ask(&ask, TIMEOUT) else {
                 panic!("height {height}")
             };
-            // The first vote waits for the first check.
+            // Leave out height 1, whose first vote waits for the initial chain check.
             sample.took.extend((height > 1).then(|| mock_node.took()));
             SignedVote { fields: ask.fields, signature: signed.signature }
         });

@@ -11,10 +11,11 @@ use crate::support::cluster::{CHAIN, Cluster, command};
 use crate::support::key;
 use crate::support::node::{Node, content};
 
-/// A chain and its mock nodes.
+/// A chain and its `VALIDATORS` mock nodes.
 pub(crate) struct Chain<const VALIDATORS: usize> {
     id: String,
     pub(crate) key: PublicKey,
+    /// `None` while a task has taken the nodes to run them.
     pub(crate) nodes: Option<[Node; VALIDATORS]>,
 }
 

@@ -76,6 +76,7 @@ pub(crate) fn measure(plan: &Plan) {
     ];
     let mut baseline = None;
     for (number, (name, noise)) in noises.into_iter().enumerate() {
+        // Each run starts above the heights of the previous one, which cannot be signed again.
         let first = 1 + i64::try_from(number).unwrap() * 1_000;
         let (run, noisy) = runtime.block_on(votes(&mut chains, plan.votes, first, noise));
 
@@ -104,7 +105,8 @@ fn print(name: &str, run: Run, noisy: u64) -> f64 {
     p99
 }
 
-/// Runs all nodes at once. Returns the quiet chains' results and the number of noisy requests.
+/// Runs all nodes at once, from height `first`. The last two chains make the noise, and are never
+/// measured. Returns the quiet chains' results and the number of noisy requests.
 async fn votes(chains: &mut [Chain<2>], votes: u64, first: i64, noise: Noise) -> (Run, u64) {
     let quiet = chains.len() - 2;
     let ended = Arc::new(AtomicBool::new(false));
@@ -207,6 +209,8 @@ async fn send_garbage(mut nodes: [Node; 2], ended: &AtomicBool, noisy: &AtomicU6
             number += 1;
             let wrong =
                 proto::SignVoteRequest { chain_id: node.chain().to_owned(), ..Default::default() };
+            // Two consecutive numbers, so that each of the two nodes sends bytes that do not
+            // decode.
             let answered = if number % 200 < 2 {
                 match node.accept().await {
                     Ok(wire) => wire.send_raw(&[0xff; 64]).await,

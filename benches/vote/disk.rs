@@ -22,7 +22,7 @@ const WRITES_PER_HEIGHT: i64 = 10;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(3);
 
-/// A file that is written in the same way as a watermark file.
+/// A file that is written like a watermark file: synchronously, to each of its two slots in turn.
 pub(crate) struct Disk {
     file: File,
     writes: u64,

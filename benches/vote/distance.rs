@@ -1,4 +1,8 @@
-//! Measures automatic placement between distant sites: `--distance` and `--steady`.
+//! Measures automatic placement, by which a cluster moves its leader, each chain's coordinator and
+//! each node's connection to the cosigners that give the fastest votes.
+//!
+//! Cosigner n runs at site n, and the sites are far apart. `--distance` measures how soon a cluster
+//! finds its best placement. `--steady` checks that it then stays there.
 //!
 //! Each scenario has its own clusters and network. They mostly wait, so all run at the same time.
 
@@ -23,7 +27,7 @@ const MEMBERS: [usize; 3] = [1, 2, 3];
 /// The chain IDs, in the order of [`Scenario::node_sites`].
 const CHAINS: [&str; 2] = [CHAIN, SECOND];
 
-/// A cluster's distances, and where its nodes are.
+/// The round trips between a cluster's sites, and where its nodes are.
 struct Scenario {
     name: &'static str,
     layout: Layout,
@@ -64,8 +68,9 @@ impl Scenario {
     }
 }
 
-/// Measures the scenarios with these names, or all of them. With `steady_time`, counts their moves
-/// instead. Returns the names of the scenarios that could not be measured.
+/// Measures the scenarios with these names, or all of them. With `steady_time`, counts their
+/// changes of placement during that time instead. Returns the names of the scenarios that could not
+/// be measured.
 pub(crate) fn measure(
     run: &mut Run,
     wanted: &[String],

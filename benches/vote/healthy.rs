@@ -1,4 +1,6 @@
-//! Measures the latency of votes in healthy clusters.
+//! Measures the latency of votes in healthy clusters. Each goal is relative to another cluster, or
+//! to the floor: the time of the round trips and disk writes alone, which is measured between the
+//! votes.
 
 use cosigner::types::Algorithm;
 

@@ -1,4 +1,5 @@
-//! Measures the time to the next signature after a real CometBFT node's cosigner is killed.
+//! Kills the cosigner whose connection a real CometBFT node is using (the holder), and measures the
+//! time until another cosigner has signed.
 
 use std::path::Path;
 use std::process::Command;

@@ -39,7 +39,7 @@ impl LeaderFault {
         }
     }
 
-    /// The longest time without a signature, in ms.
+    /// The goal for the longest time without a signature, in ms.
     fn goal(self) -> Goal {
         match self {
             Self::Dies => Goal::AtMost(100.0),
@@ -52,6 +52,7 @@ pub(crate) fn measure(run: &mut Run, fault: LeaderFault) {
     let shape = ClusterSpec::new(2, 3);
     let site = match fault {
         LeaderFault::Dies | LeaderFault::Hangs => Site::start(shape),
+        // This adds no delay, only the proxies that can cut a cosigner off.
         LeaderFault::CutOff => Site::start_apart(shape, Duration::ZERO),
     };
     let Site { mut cluster, nodes, network, .. } = site;

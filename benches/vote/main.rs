@@ -1,9 +1,14 @@
 //! Measures vote latency with real `cosigner` processes on loopback. Healthy clusters are compared
-//! with the least time possible on this machine (`floor`). Other groups measure cosigners that die,
-//! hang, are distant or are restarted.
+//! with the floor: the time of the round trips and disk writes that every vote needs on this
+//! machine. Other groups measure cosigners that die, hang, are distant or are restarted.
 //!
 //! Each figure is printed with its goal. A missed goal does not fail the run, because the machine
 //! may be busy, but a group that cannot be measured does. `-- --help` lists the flags.
+//!
+//! Some flags run another measurement instead of the groups. `--compare` compares binaries.
+//! `--crowd` measures how misbehaving chains slow down the others. `--distance` measures how soon
+//! distant cosigners move the leader and the node's connection to the fastest site, and `--steady`
+//! checks that both then stay there. `--relay-failures` makes cosigners fail behind a relay.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -53,8 +58,8 @@ use row::Report;
 use run::Run;
 use support::network::namespaces;
 
-/// One cluster runs two samples, and cosigners refuse heights that are too far ahead: a key's
-/// height may rise by 10,000 at once, plus 20 per second.
+/// The limit of `--heights`. A cosigner lets a key's height rise by only 10,000, plus 20 per
+/// second, and one cluster may sign two samples of this size in quick succession.
 const MAX_HEIGHTS: i64 = 5_000;
 
 /// Measures how long votes take with real `cosigner` processes on loopback.
@@ -148,7 +153,9 @@ const GROUPS: &[Group] = &[
     Group { name: "leader dies", measure: |run| leaders::measure(run, LeaderFault::Dies) },
     Group { name: "leader hangs", measure: |run| leaders::measure(run, LeaderFault::Hangs) },
     Group { name: "leader cut off", measure: |run| leaders::measure(run, LeaderFault::CutOff) },
+    // Planned operations: leadership transfers and restarts.
     Group { name: "on purpose", measure: planned::measure },
+    // The cosigner that a real CometBFT node is connected to is killed.
     Group { name: "real node", measure: holder::measure },
     Group { name: "relay", measure: relay::measure },
     Group { name: "many chains", measure: many::measure },
@@ -208,6 +215,9 @@ fn measure(arguments: &Arguments) -> ExitCode {
     exit_code(&failed)
 }
 
+/// Runs `--distance`, `--steady` or `--relay-failures`, which give each cosigner its own network
+/// namespace. To create those without root, the process first re-executes itself in a new user and
+/// network namespace, the hub.
 fn measure_distance(arguments: &Arguments) -> ExitCode {
     if !namespaces::is_in_hub() {
         let error = namespaces::rerun_in_hub(env::args_os().skip(1)).exec();

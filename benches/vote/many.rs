@@ -1,4 +1,4 @@
-//! Measures a cluster's throughput with many chains at once.
+//! Measures a cluster's throughput, CPU time and memory with many chains at once.
 
 use std::fs;
 use std::ops::Range;

@@ -17,7 +17,8 @@ const FAR_DELAY: Duration = Duration::from_millis(200);
 /// The number of votes right after the fault whose worst latency is reported.
 const FIRST_VOTES: usize = 20;
 
-/// Heights signed between the last status check and the fault, so that it strikes during voting.
+/// Looking up the leader interrupts the voting. This many heights are signed afterwards, so that
+/// the fault strikes while votes are flowing.
 const LEAD_IN_HEIGHTS: i64 = 5;
 
 const NO_STRACE: &str = "strace is not installed or may not trace";
@@ -73,6 +74,7 @@ impl MemberFault {
 pub(crate) fn measure(run: &mut Run, fault: MemberFault) {
     let shape = ClusterSpec::new(2, 3);
     let mut site = match fault {
+        // This adds no delay yet, only the proxies that can add one later.
         MemberFault::Far => Site::start_apart(shape, Duration::ZERO),
         _ => Site::start(shape),
     };

@@ -1,7 +1,8 @@
 //! Measures votes during planned operations: leadership transfers, restarts and a rolling restart.
 //!
-//! The homes are in memory. All cosigners store their Raft vote at the same moment, and on a shared
-//! disk they would wait many times longer than on separate disks.
+//! The home directories are in memory. In an election, all cosigners store their Raft vote at the
+//! same moment. On this machine's one disk, that would take many times longer than on separate
+//! disks.
 
 use std::thread;
 use std::time::Duration;

@@ -30,7 +30,9 @@ pub(crate) fn measure(run: &mut Run) {
     let (mut direct, mut relayed) = (Votes::default(), Votes::default());
     site.votes(relayed_node, WARM_UP_HEIGHTS);
     for _ in 0..(run.heights / HEIGHTS_PER_TURN).max(1) {
-        // The relay changes its primary whenever a vote is late.
+        // The relay sends each request first to one cosigner, its primary, and changes that
+        // whenever a vote is late. Keep the primary the leader, so that both nodes' votes take the
+        // same path through the cluster.
         let find_primary = || holder(&site.cluster, &relay.address);
         let primary = wait::some(TIMEOUT, || "the relay's primary".to_owned(), find_primary);
         if site.leader() != primary {

@@ -22,7 +22,8 @@ pub(crate) const WARM_UP_HEIGHTS: i64 = 20;
 /// How long a vote is retried before it counts as lost.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longer than all deadlines of a request combined. An abandoned request would leave a late reply.
+/// Longer than all deadlines of a request combined. If the node gave up earlier, the reply could
+/// still arrive and be taken for that of its next request.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The hash of every block.
@@ -34,6 +35,7 @@ pub(crate) struct Site {
     pub(crate) nodes: Vec<MockNode>,
     /// The delaying proxies between the cosigners, unless they are connected directly.
     pub(crate) network: Option<Network>,
+    /// Times the round trips and disk writes of a vote alone, as a lower bound for its latency.
     floor: Floor,
     /// The number of the next vote.
     next: i64,
@@ -49,7 +51,7 @@ pub(crate) struct Votes {
 }
 
 impl Site {
-    /// Starts a cluster with the binary that creates its homes.
+    /// Starts a cluster whose cosigners are connected directly.
     pub(crate) fn start(spec: ClusterSpec) -> Self {
         Self::prepared(spec, None, |_| {})
     }

@@ -69,6 +69,7 @@ fn lines(row: &Row) -> Vec<Line> {
     starts.zip(ends).map(|(start, end)| start.into_iter().chain(end).collect()).collect()
 }
 
+/// The last four cells of a line: the figure's name, its value, its goal and whether that is met.
 fn judgement(figure: &Figure) -> [String; 4] {
     let verdict = match figure.is_met() {
         Some(true) => "met",

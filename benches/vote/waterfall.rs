@@ -32,7 +32,7 @@ struct TimedVote {
     began: Duration,
 }
 
-/// Measures split keys, and a key file both standalone and in a cluster.
+/// Adds a timeline each for the split keys, and for a key file both standalone and in a cluster.
 pub(crate) fn measure(run: &mut Run) {
     let shapes = [
         ("2-of-3", ClusterSpec::new(2, 3)),

@@ -2,8 +2,9 @@
 //! one rule.
 //!
 //! Backups of a key that was dropped from the list still exist. They must not be able to sign
-//! alongside the key's new holders, so it returns only for the same members (I6), and never with an
-//! earlier generation of shares (I1). The rule can use only what this cosigner's disk still records.
+//! alongside the key's new holders, so the key may be added again only if the members are unchanged
+//! (I6), and never with an earlier generation of shares than it had reached (I1). The rule can use
+//! only what this cosigner's disk still records.
 
 use crate::types::{ChainId, Cluster, ClusterKey};
 use crate::watermark::Stored;
@@ -41,8 +42,9 @@ pub enum DroppedKeyError {
     EarlierGeneration(ChainId, u32),
 }
 
-/// Whether the watermark shows more than an interrupted addition. A staged watermark does, because
-/// `begin` would also activate it for older member lists.
+/// Whether a watermark file is more than the leftover of an interrupted addition: it was written
+/// again, or its key is inactive. A staged key counts as used, because `begin` would also activate
+/// it for older member lists.
 pub fn was_used(file: &Stored) -> bool {
     !file.record.state().is_active() || file.seq > NEW_WATERMARK_WRITES
 }
@@ -65,7 +67,8 @@ pub fn check(list: &Cluster, key: &ClusterKey, past: KeyPast<'_>) -> Result<(), 
         return Err(DroppedKeyError::OtherMembers(chain.clone()));
     }
 
-    // Shares are retired by their generation alone, so later ones would never be retired.
+    // Only generations below a minimum can be retired. If the key were added with an earlier
+    // generation, backups of the later shares would stay usable.
     match past.generation.filter(|latest| *latest > key.generation) {
         Some(latest) => Err(DroppedKeyError::EarlierGeneration(chain.clone(), latest)),
         None => Ok(()),

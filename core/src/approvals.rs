@@ -4,7 +4,7 @@
 //! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals from one
 //! [session], including the coordinator's own (I7). Any two such sets have a cosigner in common,
 //! and no cosigner approves two contents at one height, round and step (I1). So a whole key never
-//! signs two.
+//! signs two conflicting messages.
 //!
 //! Approvals are not signed. The caller must attribute each one to the link that delivered it. They
 //! cannot stop a malicious cosigner that has access to the key itself.
@@ -177,6 +177,7 @@ impl ApprovalSet {
         approval: &Approval,
     ) -> Result<(), ApprovalFault> {
         let expected = self.subject.coordinator;
+        // The coordinator's own approval counts only through `add_own`, which needs its receipt.
         if member == expected {
             return Err(ApprovalFault::NotWatermarked);
         }

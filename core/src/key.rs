@@ -285,6 +285,7 @@ impl ChainKey {
         self.bls().is_some_and(|shares| shares.accepts(member, message, share))
     }
 
+    /// The FROST shares. For a whole key or a BLS key, the error is `NoSigners`.
     pub(crate) fn split(&self) -> Result<&FrostShares, FrostError> {
         match &self.private {
             PrivatePart::Frost(split) => Ok(split),

@@ -74,7 +74,7 @@ pub struct InitialChainState {
     pub receipt: Option<Watermarked>,
     /// How far above the watermark a requested height may be.
     pub height_jump: JumpLimit,
-    /// What the chain check withholds from the start.
+    /// The signatures that the chain check forbids at startup.
     pub hold: Hold,
 }
 
@@ -88,6 +88,7 @@ pub struct Participant {
     state_current: Option<StateCurrent>,
     /// A secret that is mixed into each nonce, in case the random generator is weak.
     hedge: HedgeSecret,
+    /// The unused nonces whose commitments each coordinator has been given.
     pools: BTreeMap<Caller, NoncePool>,
     /// The extensions that each link has recently carried.
     extension_caches: HashMap<Caller, ExtensionCache>,
@@ -129,7 +130,9 @@ struct ChainState {
     /// The highest height at which this cosigner has verified a signature of this key. It is looked
     /// up only for a large height jump.
     observed: Option<ObservedHeight>,
+    /// The responses that are waiting for their watermark write.
     pending: Vec<PendingResponse>,
+    /// The extensions signed at the latest step, of which there may be only `MAX_EXTENSIONS`.
     extensions: SignedExtensions,
     /// A write failed. The chain gives no more shares or approvals.
     stopped: bool,
@@ -371,7 +374,9 @@ impl Participant {
     }
 
     /// Replaces the generations of shares that this cosigner signs with. The watermark belongs to
-    /// the key, so it does not change.
+    /// the key, so it does not change. `key` is the generation to coordinate with. `unsettled` are
+    /// the previous holders, as long as this cosigner does not know everything that they have
+    /// signed.
     ///
     /// I1: returns `false` and changes nothing if a generation belongs to another key, or if the
     /// signing sets of two generations could be disjoint.
@@ -471,6 +476,7 @@ impl Participant {
         rng: &mut impl TryCryptoRng,
     ) -> Result<Vec<NonceCommitment>, FrostError> {
         let Some(pool) = self.pools.get_mut(&caller) else { return Ok(Vec::new()) };
+        // A pool never grows beyond twice its target, however many nonces are requested.
         let count = count.min(POOL_TARGET.saturating_mul(2).saturating_sub(pool.len()));
 
         let mut commitments = Vec::with_capacity(count);
@@ -565,7 +571,8 @@ impl ChainState {
         }
     }
 
-    /// The threshold of the held generation that needs the fewest reports to confirm a limit.
+    /// Of the thresholds of all generations that this cosigner holds, the one that needs the fewest
+    /// peers to report a limit, such as a ceiling, before that limit counts.
     fn weakest_threshold(&self) -> Threshold {
         let all = self.generations().map(|key| key.threshold);
         all.min_by_key(|threshold| threshold.required_limit_reports()).unwrap_or(self.key.threshold)
@@ -583,7 +590,8 @@ impl ChainState {
         waiting.count() >= MAX_PENDING_RESPONSES
     }
 
-    /// Applies the rule, and checks the request against what others have signed.
+    /// Applies the rule without changing the record. Also denies a step that another signer may
+    /// have signed, and a height too far above the highest observed signature.
     fn decide(&self, fields: &Fields, now: UnixMillis) -> Result<Decision, Denial> {
         let limit = self.height_jump;
         let decision = decide(&self.record, &self.key.chain, fields, now, limit)?;

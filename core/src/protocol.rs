@@ -411,7 +411,8 @@ impl KnownWatermark {
         let Self { ceiling, elsewhere, epochs, min_generation, .. } = *self;
         let record =
             Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, min_generation, now);
-        // Only the watermark is checked against the height jump, so it limits the other heights.
+        // Of the reported heights, only the watermark is checked for an implausible jump. The
+        // heights of the suspension and the resumption are therefore capped at it.
         let signed = record.hrs().map(|hrs| hrs.height);
         let record = record.with_resumed_through(self.resumed_through.min(signed));
         PeerReport {

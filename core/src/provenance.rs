@@ -1,6 +1,6 @@
-//! Whether a vote that was seen on the chain came from these cosigners. Pure functions.
+//! Decides whether a vote that was seen on the chain came from these cosigners. Pure functions.
 //!
-//! A signature that verifies under the validator's key is proof, regardless of its source. Each
+//! A valid signature proves that the validator's key signed the vote, whoever reports it. Each
 //! cosigner remembers the exact votes that it has agreed to since it started, and gives a
 //! [`Testimony`] about a vote after that vote was seen. Any two sets of t cosigners share an honest
 //! member. So if t cosigners deny a vote, the cluster did not sign it with its current state:
@@ -159,7 +159,7 @@ impl Agreements {
             Claim::Vote(fields, encoding) => encoding.signed_fields(own) == *fields,
             Claim::Step(hrs) => own.hrs() == *hrs,
         };
-        // The watermark's content outlasts a restart.
+        // `votes` is lost at a restart, but the watermark still has the content of the last one.
         let last = record.mark().and_then(Mark::fields);
         if self.votes.iter().rev().chain(last).any(is_claimed) {
             return Testimony::Agreed;

@@ -141,14 +141,17 @@ impl Recovery {
 
     /// Whether the peers have confirmed a planned stop, so that this disk is current.
     fn is_confirmed(&self, participant: &Participant, now: UnixMillis) -> bool {
-        // Too few peers have answered to tell whether a limit is a leftover, or one that a `state`
-        // command has set on a later copy of this disk. The boot record rules out the latter.
+        // A confirmer may report a limit that this disk lacks. Too few peers have answered to tell
+        // whether it is outdated, or was set by a `state` command on a later copy of this disk.
+        // Such a report prevents the confirmation, unless the boot record rules out a later copy.
         self.plan.resumption.is_some_and(|resumption| {
             self.answers.confirms(resumption)
                 && (resumption.has_boot_record || !self.reports_new_limit(participant, now))
         })
     }
 
+    /// Whether an answer would restrict a key further than this disk does, apart from limits that
+    /// this cosigner has lifted since. Also true if a local record is unreadable.
     fn reports_new_limit(&self, participant: &Participant, now: UnixMillis) -> bool {
         participant.keys().into_iter().any(|(chain, key)| {
             let reports = self.answers.reports_for(&chain, &key, now);
@@ -220,8 +223,11 @@ impl Recovery {
             if let Some((record, _)) =
                 participant.readable_record(&chain, &key).filter(|_| is_incomplete)
             {
+                // Too few peers have answered for a threshold to show that a limit is outdated, so
+                // ignore the limits that this cosigner has itself lifted later.
                 reports = without_limits_lifted_here(record, &reports);
-                // A confirmed stop leaves the key as it was, like any restart of the process.
+                // After a confirmed stop, the key keeps its state as after any restart. Only the
+                // peers' watermarks are adopted, not their ceilings or inactive states.
                 let leftovers =
                     reports.iter_mut().filter(|peer| is_confirmed && peer.restricts(record));
                 leftovers.for_each(PeerReport::drop_limits);

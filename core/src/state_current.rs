@@ -221,7 +221,8 @@ impl DiskAtStart<'_> {
             DiskVerdict::Lost | DiskVerdict::RolledBack(_) => (true, false),
         };
 
-        // It could not report a damaged file to its peers, whether or not it serves that chain.
+        // A cosigner with a damaged file cannot tell recovering peers what that file held. Its
+        // state therefore counts as lost, even if it does not serve that chain.
         let is_lost = is_lost || self.has_damaged;
 
         Start::StateRecovery(RecoveryPlan {
@@ -232,6 +233,8 @@ impl DiskAtStart<'_> {
         })
     }
 
+    /// The planned stop that this start may resume from with fewer answers. That needs a stop
+    /// record, a disk that still has its tag, and state that is not lost.
     fn resumption(&self, is_lost: bool) -> Option<Resumption> {
         let Self { tag, stop_record, is_vouched_for, .. } = *self;
         let record = tag.and(stop_record).filter(|_| !is_lost)?;

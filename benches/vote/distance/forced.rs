@@ -1,4 +1,5 @@
-//! Measures every combination of holder and leader, to find the best and the worst.
+//! Measures votes with each cosigner as the leader and each as the holder of the node's connection.
+//! The best and the worst of these placements are the goal and the start for `settling`.
 
 use std::thread;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::support::paced_node::run_height;
 use crate::support::placement::pin_leader;
 use crate::support::sites::Sites;
 
-/// The network dominates each vote, so a few heights give a stable median.
+/// Divides the sample size. The network dominates each vote, so a few heights give a stable median.
 const SLOWDOWN: i64 = 100;
 
 /// After a transfer, the new leader first has to learn which peer answers fastest.

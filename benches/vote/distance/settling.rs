@@ -1,4 +1,6 @@
-//! Measures how soon a cluster gets from its worst placement to its best, and then checks Raft.
+//! Starts a cluster with the slowest choice of leader and of the cosigner that holds the node's
+//! connection, and measures how soon automatic placement makes its votes as fast as the best
+//! choice. It then checks that Raft works over these distances.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,7 +24,7 @@ const SETTLED_TIME: Duration = Duration::from_secs(15);
 const WINDOW_VOTES: usize = 5;
 
 /// A block takes as long as this many of the slowest votes, so that a bad placement alone misses no
-/// block. Any lost vote is then the cost of moving.
+/// block. Any lost vote is then caused by a change of placement.
 const VOTES_PER_BLOCK: f64 = 5.0;
 
 const MIN_BLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,6 +74,9 @@ fn worst_start(chains: &[Vec<Placement>]) -> Vec<Placement> {
     MEMBERS.map(worst_under).into_iter().max_by(|a, b| total(a).total_cmp(&total(b))).unwrap()
 }
 
+/// `best` is the median vote of the best forced placement, in ms. The cluster has settled at the
+/// first vote that is within 10 % plus 2 ms of it, provided that the medians of the window that
+/// starts there and of all remaining votes are too.
 fn settling_row(name: String, votes: &[Vote], started_at: Instant, best: f64) -> Row {
     let limit = 1.1 * best + 2.0;
     let (times, took): (Vec<Instant>, Vec<Duration>) =
@@ -87,7 +92,8 @@ fn settling_row(name: String, votes: &[Vote], started_at: Instant, best: f64) ->
         settled.map_or(f64::INFINITY, |first| (times[first] - started_at).as_secs_f64());
     let final_median = percentile(&took[settled.unwrap_or(last_window)..], 50);
 
-    // This includes the votes of the heights that the node skipped because it was late.
+    // Each height has two votes. The heights that the node skipped because it was late count as
+    // lost too.
     let lost = 2 * votes.last().unwrap().height - i64::try_from(took.len()).unwrap();
     let max_seconds = Goal::AtMost(MAX_SETTLING_TIME.as_secs_f64());
     let row = Row::from_votes(name, &took)
@@ -98,7 +104,8 @@ fn settling_row(name: String, votes: &[Vote], started_at: Instant, best: f64) ->
     with_lost(row, u32::try_from(lost).unwrap())
 }
 
-/// Times a commit, a transfer and a rejoin. Each of them panics if it does not work.
+/// Times a Raft commit, a leadership transfer and a `state rejoin`. Each of them panics if it does
+/// not work.
 fn raft_row(scenario: &Scenario, cluster: &mut Cluster, settled_term: u64) -> Row {
     let new_terms = (term(cluster) - settled_term) as f64;
     let mut row = Row::without_votes(format!("{}, Raft", scenario.name));

@@ -1,4 +1,5 @@
-//! Measures how soon three nodes of one validator are spread over the cosigners.
+//! Measures how soon automatic placement gives each of a validator's three nodes a connection to a
+//! different cosigner.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ const LAYOUT: Layout = [20; 3];
 
 const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts with a node at each site, all held by cosigner 1. With `steady_time`, it then counts
-/// further moves.
+/// Starts with a node at each site, all connected to cosigner 1. With `steady_time`, it then counts
+/// further changes of placement.
 pub(super) fn measure(run: &mut Run, steady_time: Option<Duration>) {
     let mut sites = Sites::routed(LAYOUT);
     let mut nodes = MEMBERS.map(|site| sites.add_node(site, &MEMBERS));

@@ -1,4 +1,5 @@
-//! Counts what moves in a settled cluster whose links have jitter. Nothing should.
+//! Counts the changes of leader, of coordinator and of the cosigner that holds a node's connection,
+//! in a settled cluster whose links have jitter. Jitter alone should cause none.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -14,7 +15,7 @@ use crate::support::placement::coordinator;
 use crate::support::raft::term;
 use crate::support::sites::Sites;
 
-/// Moves during this time are the cluster's initial placement.
+/// Changes during this time do not count, because the cluster is still finding its best placement.
 const SETTLING_TIME: Duration = Duration::from_secs(40);
 
 const BLOCK_INTERVAL: Duration = Duration::from_secs(2);
@@ -57,6 +58,7 @@ pub(super) fn count_moves(
     let mut holder_changes = 0;
     for (node, earlier) in nodes.iter().zip(earlier_votes) {
         let votes: Vec<Vote> = node.votes();
+        // A node accepts a new connection whenever its holder changes.
         holder_changes += votes.last().unwrap().connections - votes[earlier - 1].connections;
         took.extend(votes[earlier..].iter().filter_map(|vote| vote.took));
     }

@@ -1,4 +1,5 @@
-//! Draws each row's latency distribution on a shared logarithmic axis.
+//! Draws each row's latency distribution as a horizontal strip with marks for its percentiles, on a
+//! shared logarithmic axis.
 
 use super::canvas::{
     Anchor, Canvas, DARK, FLOOR, LIGHT, NAME_LEADING, NOTE, PLOT_LEFT, TEXT_COLOR, name_lines,

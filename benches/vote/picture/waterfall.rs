@@ -25,7 +25,7 @@ const MIN_AXIS_MICROS: f64 = 10.0;
 struct Lane<'report> {
     place: &'report str,
     moments: Vec<&'report TimedStep>,
-    /// The level of each moment's label.
+    /// How high each step's label is stacked above the bar, in levels from 0.
     levels: Vec<usize>,
 }
 

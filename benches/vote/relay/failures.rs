@@ -1,7 +1,8 @@
 //! Measures what failed cosigners cost a real node behind a relay: `--relay-failures`.
 //!
-//! The chain has four equal validators, so it does not wait for ours. Windows with one failure
-//! alternate with windows without any.
+//! The chain has four equal validators, so it does not wait for ours. The run is divided into
+//! windows of a few blocks. Windows in which one cosigner fails alternate with windows without a
+//! failure, and each kind of failure gets its own row.
 
 use std::path::Path;
 use std::sync::mpsc::Receiver;
@@ -60,10 +61,11 @@ struct Sample {
     exchanges: Vec<Exchange>,
 }
 
+/// The running cluster, its relay and the chain's four nodes.
 struct Rig {
     sites: Sites,
     relay: Relay,
-    /// Ours is the first.
+    /// The first node signs through the relay. The others sign with their own key files.
     nodes: [Comet; 4],
     exchanges: Receiver<Exchange>,
     /// The last height that belongs to a window.
@@ -78,7 +80,8 @@ pub(crate) fn measure(run: &mut Run, failures: usize, layout: Layout) {
 
     for number in 0..failures {
         let kind = number % FAULTS.len();
-        // The primary is the worst case, so it fails in two rounds out of three.
+        // A round has one failure of each kind. The worst case is a failure of the relay's primary,
+        // the cosigner that it asks first, so that fails in two rounds out of three.
         let id = rig.victim(number / FAULTS.len() % 3 != 2);
         (FAULTS[kind].inject)(&mut rig.sites, id);
         rig.pass_blocks(FAILED_BLOCKS);
@@ -122,11 +125,13 @@ impl Rig {
         nodes[0].wait_height(30, TIMEOUT);
 
         let mut rig = Self { sites, relay, nodes, exchanges, height: 0 };
+        // Discard the blocks and requests of the startup.
         rig.end_window(&mut Sample::default());
         rig
     }
 
-    /// The primary, or else another cosigner, which is the leader if possible.
+    /// The cosigner to fail: the relay's primary if `is_primary`, and otherwise another one,
+    /// preferably the leader.
     fn victim(&self, is_primary: bool) -> usize {
         let cluster = &self.sites.cluster;
         let find_primary = || holder(cluster, &self.relay.address);
@@ -148,6 +153,7 @@ impl Rig {
         self.pass_blocks(REPAIRED_BLOCKS);
     }
 
+    /// Adds the blocks and requests since the previous window to `sample`.
     fn end_window(&mut self, sample: &mut Sample) {
         let height = self.nodes[1].height();
         sample.windows += 1;

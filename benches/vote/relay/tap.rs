@@ -1,4 +1,5 @@
-//! Times a node's requests on their way to its relay, so that no figure relies on the relay's metrics.
+//! A proxy between a node and its relay that times the node's requests, so that no figure relies on
+//! the relay's own metrics.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};

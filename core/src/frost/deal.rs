@@ -1,4 +1,5 @@
-//! Splits a validator's key into shares. This runs once, offline, in a short-lived process.
+//! Splits a validator's key into shares, as a trusted dealer that sees the whole key. This runs
+//! once, offline, in a short-lived process.
 
 pub(crate) mod prove;
 

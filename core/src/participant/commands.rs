@@ -1,7 +1,8 @@
 //! Pausing, resuming and handing over a key while its cosigner is running.
 //!
-//! These are the events of `state ceiling` and `state export`: a pause sets the key's ceiling. The
-//! caller has to know that a threshold of operators have approved the command.
+//! These commands change the record as `state ceiling` and `state export` do on a stopped cosigner:
+//! a pause sets the key's ceiling. The caller must have checked that a threshold of operators have
+//! approved the command.
 
 use super::Participant;
 use crate::types::{ChainId, Height, SetupHash, UnixMillis};
@@ -43,11 +44,12 @@ impl Participant {
                 self.apply_event(chain, KeyEvent::SetCeiling(Some(height)), now)
             }
 
-            // The other signer has signed more than this watermark shows.
+            // A suspended key has a foreign vote, so its watermark does not show everything that
+            // was signed and must not be handed over.
             KeyCommand::HandOver if record.suspended_at().is_some() => None,
             KeyCommand::HandOver => self.apply_event(chain, KeyEvent::HandOver, now),
 
-            // The raise below would activate the key.
+            // An inactive key must stay inactive, and raising its watermark would activate it.
             KeyCommand::Unpause { .. } if !record.state().is_active() => None,
             KeyCommand::Unpause { above } => {
                 if let Some(above) = above {
@@ -55,7 +57,8 @@ impl Participant {
                         return None;
                     }
 
-                    // The next transition includes this one, so no crash can separate them (I2).
+                    // The raised record is not written by itself. The one that removes the ceiling
+                    // builds on it, so no crash can separate the two changes (I2).
                     let _raised = self.apply_event(
                         chain,
                         KeyEvent::Raise(above, FileCondition::Current),

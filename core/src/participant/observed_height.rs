@@ -1,5 +1,8 @@
-//! Tracks the highest height that the cluster is known to have signed, for the height jump limit.
-//! That height is looked up only if this cosigner's own record would allow a large jump.
+//! Tracks the highest height that the cluster is known to have signed.
+//!
+//! A watermark never goes down, so a request may be only a limited number of heights ahead. An
+//! empty or old record allows a large jump. For such a request, the caller looks up the latest
+//! signature, whose height then limits the jump too.
 
 use super::Participant;
 use crate::types::{ChainId, Height};

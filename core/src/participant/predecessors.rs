@@ -1,5 +1,9 @@
-//! Tracks the order in which a peer's incarnations were recorded, so that this cosigner can confirm
-//! a [`StopRecord`](crate::state_current::StopRecord) of that peer (I8). It is kept only in memory.
+//! Remembers, for each peer, the incarnation that this cosigner had recorded directly before the
+//! current one. This is kept only in memory.
+//!
+//! A peer that starts with a [`StopRecord`](crate::state_current::StopRecord) asks for that
+//! predecessor. If it is the incarnation that stopped, no other copy of the peer has been recorded
+//! here in between (I8).
 
 use std::collections::BTreeMap;
 
@@ -14,13 +18,14 @@ pub(super) struct Predecessors {
     seen_running: BTreeMap<MemberId, Incarnation>,
     /// The incarnation that each peer's recorded one has replaced.
     replaced: BTreeMap<MemberId, Incarnation>,
-    /// The boot record proves this cosigner's disk, although it waits for its own confirmers.
+    /// Whether this cosigner is resuming from a planned stop of its own, with a boot record that
+    /// shows that its disk was not restored. Its records of its peers are then complete.
     has_boot_record: bool,
 }
 
 impl Predecessors {
-    /// Notes that a later incarnation replaces `previous`. A stale disk may have missed others in
-    /// between.
+    /// Notes that a later incarnation replaces `previous`. If this cosigner's own disk may be
+    /// stale, it may have missed others in between, so the predecessor becomes unknown.
     pub(super) fn replace(&mut self, member: MemberId, previous: Incarnation, is_proven: bool) {
         if is_proven || self.has_boot_record {
             self.replaced.insert(member, previous);
@@ -46,8 +51,9 @@ impl Participant {
         self.predecessors.forget(member);
     }
 
-    /// Takes the plan of a state recovery that begins now. If two cosigners have named each other as
-    /// confirmers, both must be able to answer before either is proven.
+    /// Forgets all predecessors, because this cosigner begins a state recovery. With a boot record,
+    /// it may note new ones before that ends. Otherwise two cosigners that have named each other as
+    /// confirmers could not confirm each other's stops.
     pub fn begin_recovery(&mut self, plan: RecoveryPlan) {
         let has_boot_record = plan.resumption.is_some_and(|resumption| resumption.has_boot_record);
         self.predecessors = Predecessors { has_boot_record, ..Predecessors::default() };

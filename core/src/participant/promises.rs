@@ -77,8 +77,7 @@ impl Participant {
             // them.
             let is_changing = state.unsettled_holders.is_some()
                 || state.other_generations.iter().any(|other| other.members != state.key.members);
-            // While the holders are changing, report the active generation as the minimum. A
-            // minimum of 0 retires nothing.
+            // The active generation is therefore reported as the minimum. 0 retires nothing.
             let present = if is_changing { state.key.generation } else { 0 };
             watermarks.push(KnownWatermark::from_record(
                 chain.clone(),
@@ -153,7 +152,8 @@ impl Participant {
         })
     }
 
-    /// Adopts what the holders of previous shares have signed, in the same way as `merge`.
+    /// Adopts the records that the previous share holders report in a reshare, in the same way as
+    /// `merge`. Returns the record to write.
     pub fn adopt_holder_records(
         &mut self,
         chain: &ChainId,

@@ -36,7 +36,7 @@ impl Participant {
         })
     }
 
-    /// Replaces what the chain check withholds.
+    /// Replaces the restrictions that the chain check puts on this chain's signatures.
     pub fn set_hold(&mut self, chain: &ChainId, hold: Hold) {
         if let Some(state) = self.chains.get_mut(chain) {
             state.hold = hold;

@@ -227,6 +227,8 @@ fn check(bytes: &[u8]) -> Result<(), RawRefused> {
 
     let mut body = bytes;
     let delimited = varint(&mut body).is_some_and(|length| length == body.len() as u64);
+    // Allow bytes without an exact length prefix, bytes that are not protobuf, and a hash that is
+    // not exactly a canonical message.
     if !delimited || !is_message(body) || (bytes.len() == HASH_BYTES && !is_canonical(body)) {
         return Ok(());
     }

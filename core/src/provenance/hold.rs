@@ -1,4 +1,5 @@
-//! What the chain check keeps a cosigner from signing.
+//! The *hold*: the votes and proposals that a cosigner must not sign for now, because the chain
+//! check has not ruled out that another signer is using the key.
 //!
 //! The participant applies the hold to every vote and proposal, whichever cosigner coordinates it.
 //! A hold can only prevent signatures, so the double-sign rule does not depend on it.
@@ -17,11 +18,13 @@ pub struct Hold {
     pub in_doubt: Option<Hrs>,
     /// The open height, if it has a vote that the cosigners have no record of.
     pub held_height: Option<Height>,
-    /// `Some` if nothing may be signed without the first check.
+    /// `Some` if the settings forbid signing until the first search of the chain for another
+    /// signer's votes has succeeded.
     pub required: Option<FirstCheck>,
 }
 
-/// The epochs that the key had when its first check succeeded, if it has.
+/// The key's epochs (the versions of its ceiling and handover) at the time when its first chain
+/// check succeeded. `None` until then.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FirstCheck(pub Option<Epochs>);
 
@@ -52,9 +55,10 @@ pub enum Withheld {
 }
 
 impl Hold {
-    /// Why a request at this height must wait. A height that the key may not sign anyway does not
-    /// wait, so that the rule denies it with the real reason. A suspended key does wait for an
-    /// unexplained vote, because the request would go to peers that may not know that vote yet.
+    /// Why a request at this height must wait. A request that the key's state forbids anyway does
+    /// not wait, so that the rule denies it with the real reason. The exception is a suspended key
+    /// with an unexplained vote, because the request would go to peers that may not know that vote
+    /// yet.
     pub fn withholds(&self, record: &Record, height: Height) -> Option<Withheld> {
         let is_unchecked = self.required.is_some_and(|check| !check.is_valid_for(record));
         let unexplained = self.unexplained.map(Withheld::Unexplained);
@@ -66,7 +70,9 @@ impl Hold {
         reason.filter(|_| record.state().permits(KeyUse::Vote(height)))
     }
 
-    /// Why a node's request must not go to any coordinator yet. The peers may not know the reason.
+    /// Why a node's request must not go to any coordinator yet, because the peers may not know the
+    /// reason and would sign. Unlike `withholds`, this also covers the steps up to a vote that is
+    /// in doubt.
     pub fn delays(&self, record: &Record, hrs: Hrs) -> Option<Withheld> {
         let in_doubt = self.in_doubt.filter(|vote| hrs <= *vote);
         self.withholds(record, hrs.height)

@@ -1,13 +1,14 @@
 //! The verified votes of a key that are not known to be these cosigners' own.
 //!
-//! The highest of them is the fact that cosigners store, share and merge, and that commands
-//! consult. A vote stays unexplained until enough cosigners have answered for that very vote, so
-//! an own vote cannot clear a foreign one below it.
+//! A cosigner that sees such a vote on the chain asks its peers whether they agreed to it. The vote
+//! stays unexplained until enough of them have answered about that vote itself, so a later vote of
+//! their own cannot clear a foreign one below it. The highest of the votes is what cosigners store
+//! and exchange, and what commands consult.
 
 use super::{Provenance, Testimony};
 use crate::privval::Fields;
 
-/// The limit on unexplained votes. Beyond it, the lowest and the highest half are kept.
+/// The limit on unexplained votes. Beyond it, the vote in the middle is dropped.
 const MAX_UNEXPLAINED: usize = 32;
 
 /// The votes of one key that a cosigner has seen. `V` is a [`SignedVote`](super::SignedVote),
@@ -45,7 +46,8 @@ where
         self.settled.as_ref()
     }
 
-    /// Records the outcome of an inquiry. `own` is this cosigner's testimony.
+    /// Records the outcome of asking the cosigners about a vote. `own` is this cosigner's
+    /// testimony, and `verdict` is the conclusion from all answers.
     pub fn record(&mut self, vote: &V, own: Testimony, verdict: Provenance) {
         match (own, verdict) {
             (_, Provenance::Explained) => self.remove(vote),

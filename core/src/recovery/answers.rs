@@ -154,8 +154,9 @@ impl RecoveryAnswers {
     /// Whether every signature that this cosigner may have contributed to is known to a peer that
     /// has answered.
     pub(super) fn is_enough(&self) -> bool {
-        // This cosigner would keep accepting the old machine, so the next rolled-back cosigner
-        // could sign together with the two of them.
+        // A peer's machine was replaced, and this cosigner has not accepted the new one. It would
+        // keep accepting the old machine, and the next rolled-back cosigner could then sign
+        // together with this cosigner and that machine.
         if self.ignored.values().any(|reason| matches!(reason, IgnoreReason::Replaced { .. })) {
             return false;
         }
@@ -171,6 +172,7 @@ impl RecoveryAnswers {
             return true;
         }
 
+        // The holders are changing or disputed, so every possible signer must have answered.
         self.counted().count() >= self.needed
             && self.has_known_signers()
             && self.missing().is_empty()
@@ -204,6 +206,7 @@ impl RecoveryAnswers {
             reported.members == *signers && !reported.is_changing && is_signer
         };
 
+        // If this disk names no signers, the number of answers must also suit the reported list.
         let needed = if self.signers.members.is_empty() && !signers.is_empty() {
             self.needed.max(Threshold::in_every_set(signers.len()))
         } else {

@@ -3,10 +3,11 @@
 //! A standalone signer has no peers to ask, so it trusts its disk unless something on its machine
 //! contradicts it. Each watermark file counts its writes, and a file is stale if it has fewer than
 //! the evidence requires. [Boot records] vanish at a reboot, so a stale file is also noted on the
-//! disk. It stays stale until `state raise` gives it a count above the note.
+//! disk. The note is the count that the file must reach, so it stays stale until `state raise`
+//! gives it that count.
 //!
-//! A disk that is restored across a reboot leaves no evidence, except in its own history, so such a
-//! rollback can go undetected.
+//! A disk that is restored across a reboot leaves no evidence, except in its stored history of
+//! recent votes, so such a rollback can go undetected.
 //!
 //! [Boot records]: crate::watermark::BootRecord
 
@@ -95,7 +96,10 @@ impl StandaloneDisk {
         self.required().remove(&file_name(chain, key)).unwrap_or(0).max(sequence_at(now))
     }
 
-    /// The count that each file needs in order not to be stale.
+    /// The count that each file needs in order not to be stale: the highest that the notes or a
+    /// boot record require. Other evidence gives no count. A file that it shows to be stale
+    /// therefore needs more than its own count, by a margin that one change of the key's state
+    /// cannot make up.
     pub fn required(&self) -> WriteCounts {
         let suspect = self.counts().into_iter();
         let suspect = suspect

@@ -1,4 +1,5 @@
-//! Lets a cosigner resume after a planned stop with one answer fewer than state recovery needs (I8).
+//! Lets a cosigner resume after a planned stop with one answer fewer than state recovery needs
+//! (I8).
 //!
 //! A cosigner that stops while too few peers are online ends its incarnation permanently. It writes
 //! a [`StopRecord`] to its disk, after all other writes. A disk with that record therefore has
@@ -9,9 +10,9 @@
 //! confirmer records it. So if each confirmer reports the stopped incarnation as the direct
 //! [`Predecessor`] of the one that is asking, no other has signed, and the disk is current.
 //!
-//! `state trust-disk` starts an incarnation that the confirmers may never hear of, and other `state`
-//! commands change a disk without any incarnation. A confirmer must therefore have been running
-//! since before the stop, unless the boot record rules out a restored disk.
+//! `state trust-disk` starts an incarnation that the confirmers may never hear of, and other
+//! `state` commands change a disk without any incarnation. A confirmer must therefore have been
+//! running since before the stop, unless the boot record rules out a restored disk.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +31,8 @@ pub struct PlannedStop {
 }
 
 impl PlannedStop {
-    /// Returns `None` if `online` peers are enough for a normal state recovery, or if too few of them
-    /// are `able` to confirm the stop.
+    /// Returns `None` if `online` peers are enough for a normal state recovery, or if too few of
+    /// them are `able` to confirm the stop.
     pub(crate) fn new(
         incarnation: Incarnation,
         signers: &KnownSigners,
@@ -53,7 +54,8 @@ impl PlannedStop {
         numbers.filter_map(|number| MemberId::new(number).ok()).collect()
     }
 
-    /// Whether every normal state recovery among these signers includes a confirmer.
+    /// Whether every normal state recovery among these signers includes a confirmer. That holds if
+    /// the confirmers are at least half of the peers, and the holders are not changing.
     pub(crate) fn meets_every_recovery(self, signers: &KnownSigners) -> bool {
         let confirmers = self.confirmers().intersection(&signers.members).count();
         !signers.is_changing && confirmers >= (signers.members.len() / 2).max(1)
@@ -119,6 +121,7 @@ pub(crate) struct Resumption {
 }
 
 impl Resumption {
+    /// Whether a confirmer's report shows that no incarnation has followed the stopped one.
     pub(crate) fn is_confirmed_by(self, predecessor: Predecessor) -> bool {
         predecessor.incarnation == self.stop.incarnation
             && (predecessor.was_seen_running || self.has_boot_record)

@@ -384,7 +384,7 @@ fn checked_members(
 }
 
 /// Checks that the key has one public share of the right length per holder, and none if it is
-/// whole.
+/// whole. Every member must be a holder, unless the list has a name.
 fn check_shares(
     key: &ClusterKey,
     members: &BTreeMap<MemberId, Member>,

@@ -147,8 +147,8 @@ impl Threshold {
     /// The number of cosigners that must report a signing limit, such as a ceiling, before it
     /// counts.
     ///
-    /// This is one more than the 2t − n − 1 cosigners that may be malicious. It is capped at n − t
-    /// + 1, which is one more than the cosigners that may be offline.
+    /// This is one more than the 2t − n − 1 cosigners that may be malicious, but at most one more
+    /// than the n − t cosigners that may be offline.
     pub fn required_limit_reports(self) -> usize {
         // 2t > n and t ≤ n, as `new` has checked.
         usize::from((2 * self.t - self.n).min(self.intersecting()))

@@ -26,7 +26,8 @@ pub(super) fn replace(
     fs::replace_private(path, &both_slots(seq, chain, key, record)?).map_err(Fault::io("write"))
 }
 
-/// Encodes the same record for both slots, with sequence numbers above `seq`.
+/// Encodes the same record for both slots, with the first odd sequence number above `seq` and the
+/// even one after it.
 pub(super) fn both_slots(
     seq: u64,
     chain: &ChainId,

@@ -3,16 +3,18 @@
 //! A [limit] spreads between cosigners in state recovery, so that a restored disk cannot forget it.
 //! But a cosigner that missed the lifting of a limit must not bring it back. Each change of a
 //! ceiling or a handover therefore gets a new epoch. A peer's limit is *superseded*, and ignored,
-//! if a threshold of cosigners have lifted it in later epochs. A start on a disk that the operator
-//! trusts, and that gets too few answers, ignores any limit that it has itself lifted later.
+//! if a threshold of cosigners have lifted it in later epochs. A cosigner that may start with too
+//! few answers, because its operator trusts the disk, ignores any limit that it has itself lifted
+//! later.
 //!
 //! Commands run on stopped cosigners, which cannot agree on a counter, so epochs come from the wall
 //! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored
 //! one at a time, fewer than a threshold are without it. With wrong clocks, a limit that only some
 //! hold can be kept too long, or be ignored by a threshold that does not hold it.
 //!
-//! A suspension needs no epoch: heights order it against its lifting ([`Record::resumed_through`]).
-//! One lifting supersedes it, because one operator can resume the key anyway.
+//! A suspension needs no epoch: it is lifted if an operator has resumed the key through its height
+//! ([`Record::resumed_through`]). One cosigner's report of that is enough, because one operator can
+//! resume the key anyway.
 //!
 //! [limit]: crate::watermark::Record#limits
 
@@ -44,7 +46,8 @@ impl Epoch {
     }
 
     /// The epoch of a limit that is adopted from peers. The limit keeps its age, so that a stale
-    /// limit does not become new by spreading. No peer can date a limit in the future.
+    /// limit does not become new by spreading. An epoch that is missing or in the future counts as
+    /// that of a local change.
     pub(super) fn adopting(self, reported: impl Iterator<Item = Self>, now: UnixMillis) -> Self {
         let next = self.next(now);
         let capped = reported.map(|epoch| if epoch == Self::NONE { next } else { epoch.min(next) });

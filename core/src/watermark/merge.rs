@@ -112,8 +112,8 @@ fn merged_ceiling(own: Option<&Record>, reports: &[PeerReport], needed: usize) -
     own.and_then(Record::configured_ceiling).into_iter().chain(confirmed).min()
 }
 
-/// Whether the key must be inactive, because another signer may have signed since the highest
-/// record.
+/// Why the key must be inactive, or `None` if it may sign. It is inactive if another signer may
+/// have signed since the highest record. The first rule that applies decides.
 fn merged_inactive_reason(
     own: Option<&Record>,
     reports: &[PeerReport],

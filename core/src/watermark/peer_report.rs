@@ -13,9 +13,9 @@ pub struct PeerReport {
 }
 
 impl PeerReport {
-    /// A share holder's report during a reshare. It does not say whether the holder signs for the
-    /// chain. It therefore does not count as serving if `own` is inactive, so that a chain that was
-    /// left out stays inactive.
+    /// A share holder's report during a reshare. Such a report does not say whether the holder
+    /// signs for the chain. The holder is assumed to sign unless the local record `own` is
+    /// inactive, so that a reshare cannot activate a chain that was left out.
     #[must_use]
     pub fn by_holder(record: Record, own: Option<&Record>) -> Self {
         Self { record, is_served: own.is_none_or(|own| own.inactive_reason().is_none()) }

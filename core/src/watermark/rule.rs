@@ -319,9 +319,9 @@ impl Record {
         self
     }
 
-    /// The same record with all limits of `previous` but the handover, so no write lifts them. It
-    /// keeps the lower ceiling, the higher minimum generation, and the later epochs, resumption and
-    /// reset time.
+    /// The same record with the limits of `previous`, except its handover, so that no write lifts
+    /// them. It keeps the lower ceiling, the higher minimum generation, and the later epochs,
+    /// resumption and reset time.
     ///
     /// A handover is not carried over. A caller that writes an active record after a handover must
     /// know what was signed since.

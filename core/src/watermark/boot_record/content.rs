@@ -10,8 +10,9 @@ use std::collections::BTreeMap;
 
 use super::{BootId, Tag, Unproven};
 
-/// How many writes of a file its boot record may have missed: one by a killed process, and one by
-/// each failed start since.
+/// How far a file's sequence number may be ahead of its boot record. A process can be killed
+/// between the write to the disk and the one to the boot record. Each start that fails afterwards
+/// may add one more, because opening a file rewrites it.
 const MAX_UNRECORDED_WRITES: u64 = 8;
 
 /// The content of a valid boot record.

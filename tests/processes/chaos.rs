@@ -2,8 +2,9 @@
 //! disks, while nodes request signatures for conflicting blocks. All random choices come from a
 //! seed. `scripts/chaos` runs these tests for any length of time.
 //!
-//! The oracle checks three sources: the signatures that the nodes received, the shares and
-//! approvals that each cosigner logged, and the watermark files.
+//! After a run, the `oracle` module searches for a double sign in three sources: the signatures
+//! that the nodes received, the partial signatures (or approvals, for a whole key) that each
+//! cosigner logged, and the watermark files.
 
 pub mod bad_disk;
 pub mod beside;
@@ -225,6 +226,7 @@ fn assert_survives_power_cuts(title: &'static str, spec: ClusterSpec) {
     recording.assert_durable_before_release(&mut rng, &mut figures);
     recording.check_power_cuts(images, &mut rng, &mut figures);
 
+    // A control: if the drive ignores syncs, many of about 30 cuts must lose a watermark.
     let lost = recording.count_losses_without_sync(30, &mut rng);
     assert!(lost > 10, "a drive that ignores syncs lost a watermark only {lost} times");
     figures.print();

@@ -3,7 +3,8 @@
 //!
 //! Commands exit with code 2 for a usage error, and with 3 for a refusal.
 //!
-//! `cargo test --test processes -- cli::state::` runs one file. See `tests/README.md`.
+//! `cargo test --test processes -- cli::state::` runs one file. An ignored test names what it
+//! needs, and the step of `scripts/test` that runs it. See `tests/README.md`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice, clippy::cast_possible_truncation)]

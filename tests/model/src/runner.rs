@@ -1,5 +1,5 @@
-//! Searches the models of single procedures, such as a reshare. It searches each case exhaustively,
-//! and prints one line for it.
+//! Runs the Stateright models of single procedures, such as a reshare. Each case is searched
+//! exhaustively, and printed as one line of a table.
 //!
 //! Each condition (safety rule) of a model is shown to be necessary by a search that fails without
 //! it. Properties are named after their violation, because the name is printed as the result.
@@ -48,8 +48,8 @@ pub trait Cases:
 
     fn cases() -> Vec<Case<Self>>;
 
-    /// Cases in which the product breaks a property. Each must still be found, until it is fixed
-    /// and moves to [`Self::cases`].
+    /// Cases in which the product breaks a property, each with that property's name. The search
+    /// must keep finding the violation until it is fixed and the case moves to [`Self::cases`].
     fn known_faults() -> Vec<(&'static str, Case<Self>)> {
         Vec::new()
     }
@@ -138,6 +138,8 @@ impl<'o> Runner<'o> {
         // After the deadline a model offers no steps, so a trace cannot be replayed.
         let is_finished = deadline.is_none_or(|deadline| Instant::now() < deadline);
         let mut discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
+        // Stateright reports reached goals and violations alike as discoveries. Remove the goals,
+        // so that only violations remain.
         let mut goals = checker.model().properties();
         goals.retain(|property| property.expectation == Expectation::Sometimes);
         let reached = goals.iter().filter_map(|goal| discoveries.remove(goal.name)).count();

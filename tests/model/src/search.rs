@@ -51,6 +51,7 @@ pub struct Outcome {
     pub seconds: f64,
     /// The search ended before its deadline.
     pub finished: bool,
+    /// Some state had a complete signature. A search in which nothing is signed proves nothing.
     pub has_signed: bool,
     pub found: Option<Counterexample>,
 }
@@ -64,8 +65,8 @@ pub struct Counterexample {
     clone_slot: Slot,
 }
 
-/// Searches until a property is violated. With a missing condition, checks only the property that
-/// is expected to fail.
+/// Searches until a property is violated, all states are visited, or the deadline passes. If
+/// `without` removes a safety rule, only the property that is then expected to fail is checked.
 pub fn search(
     protocol: Protocol,
     without: Option<(Mutation, Expected)>,

@@ -1,4 +1,9 @@
 //! The state of the main model: disks, boot records, processes and every message that was sent.
+//!
+//! The main model searches signing and state recovery for a double sign, while processes die and
+//! disks are rolled back or cloned. A clone is a second process that runs on a copy of a member's
+//! disk. A cosigner releases a share (a partial signature) for a split key, or an approval for a
+//! whole key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -119,7 +124,8 @@ pub struct Process {
     pub incarnations_write: Write,
     /// Shares or approvals that are waiting for the watermark write.
     pub withheld: BTreeSet<Session>,
-    /// State recovery answers that are waiting for all pending writes.
+    /// State recovery answers that are waiting for all pending writes: the recovering member, its
+    /// incarnation, and the watermark to report.
     pub pending_answers: BTreeSet<(Member, Incarnation, Option<Watermark>)>,
 }
 
@@ -173,7 +179,7 @@ pub struct State {
     pub slot_states: Vec<SlotState>,
     /// One for each machine: those of the members, followed by that of the clone.
     pub boot_records: Vec<Option<BootRecord>>,
-    /// For each fault, the disk as it was when it was copied.
+    /// For each fault (a rollback or a clone), the copy of the disk that the fault will use.
     pub snapshots: Vec<Option<Disk>>,
     /// How many of the faults have happened.
     pub faults: usize,

@@ -1,4 +1,8 @@
 //! The steps of the main model: which are enabled in a state, and what each does.
+//!
+//! The main model searches signing and state recovery for a double sign. Its faults are kills,
+//! reboots, disk rollbacks and clones. A `Slot` indexes a disk and its process: one for each
+//! member, and a last one for a clone. This is why the loops run over `0..=self.members`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -16,11 +20,12 @@ use crate::state::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
-    /// A cosigner is asked to sign something that its rule permits.
+    /// A cosigner agrees to a vote that the double-sign rule permits, and raises its watermark.
     Agree(Slot, Watermark),
     /// A write to the disk or to the boot record finishes.
     Write(Slot, WriteTarget),
-    /// A peer receives a state recovery request, and answers as soon as its writes are on disk.
+    /// A peer receives the state recovery request of this member and incarnation. It answers as
+    /// soon as its own writes are on disk.
     Answer(Slot, Member, Incarnation),
     /// A recovering cosigner learns of a higher incarnation of itself, and restarts above it. The
     /// numbers are that incarnation's number and the new incarnation's ID.
@@ -31,10 +36,13 @@ pub enum Step {
     Prove(Slot),
     /// A process starts. The number is its new incarnation's ID, or 0 if it needs none.
     Start(Slot, u8),
+    /// A process dies, and its machine keeps the boot record.
     Kill(Slot),
+    /// A machine reboots, which ends its processes and erases its boot record.
     Reboot(Slot),
     /// A disk is copied for the fault with this index.
     Snapshot(usize),
+    /// The copy from `Snapshot` replaces these files of a disk, or becomes the disk of a clone.
     Fault(Fault, RolledBackFiles),
 }
 

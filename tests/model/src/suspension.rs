@@ -1,10 +1,12 @@
-//! Models a suspension and its lifting. Each reaches a threshold of cosigners or more, but not
-//! always all. Meanwhile one disk at a time is restored to any earlier state, or lost.
+//! Models the suspension of a key after a foreign vote, and its lifting with `cosigner resume`.
+//! Each of the two reaches at least a threshold of cosigners, but not always all. Meanwhile, one
+//! disk at a time is lost or restored to any earlier state, and its cosigner runs a state recovery.
 //!
-//! While the key is suspended, fewer than a threshold are active. Once it is resumed, at least a
-//! threshold are, and none of them signs at a height that the operator has excluded.
+//! While the key is suspended, fewer than a threshold of cosigners may be active. Once it is
+//! resumed, at least a threshold must be active, but no threshold may be able to sign at a height
+//! that the operator has excluded. Each property is named after its violation.
 //!
-//! The records and their transitions are the product's.
+//! The model calls the product's own watermark records and `transition` function.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,7 +21,7 @@ use crate::runner::{Case, Cases};
 
 const NOW: UnixMillis = UnixMillis(0);
 
-/// A condition that can be removed from the protocol.
+/// A safety rule. A search without it must find a violation, which shows that it is necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// State recovery adopts a suspension although another peer is active.
@@ -35,7 +37,7 @@ pub struct Suspension {
     threshold: usize,
     members: usize,
     suspensions: u8,
-    /// Disks that are restored or lost, and reboots.
+    /// How often a cosigner may run a state recovery after a restore, a lost disk or a reboot.
     faults: u8,
     without: Option<Condition>,
 }
@@ -81,7 +83,9 @@ pub struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// These cosigners learn of a foreign vote, and suspend the key.
     Suspend(Vec<usize>),
+    /// `cosigner resume` reaches these cosigners.
     Resume(Vec<usize>),
     /// A cosigner starts from an image, or without a state, and these peers answer.
     Recover(usize, Option<Disk>, Vec<usize>),
@@ -107,6 +111,7 @@ impl Suspension {
         self.without != Some(condition)
     }
 
+    /// A peer's answer to a state recovery. A removed condition hides the field that it relies on.
     fn report(&self, mut disk: Disk) -> PeerReport {
         disk.suspended_at.take_if(|_| !self.enforces(Condition::AdoptsSuspension));
         disk.resumed_through.take_if(|_| !self.enforces(Condition::ReportsLifting));
@@ -134,6 +139,7 @@ impl Model for Suspension {
 
         for at in (0..self.members).filter(|_| state.faults < self.faults) {
             let peers: Vec<usize> = all.iter().copied().filter(|peer| *peer != at).collect();
+            // A state recovery needs the answers of n − ⌊n/2⌋ peers.
             for peers in subsets(&peers).filter(|set| set.len() >= self.members.div_ceil(2)) {
                 let images = state.images[at].iter().copied().map(Some).chain([None]);
                 steps.extend(images.map(|image| Step::Recover(at, image, peers.clone())));

@@ -1,9 +1,16 @@
-//! Models a vote that a cosigner sees while too few others can answer for it. The cluster and
-//! another signer vote, any cosigner sees any vote at any time, and any of its peers answer.
-//! Cosigners restart and forget what they agreed to. One may run an older release, or be inactive.
+//! Models unexplained votes: a cosigner sees a vote with the validator's key on the chain, and too
+//! few peers say whether they signed it. Both the cluster and another signer vote. A cosigner may
+//! see any vote at any time, and any subset of its peers may answer. Cosigners restart and forget
+//! what they agreed to. One may run an older release, or be inactive.
 //!
-//! The testimony, the verdict, the stored votes and the hold are the product's. An inquiry is one
-//! step here; `chain_check` searches the steps within it.
+//! Three properties are checked, each named after its violation. A cosigner never signs at the
+//! height of a foreign vote that it has seen. It stops signing altogether if no cosigner could have
+//! signed that vote and forgotten it. The cluster's own votes never stop a threshold of cosigners
+//! that can answer each other.
+//!
+//! The model calls the product's code for a cosigner's answer (`Testimony`), the verdict (`judge`),
+//! the stored votes (`SeenVotes`) and the restrictions on signing (`Hold`). Asking the peers is one
+//! step here; the `chain_check` model searches the steps within it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,10 +26,10 @@ use stateright::{Model, Property};
 use crate::key::{Height, Key, height, subsets, vote};
 use crate::runner::{Case, Cases};
 
-/// A condition that can be removed from the protocol.
+/// A safety rule. A search without it must find a violation, which shows that it is necessary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// An unexplained vote withholds signatures.
+    /// A cosigner signs nothing new while it knows of an unexplained vote.
     WithholdsSignatures,
     /// The votes that were seen survive a restart.
     SeenVotesSurviveRestart,
@@ -30,7 +37,7 @@ pub enum Condition {
     AnswerClearsOneVote,
     /// A cosigner that expects the vote from another signer does not count as an answer.
     ExpectedVoteIsNoAnswer,
-    /// Nothing is signed at or below a vote that the cosigners cannot tell about.
+    /// Nothing is signed at or below a seen vote that is not known to be the cosigners' own.
     SignsOnlyAboveSeenVote,
     /// A cosigner whose watermark covers the vote counts as an answer.
     CoveringWatermarkCounts,
@@ -44,12 +51,13 @@ pub struct Unexplained {
     members: usize,
     heights: Height,
     restarts: u8,
-    /// The number of cosigners that see votes.
+    /// The number of cosigners that read the chain. The others only answer questions.
     readers: usize,
     last_member: LastMember,
     without: Option<Condition>,
 }
 
+/// How the cosigner with the highest index differs from the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastMember {
     Normal,
@@ -93,10 +101,13 @@ pub struct State {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// These cosigners sign the next height.
     Sign(Vec<usize>),
+    /// The other signer signs the next height.
     OtherSigns,
     /// A cosigner sees a vote, or asks about it again, and these peers answer.
     Inquire(usize, Height, Vec<usize>),
+    /// A cosigner restarts, and forgets which votes it has agreed to.
     Restart(usize),
 }
 
@@ -111,6 +122,8 @@ impl Unexplained {
         self.without != Some(condition)
     }
 
+    /// What cosigner `at` knows about a vote. `Covered` means that it cannot tell whether it signed
+    /// the vote, and counts as an answer. `Unknown` does not count.
     fn testimony(&self, state: &State, at: usize, vote: &SeenVote) -> Testimony {
         if at == self.members - 1 && self.last_member == LastMember::OlderRelease {
             let counts = self.enforces(Condition::OlderReleaseCounts);
@@ -141,6 +154,8 @@ impl Unexplained {
         }
     }
 
+    /// Cosigner `at` judges a vote from its own statement and those of `peers`. It suspends its key
+    /// only if the verdict is foreign and it can deny the vote itself.
     fn inquire(&self, state: &mut State, at: usize, vote: &SeenVote, peers: &[usize]) {
         let own = self.statement(state, at, vote);
         let others = peers.iter().map(|peer| self.statement(state, *peer, vote));

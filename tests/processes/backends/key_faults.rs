@@ -1,8 +1,9 @@
 //! The backend of a whole key goes offline, returns wrong results and recovers, while a node keeps
 //! requesting votes.
 //!
-//! The standalone tests check that no invalid signature reaches the node, `/readyz`, `/status`
-//! and the log name the cause, and the cosigner resumes signing by itself.
+//! The standalone tests check that no invalid signature reaches the node, that `/readyz`, `/status`
+//! and the log name the cause, and that the cosigner resumes signing by itself. The cluster tests
+//! check that another cosigner takes over when the leader's key fails.
 
 #![cfg(all(feature = "pkcs11", feature = "awskms"))]
 
@@ -424,8 +425,8 @@ fn leader_fails_over_when_its_kms_hangs() {
     });
 }
 
-/// The votes are far enough apart for health checks to run between them. Those still succeed,
-/// because the public key stays readable.
+/// The votes are far enough apart for health checks to run between them. The health checks still
+/// succeed, because the public key stays readable, and must not prevent the failover.
 #[test]
 fn leader_fails_over_when_its_kms_returns_invalid_signatures() {
     let pace = Duration::from_millis(1500);

@@ -1,4 +1,5 @@
-//! Tests the gRPC signing service of a real process with a gRPC client.
+//! Tests the gRPC signing service of a real process with a gRPC client. The service signs arbitrary
+//! payloads with keys of its own, so it must never offer a consensus key.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -95,6 +96,7 @@ async fn service_signs_with_every_scheme_in_its_own_format() {
         assert!(line.contains(part), "{line}");
     }
     assert!(!log.contains("no log may show"), "the payload is in the log");
+    // Three signatures each with `zz` and `b`, and eight with `a`.
     assert_eq!(log.matches("service signed").count(), 14);
     assert_eq!(home.get("/readyz").status, 200, "a node for the service alone is ready");
     assert_eq!(home.terminate(), 0, "with a client that stays connected");

@@ -1,4 +1,8 @@
-//! `begin` and `approve` compare the old signer's state with the chain until the key is active.
+//! The chain check during a cutover. Until a staged key is active, `begin` and `approve` compare
+//! the old signer's state file with the chain. A later vote means that the file is stale or that
+//! the old signer is still running, so the key must stay staged.
+//!
+//! The mock chain has one letter for each block, and `a` is a block without the validator's vote.
 
 use std::time::{Duration, SystemTime};
 
@@ -112,6 +116,7 @@ fn begin_from_chain_activates_above_the_open_height_once_the_key_is_idle() {
     rig.wait_state("active");
 
     let activation_height = rig.watermark();
+    // The last vote is followed by five blocks without a vote, and then by the open height.
     assert!(activation_height > 19 + 5 + 1, "{activation_height}");
     rig.sign(activation_height + 1);
 }

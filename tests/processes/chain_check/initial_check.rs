@@ -3,6 +3,8 @@
 //! The check asks a node's RPC for votes with the validator's key that the cosigners have no record
 //! of, because another signer made them or a rollback lost them. Such a vote in a block suspends
 //! the key. At the height that is still being decided, it blocks only that height.
+//!
+//! The mock chain has one letter for each block, and `a` is a block without the validator's vote.
 
 use std::path::PathBuf;
 
@@ -37,7 +39,8 @@ fn new_home_does_not_sign_after_a_recent_vote_from_the_old_signer() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut rig = Rig::new(spec);
         rig.chain().commit(rig.foreign(30, 9));
-        // Only the startup check finds this vote, because watching begins at a later block.
+        // Only the startup check finds this vote, because the continuous check begins at a later
+        // block.
         rig.chain().letters.push_str("aaa");
         rig.start_all();
         rig.refuses(35);

@@ -208,7 +208,8 @@ impl Soak {
                 self.partition(id);
                 self.network.heal(id);
             }
-            // The signers of the votes that it has seen forget them, and one stays offline.
+            // Cosigner `id` sees votes while it is cut off. Their signers are killed and forget
+            // them, and then return one at a time.
             8 => {
                 self.partition(id);
                 others.clone().for_each(|other| self.cluster.kill(other));

@@ -1,5 +1,6 @@
-//! A vote that is not known to be the cosigners' own is stored, shared and consulted, even if too
-//! few cosigners can judge it when it is seen.
+//! What cosigners do with a vote on the chain that they do not know to be their own. Even if too
+//! few of them can judge the vote at first, they store it and pass it to their peers. It must
+//! survive restarts, and commands must not resume or export the key below it.
 
 use std::fs;
 use std::thread;
@@ -18,6 +19,7 @@ use crate::support::{disk, holders, secret};
 
 const APPROVE: [&str; 4] = ["approve", "--yes", "--chain-id", CHAIN];
 
+/// Starts the cluster, and waits until every cosigner with an RPC has finished its first check.
 fn checked(rig: Rig) -> Rig {
     let rig = rig.started();
     rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true || chain["rpc"].is_null());
@@ -120,6 +122,8 @@ fn partitioned() -> (Rig, Network) {
     (rig, network)
 }
 
+/// Has cosigners 2 and 3 sign a vote and puts it in a block. Waits until cosigner 1, which is cut
+/// off, reports the vote as unexplained.
 fn commit_own(rig: &mut Rig, height: i64) {
     let vote = rig.sign(height);
     rig.chain().commit(vote);
@@ -273,7 +277,7 @@ fn suspended_key_is_neither_resumed_nor_exported_below_the_latest_foreign_vote()
     let (code, text) = run(rig.cluster.home(1), &["state", "export"], "");
     assert!(code == 3 && text.contains("at 9/0/3"), "{text}");
 
-    // The operator's way out.
+    // Raising the watermark above the foreign vote allows the export.
     run_ok(rig.cluster.home(1), &["state", "raise", "--height", "12"], "");
     assert!(run_ok(rig.cluster.home(1), &["state", "export"], "").contains(r#""12""#));
 }
@@ -312,7 +316,8 @@ fn required_check_is_repeated_at_a_second_cutover() {
     rig.sign(9);
 }
 
-/// The node's cosigner has no check of its own, so it asks its peers at once.
+/// Cosigner 1 has the node but no chain check, so it asks its peers to sign at once. They must
+/// refuse until their own required check has succeeded.
 #[test]
 fn required_check_holds_for_requests_from_peers() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(3)] {

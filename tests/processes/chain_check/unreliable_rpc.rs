@@ -1,4 +1,8 @@
 //! The chain check behind caches and failing proxies, and with unusual or hostile responses.
+//!
+//! A node may serve the newest commit before all votes are in it, and a cache may keep serving that
+//! unfinished commit. The check must not conclude from it that the validator did not vote. Some
+//! tests use the response format of Sei, a chain with its own fork of Tendermint.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -129,6 +133,7 @@ fn begin_sees_a_vote_at_seis_open_height_and_names_a_missing_route() {
     assert!(code == 0 && text.contains("does not offer /consensus_state"), "{text}");
 }
 
+/// Puts evidence of a double sign at height 3 into block 5.
 fn add_evidence(rig: &mut Rig) {
     let pair = [rig.sign(3), rig.foreign(3, 9)];
     let mut chain = rig.chain();
@@ -176,7 +181,9 @@ fn worst_responses(bytes: usize, [before, after]: [&str; 2]) -> [Arc<str>; 4] {
     fillers.map(|filler| format!("{before}[{filler}]{after}").into())
 }
 
-/// Each of 20 chains has `urls` RPCs, which answer every request for a commit or block like that.
+/// Returns the peak memory of cosigner 1 while it checks 20 chains. Each chain has `urls` RPCs,
+/// which answer with `worst_responses`. Only the commit at height 40 is small: it announces
+/// evidence, so that the cosigner also requests the block.
 fn peak_memory_kib(urls: usize, responses_per_chain: usize) -> u64 {
     let commit = [r#"{"canonical":true,"signed_header":{"commit":{"signatures":"#, "}}}"];
     let commits = worst_responses(8 << 20, commit);

@@ -1,6 +1,7 @@
 //! Running cosigners follow the chain, and suspend a key that another signer uses.
 //!
-//! The cluster itself always votes for block 1.
+//! `rig.foreign(height, block)` is the other signer's precommit. The cluster's own precommits are
+//! always for `block` 1, so 9 is a conflicting block.
 
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{ClusterSpec, edit};
@@ -56,7 +57,8 @@ fn foreign_vote_suspends_the_key_until_resume() {
         || rig.cluster.ids().into_iter().all(has_recovered),
     );
 
-    // The first `resume` above was meant for no suspension, so a script must name this one.
+    // The first `resume` above ran before this suspension. Repeating it must not lift the
+    // suspension, so the command has to name its height with `--stopped-at`.
     assert_eq!(run(rig.cluster.home(1), &["resume"], "").0, 3);
     let (code, text) = rig.run_with_blocks(1, &["resume", "--stopped-at", "3"]);
     assert!(code == 0 && text.contains("is resumed"), "{text}");

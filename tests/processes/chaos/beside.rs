@@ -1,5 +1,5 @@
-//! Faults outside the signing path: log readers that hang or exit, signals, a full log disk, full
-//! memory for the boot record, and network paths that drop large packets. None of them may cost a
+//! Faults outside the signing path: log readers that hang or exit, signals, a full log disk, a full
+//! tmpfs for the boot record, and network paths that drop large packets. None of them may cost a
 //! vote that two healthy cosigners can sign.
 
 use std::fs::{self, OpenOptions};
@@ -26,7 +26,8 @@ use crate::support::wait;
 /// after 4 s, and for CometBFT to start over with the next cosigner.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// A cosigner disconnects from the same node at most once in this interval.
+/// The packet loss fault is not repeated sooner than this, because a cosigner disconnects from the
+/// same node at most once in this interval.
 const MIN_PACKET_LOSS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// These heights produce more log lines than a pipe holds.
@@ -35,6 +36,7 @@ const HEIGHTS_PER_FAULT: i64 = 100;
 /// Too large for one packet.
 const EXTENSION_BYTES: usize = 3000;
 
+/// Signals that end a process by default, and that a cosigner must survive.
 const SIGNALS: [Signal; 10] = [
     Signal::HUP,
     Signal::USR1,
@@ -193,7 +195,8 @@ impl PeripheralFaults {
             }
             let fault = remaining.swap_remove(rng.below(u32::try_from(remaining.len()).unwrap()));
 
-            // Target the cosigner that the node is connected to, because only that one can fail it.
+            // Target the cosigner that the node is connected to, because only its faults can cost
+            // the node a vote.
             let holder = || self.cluster.holder();
             let member = wait::some(VOTE_TIMEOUT, || "a connection to the node".into(), holder);
             if !self.begin(fault, member) {

@@ -1,5 +1,6 @@
 //! Injects faults into a cluster under load: kills, pauses, reboots, disk rollbacks and wrong
-//! clocks. All choices come from one seed. The injector never does what the runbook forbids.
+//! clocks. All choices come from one seed. The injector stays within what the design tolerates: it
+//! rolls a disk back only after all cosigners have finished their state recovery.
 //!
 //! A simulated reboot erases the boot record, so that a state recovery follows, as it does after a
 //! rollback.
@@ -314,8 +315,9 @@ impl<'l> FaultInjector<'l> {
         self.disturb_state_recovery();
     }
 
-    /// Stops a cosigner with SIGTERM while the tolerated number of others are offline. It must resume
-    /// without them. Its disk at that point becomes its snapshot, which is later restored.
+    /// Stops a cosigner with SIGTERM while so many others are offline that only a quorum remains.
+    /// It must finish its state recovery without them. A copy of its stopped disk becomes its
+    /// snapshot, which a later fault may restore.
     fn stop_while_degraded(&mut self) {
         self.settle();
         self.cluster.wait_peers_connected();

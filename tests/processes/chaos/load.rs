@@ -112,7 +112,8 @@ pub struct IdleNodes(Vec<MockNode>);
 
 impl IdleNodes {
     /// Creates the nodes and adds them to the description of a cluster. Every cosigner dials the
-    /// first node, and half of the cosigners dial each other node.
+    /// first node. The second node gets the cosigners with odd IDs, and the third those with even
+    /// IDs.
     pub fn for_cluster(mut spec: ClusterSpec) -> (Self, ClusterSpec) {
         let mock_nodes: Vec<MockNode> = (0..NODE_COUNT).map(|_| MockNode::listen()).collect();
         for (number, mock_node) in mock_nodes.iter().enumerate() {

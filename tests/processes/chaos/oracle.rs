@@ -1,4 +1,6 @@
-//! The safety oracle of the chaos tests.
+//! The safety oracle of the chaos tests: it decides whether a run has double-signed. A cosigner
+//! contributes to a signature by releasing a share (a partial signature), or an approval if the key
+//! is whole.
 //!
 //! At the end of a run, it compares the shares and approvals in the cosigners' logs with the
 //! signatures that the nodes received and with the watermark files. A disk rollback erases a
@@ -139,8 +141,9 @@ pub fn position(hrs: Hrs) -> Position {
     (hrs.height.get(), hrs.round.get(), hrs.step.number())
 }
 
-/// Checks I2 and I3: the watermark covers every release since the last rollback, and every earlier
-/// release for a content that was completed.
+/// Checks that a watermark never falls (I2) and is durable before a release (I3). It must cover
+/// every release since the last rollback, and every earlier release for a content that was
+/// completed.
 fn assert_watermark_covers(
     cluster: &Cluster,
     id: usize,

@@ -1,7 +1,8 @@
 //! Simulates power cuts. The test traces the file operations of a cosigner under load, builds the
 //! disk images that a cut at any instant may leave, and starts the real binary on each image.
 //!
-//! A `moment` is an index into the trace's events.
+//! On every image, the cosigner must start, and its watermark must cover every partial signature or
+//! approval that it released before the cut. A `moment` is an index into the trace's events.
 
 use std::collections::BTreeMap;
 use std::fs;

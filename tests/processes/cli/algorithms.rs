@@ -1,5 +1,5 @@
-//! Keys of every algorithm on the command line: creation, pinning, refusals, missing key files and
-//! migration.
+//! Keys of every algorithm on the command line: creating a home, checking the key against a
+//! configured (pinned) public key, refusals, missing key files, and importing or exporting state.
 
 use std::fs;
 use std::path::Path;

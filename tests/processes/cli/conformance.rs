@@ -1,5 +1,6 @@
-//! `cosigner conformance` finds each fault of a deliberately faulty signer, and does not endanger
-//! keys that are in use.
+//! `cosigner conformance` acts as a node, and tests a remote signer against a list of named rules.
+//! It must find each fault of a deliberately faulty signer, and must not endanger keys that are in
+//! use.
 
 mod signer;
 
@@ -16,7 +17,9 @@ fn socket(directory: &Path, name: &str) -> String {
     format!("unix://{}", directory.join(name).display())
 }
 
-/// Runs the suite against a signer with `fault`. Returns the result and the sign requests.
+/// Runs the suite against a signer with `fault`, which is usually the name of the rule to break, or
+/// empty for a correct signer. `restarts` lets the suite restart the signer. Returns the report and
+/// the sign requests that the signer received.
 fn run_suite(
     fault: &'static str,
     connections: usize,

@@ -1,5 +1,5 @@
-//! Files and values in the forms that people, Windows and other programs produce. Each is either
-//! read as intended, or refused with the cause and a remedy.
+//! Input files and values with the quirks that editors, Windows, copy and paste, and other programs
+//! introduce. Each is either read as intended, or refused with the cause and a remedy.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

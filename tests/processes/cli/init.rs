@@ -1,4 +1,7 @@
 //! `cosigner init`, with the real binary, real directories and a key file.
+//!
+//! `init_args(n)` builds the command line for a cluster of `n` cosigners, or for a standalone
+//! signer if `n` is 0. Its state file is at height 12345, round 2, step 3.
 
 use std::collections::BTreeSet;
 use std::fs;

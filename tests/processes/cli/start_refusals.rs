@@ -85,6 +85,7 @@ fn standalone_start_refuses_a_damaged_or_truncated_watermark() {
     ceremony.check(1).assert_success();
     let intact = fs::read(ceremony.watermark(1)).unwrap();
 
+    // A watermark file holds two copies of its record, in slots of 4096 bytes.
     for (offsets, expected) in [
         (vec![0], "slot 0 is damaged"),
         (vec![4096 + 479], "slot 1 is damaged"),

@@ -1,5 +1,8 @@
 //! `state init`, `state raise` and `state show`, including the commands that error messages
 //! suggest, run exactly as printed.
+//!
+//! Each home starts with its watermark at 12345/2/3 (height, round and step). A watermark file
+//! holds two copies of its record, in slots of 4096 bytes.
 
 use std::fs;
 

@@ -112,8 +112,8 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
     }
 }
 
-/// If `state trust-disk` followed, no peer would report that this cosigner has signed above the
-/// file's state.
+/// The import itself must refuse the stale file. If the operator ran `state trust-disk` next, no
+/// peer would report that this cosigner has signed above the file's state.
 #[test]
 fn state_import_refuses_a_file_below_a_signature_on_the_same_disk() {
     let mut mock_node = MockNode::listen();

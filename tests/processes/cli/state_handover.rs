@@ -1,4 +1,8 @@
 //! `state ceiling`, `state export` and `state reset`, for cluster members and standalone signers.
+//!
+//! Each cluster member starts with its watermark at 12345/2/3 (height, round and step). These homes
+//! have never run, so no boot record proves that their disks are current, and an export needs
+//! `--disk-is-never-restored`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

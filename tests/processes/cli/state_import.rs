@@ -1,4 +1,7 @@
 //! `state import`: the formats of all supported signers, imports of several files, and refusals.
+//!
+//! Except in the standalone test, each home starts with its watermark at 12345/2/3 (height, round
+//! and step).
 
 use std::fs;
 

@@ -2,6 +2,9 @@
 //!
 //! `tests/fixtures/released/` has a set of homes that each of those releases created. All their
 //! keys are throwaway keys.
+//!
+//! Each set has a threshold cluster (chains `old-a` and `old-b`, with share files for `old-e`), a
+//! standalone signer (`alone`, chain `old-c`) and a cluster with a whole key (chain `old-d`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +23,8 @@ use crate::support::{cli, cluster, ports, wait};
 
 /// The commit of each release, oldest first.
 const RELEASES: [&str; 4] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07"];
-/// The last height that the archived homes have signed.
+/// The last height that the archived homes have signed. In all but the oldest release, chain
+/// `old-a` has signed five more.
 const LAST_HEIGHT: i64 = 149;
 
 /// The unpacked homes of one release, and the cosigners that are running on them.

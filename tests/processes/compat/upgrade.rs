@@ -178,6 +178,7 @@ impl MixedCluster<'_> {
 }
 
 /// Starts all cosigners on the previous release, and then upgrades and downgrades each in turn.
+/// `homes_of` is the binary that creates the home directories.
 fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
     let released = Program::Released.path();
     let mut mock_node = MockNode::listen();

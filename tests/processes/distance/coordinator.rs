@@ -1,4 +1,8 @@
 //! Which cosigner coordinates a chain's votes, and which peers it asks for shares.
+//!
+//! Automatic placement moves the coordination of a chain close to its node, unless an operator has
+//! pinned the leader with `leader transfer`. Each cosigner is at its own site. A layout gives the
+//! round trips between sites 1 and 2, 1 and 3, and 2 and 3, in milliseconds.
 
 use std::time::Duration;
 

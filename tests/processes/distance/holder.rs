@@ -1,4 +1,9 @@
-//! Moving a node's connection to the cosigner where votes are fastest, if that is safe.
+//! Automatic placement moves a node's connection to the cosigner where votes are fastest. The
+//! holder closes the connection, and the node accepts the next one in its backlog. If that one may
+//! belong to a machine that has vanished without closing it, the move could cost votes.
+//!
+//! Each cosigner is at its own site. A layout gives the round trips between sites 1 and 2, 1 and 3,
+//! and 2 and 3, in milliseconds.
 
 use std::time::Duration;
 
@@ -72,8 +77,8 @@ fn two_nodes_are_spread_so_that_a_vanished_holder_stalls_only_one() {
     });
 }
 
-/// Gives the node to the distant cosigner 3. In the backlog, a dead entry of cosigner 2 is ahead of
-/// cosigner 1, which is beside the node.
+/// Makes the distant cosigner 3 the holder. In the node's backlog, a dead connection of cosigner 2
+/// is ahead of cosigner 1, which is at the node's site.
 fn start_behind_a_vanished_standby(block_interval: Duration) -> (Sites, PacedNode) {
     let mut sites = Sites::routed([130, 130, 20]);
     let mut node = sites.add_node(1, ALL);

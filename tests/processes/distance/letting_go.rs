@@ -1,4 +1,6 @@
-//! A cosigner that cannot get votes signed must not keep the node from the cosigners that can.
+//! A node uses one signer connection at a time. A cosigner that cannot get votes signed must
+//! therefore close its connection (let go of the node), so that the node reaches a cosigner that
+//! can.
 
 use crate::support::cli::run_ok;
 use crate::support::disk;
@@ -25,7 +27,8 @@ fn cut_off_standby_lets_go_of_the_node_every_time() {
     }
 }
 
-/// The snapshot is from a pause that has since been lifted on all cosigners.
+/// Cosigner 1 is restored from a snapshot with the ceiling of a pause that all cosigners have since
+/// lifted. Votes above that ceiling must still be signed.
 #[test]
 fn restored_ceiling_on_the_holder_and_leader_does_not_stop_the_validator() {
     let mut sites = Sites::proxied([0; 3]);

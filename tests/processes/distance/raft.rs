@@ -1,4 +1,7 @@
 //! Raft between distant cosigners: elections, commits, transfers and unreliable links.
+//!
+//! Each cosigner is at its own site. A layout gives the round trips between sites 1 and 2, 1 and 3,
+//! and 2 and 3, in milliseconds.
 
 use std::time::Duration;
 
@@ -23,6 +26,8 @@ fn start(sites: &mut Sites) -> PacedNode {
     PacedNode::start(node, Pace::new(1, BLOCK_INTERVAL))
 }
 
+/// Checks that Raft commits entries, transfers leadership, keeps its term in the absence of faults,
+/// and takes a cosigner back, all without losing a vote.
 fn check_raft(mut sites: Sites) {
     let node = start(&mut sites);
     let cluster = &mut sites.cluster;

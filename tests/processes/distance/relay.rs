@@ -1,4 +1,7 @@
 //! A relay beside the node, with cosigners at different sites.
+//!
+//! Each cosigner is at its own site. A layout gives the round trips between sites 1 and 2, 1 and 3,
+//! and 2 and 3, in milliseconds.
 
 use std::time::Duration;
 

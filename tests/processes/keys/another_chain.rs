@@ -321,6 +321,8 @@ fn join_accepts_the_legacy_member_list_format() {
 /// Covers every point between two writes at which a crash can interrupt the join.
 #[test]
 fn interrupted_join_completes_when_repeated() {
+    // The join writes `cluster.toml` in all three homes, and then `cosigner.toml`. Each pair counts
+    // the homes that had received these files before the crash.
     for (lists_written, settings_written) in [(0, 0), (1, 0), (2, 0), (3, 0), (3, 1), (3, 2)] {
         let ceremony = split();
         let before = config_texts(&ceremony);

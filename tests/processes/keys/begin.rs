@@ -95,6 +95,7 @@ fn send_request<C: Call>(cluster: &Cluster, id: usize, request: &C) -> ControlCa
     ControlCall::send(&Home::new(cluster.home(id)), request).unwrap()
 }
 
+/// The request that approves activating the key above `LAST_HEIGHT`.
 fn approval() -> ApproveActivation {
     let floor = Record::floor(Height::new(LAST_HEIGHT).unwrap(), UnixMillis(1));
     let chain = ChainId::new(CHAIN).unwrap();
@@ -358,7 +359,8 @@ fn begin_refuses_a_state_older_than_a_vote_on_chain() {
         run(cluster.home(1), &["begin", "--state-file", "-", "--rpc", url], &file)
     };
 
-    // The old signer is still running, stopped long ago, or was restarted for a while.
+    // The old signer is still running, stopped long ago, or was restarted for a while. Each letter
+    // is its vote in one block (commit, nil or absent), and `vote` is its last height.
     let absent = "a".repeat(100);
     for (letters, vote) in [
         ("ccccaaan".to_owned(), 8),
@@ -401,7 +403,8 @@ fn begin_refuses_a_state_older_than_a_vote_on_chain() {
     assert!(code == 0 && output.contains("found no later vote"), "{output}");
 }
 
-/// Serves a mock RPC with these blocks, and adds it to the settings of cosigner `id`.
+/// Serves a mock RPC, and adds it to the settings of cosigner `id`. `letters` has the validator's
+/// vote in each block: `c` for commit, `n` for nil and `a` for absent.
 fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
     let chain = Arc::<Mutex<Chain>>::default();
     letters.clone_into(&mut chain.lock().unwrap().letters);
@@ -655,6 +658,7 @@ fn later_state_with_uncertain_content_blocks_signing_at_its_step() {
     let begin = |id| {
         run(migration.cluster.home(id), &["begin", "--state-file", "-"], &state_at(LAST_HEIGHT))
     };
+    // The command exits with code 3 until every cosigner has the later state.
     assert_eq!([1, 2, 3].map(|id| begin(id).0), [3, 3, 0]);
     let outcome =
         migration.mock_node.ask(&NodeRequest::new(Kind::Precommit, LAST_HEIGHT, [1; 32]), TIMEOUT);

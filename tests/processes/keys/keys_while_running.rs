@@ -272,6 +272,8 @@ fn with_dropped_whole_key(state: &[&str]) -> (Cluster, MockNode, SecondChain) {
     (cluster, mock_node, second)
 }
 
+/// Imports shares of a dropped whole key into cosigners that are stopped or running, and asserts
+/// that the minimum generation rises from 0 to 1.
 fn assert_returns_as_split_key(is_stopped: bool) {
     let (mut cluster, _mock_node, second) = with_dropped_whole_key(&["--state-height", "5"]);
     second.split(&cluster, &["--state-height", "50"]);

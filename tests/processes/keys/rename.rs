@@ -1,4 +1,8 @@
 //! `cosigner chain rename`: a key follows its chain to a new chain ID.
+//!
+//! The rename adds the key under the new ID as a staged key, with a watermark of its own. The
+//! operator then removes the old ID, and activates the new one with `begin`. Height 0 declares that
+//! the key has never signed under that ID.
 
 use std::fs;
 use std::path::Path;
@@ -53,6 +57,7 @@ fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&str>) {
     }
 }
 
+/// Waits until a cosigner has finished state recovery, which `/status` reports as `fence`.
 fn wait_proven(cluster: &Cluster, id: usize) {
     let is_recovered = || cluster.try_status(id).is_some_and(|status| status["fence"].is_null());
     wait::until(TIMEOUT, || cluster.log(id), is_recovered);
@@ -253,7 +258,8 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     assert!(replayed.code == 2 && replayed.message.contains("later signature"), "{replayed:?}");
 }
 
-/// A backup has no watermark of a removed ID.
+/// A backup has no watermark for a removed chain ID, so the restored signer must not take that ID
+/// for one that has never signed.
 #[test]
 fn restored_standalone_signer_cannot_return_to_an_old_id_from_height_0() {
     let (mut cluster, _node) = started(ClusterSpec::file(1));
@@ -365,7 +371,8 @@ fn invalid_rename_is_refused_and_changes_nothing() {
     assert!(files(&cluster) == before);
 }
 
-/// The next start would refuse a second chain.
+/// `--validator` requires exactly one chain, and a rename adds a second, so the next start would be
+/// refused.
 #[test]
 fn rename_is_refused_while_a_flag_names_the_node() {
     let node = MockNode::listen();

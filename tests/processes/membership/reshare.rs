@@ -99,6 +99,7 @@ fn cluster_signs_during_reshare_and_refuses_previous_shares() {
         votes.join().unwrap()
     });
     println!("{} votes, none lost, the slowest took {:?}", votes.len(), slowest(&votes));
+    // The initial split, five reshares and two changes of the threshold.
     assert_eq!(generation(&cluster), 8);
 
     cluster.terminate(3);
@@ -136,8 +137,8 @@ fn dkg_key_signs_before_and_after_a_reshare() {
     let (code, output) = keygen(&cluster, "3");
     assert!(code == Some(1) && output.contains("already has a key"), "{output}");
 
-    // If all write counts began at 0, one cosigner's watermark file would match another's boot
-    // record.
+    // A new watermark file starts at a high write count. If all counts began at 0, one cosigner's
+    // file would match another's boot record.
     let shown = run_ok(cluster.home(1), &["state", "show", "--json"], "");
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
     assert!(shown[0]["writes"].as_u64().unwrap() > 1 << 40, "{shown}");

@@ -24,7 +24,7 @@ const BLOCK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// A 2-of-3 cluster with a voting node for each of its chains.
 struct Site {
-    /// By chain ID. A node that is down has only its address.
+    /// Each chain ID with its running node, or with `Err(address)` while that node is down.
     nodes: Vec<(String, Result<PacedNode, String>)>,
     pace: Pace,
     cluster: Cluster,
@@ -91,8 +91,9 @@ impl Site {
         }
     }
 
-    /// Waits until the first finding names one of the faults, and each of them is a cause. Returns
-    /// the remedy for each.
+    /// Waits until the first finding on cosigner `id` names one of the faults, and each fault is
+    /// reported as a root cause. Returns the remedy for each. A fault that is only a symptom of
+    /// another needs no finding, and may have `None`.
     fn wait_diagnosis(&self, id: usize, faults: &[Fault]) -> Vec<Option<String>> {
         let describe = || format!("{faults:?} on cosigner {id}: {}", get(&self.cluster, id, "/"));
         wait::some(TIMEOUT, describe, || {
@@ -117,6 +118,8 @@ impl Site {
 
         let remedies = self.wait_diagnosis(1, faults);
         self.wait_diagnosis(2, faults);
+        // When cosigner 3 is cut off, it sees its peers as offline. When it is killed or frozen, it
+        // cannot be asked.
         if faults.contains(&Fault::CutOff) {
             let is_alone = || starts_with(&self.cluster, 3, "member_away");
             wait::until(TIMEOUT, || get(&self.cluster, 3, "/"), is_alone);
@@ -157,6 +160,7 @@ fn first_finding_names_one_of_each_pair_of_faults_and_the_remedies_help() {
     let mut site = Site::start();
     for (position, first) in Fault::ALL.into_iter().enumerate() {
         for second in Fault::ALL.into_iter().skip(position + 1) {
+            // Two faults of the same cosigner are not combined.
             if first.cosigner().is_none() || first.cosigner() != second.cosigner() {
                 site.check(&[first, second]);
             }

@@ -194,6 +194,7 @@ fn doctor_checks_the_whole_key_and_the_listen_address() {
 fn doctor_exits_with_the_code_of_a_refused_start() {
     let cluster = Cluster::split(2, 3);
     let home = cluster.home(1);
+    // Damage both copies of the record in the watermark file.
     disk::damage(&disk::watermark_file(home), &[0, 4096]);
     let report = doctor(home, &[]);
     report.assert_findings(

@@ -38,6 +38,7 @@ impl Scrape {
         let mut lines: Vec<&str> = text.strip_suffix('\n').unwrap().split('\n').collect();
         assert_eq!(lines.pop(), Some("# EOF"));
 
+        // The name and type of the metric family that the following samples must belong to.
         let mut family = (String::new(), String::new());
         for line in lines {
             if let Some(rest) = line.strip_prefix("# HELP ") {

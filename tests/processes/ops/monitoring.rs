@@ -174,6 +174,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
         }
     }
 
+    // Guard against a `selectors` that finds nothing, which would make every check above pass.
     assert!(seen > 30, "{seen}: the search for metrics lost its way");
     for id in cluster.ids() {
         cluster.terminate(id);

@@ -9,8 +9,8 @@ use crate::support::comet::{Comet, Signer};
 use crate::support::ports;
 use crate::support::wait::TIMEOUT;
 
-/// A node requests a vote 50 times, and gets a retry response after 4.4 s each time. It therefore
-/// waits for about 220 s.
+/// The longest outage stays just below the time for which a node keeps requesting a vote: 50
+/// attempts, each answered with a request to retry after 4.4 s, or about 220 s.
 const OUTAGE_SECONDS: [u64; 3] = [6, 60, 200];
 
 #[test]

@@ -12,7 +12,8 @@ use crate::support::holders;
 use crate::support::ports;
 use crate::support::wait::TIMEOUT;
 
-/// Freezes a cosigner that neither leads nor holds the node's connection for ten seconds.
+/// Freezes a cosigner for ten seconds, and checks that the chain continues. That cosigner is
+/// neither the leader nor the holder of the node's connection.
 fn hang_a_bystander(cluster: &mut Cluster, node: &mut Comet) {
     let leader = cluster.wait_leader();
     let holder = wait_holder(cluster);

@@ -57,6 +57,7 @@ fn standalone_key_file_makes_blocks() {
 #[ignore = "needs Go; step: nodes"]
 fn standalone_key_files_of_other_algorithms_make_blocks() {
     let known: &[Algorithm] = match version().as_str() {
+        // secp256k1, secp256k1eth and ML-DSA-65.
         newest if newest.starts_with("v0.40") => &Algorithm::ALL[1..4],
         _ => &[Algorithm::Secp256k1],
     };

@@ -1,6 +1,10 @@
-//! Tests that a height is not signed again after it was signed with other key shares, by another
-//! signer, or before a detectable rollback, even if the operator follows the advice in the messages
-//! of `cosigner`.
+//! Tests that no height is signed a second time, even if the operator follows the advice in the
+//! messages of `cosigner`. The first signature may come from other key shares, from another signer,
+//! or from before a detectable rollback.
+//!
+//! Most tests copy a home directory (an image), sign or run commands, and then restore the copy.
+//! Each watermark file counts its writes, and the boot record remembers that count. A matching boot
+//! record proves that a disk is current, and a lower count reveals a rollback.
 //!
 //! One rollback is undetectable: a standalone signer's disk that is restored across a reboot. The
 //! signer has no peers to ask, and the reboot erases the boot record that would reveal the
@@ -679,7 +683,8 @@ fn second_home_on_a_machine_cannot_use_a_key_that_is_in_use() {
     );
 }
 
-/// A newer disk image does not bring back a chain that a standalone signer has left out.
+/// A newer disk image does not bring back a chain that was removed from a standalone signer's
+/// settings.
 ///
 /// An older image is restored, its chain is removed as the error suggests, and another signer takes
 /// over. Then a newer image is restored. The result is the same after a reboot, which erases the
@@ -800,9 +805,10 @@ fn only_chain_of_a_standalone_signer_must_be_raised_when_added_back() {
     assert_signs(&mut mock_node, 5, 1);
 }
 
-/// A disk from before a chain's removal stops counting as current before the chain is marked as
-/// left out. Here the start fails at that write. Had it crashed just after the write, `state show`
-/// would have told the operator that another signer may start.
+/// When a chain is removed from the settings, a start first invalidates earlier images of the disk,
+/// and only then marks the chain as handed over. Here the start fails at the second write. Had it
+/// crashed just after that write, `state show` would have told the operator that another signer may
+/// start.
 #[test]
 fn disk_is_invalidated_before_a_removed_chain_is_marked_as_handed_over() {
     for spec in [ClusterSpec::file(1), ClusterSpec::new(2, 3)] {
@@ -1227,8 +1233,9 @@ fn trust_disk_refuses_a_rolled_back_disk_after_repeated_starts() {
     }
 }
 
-/// A disk that is known to be rolled back does not answer the state recovery of a lost one.
-/// Cosigner 2 has missed the last signature, and its two signers would otherwise prove each other.
+/// A cosigner whose disk is known to be rolled back does not count in the state recovery of a
+/// cosigner that has lost its disk. Cosigners 1 and 3 made the last signature and have both
+/// forgotten it. Cosigner 2 has missed it, so they could otherwise recover without learning of it.
 #[test]
 fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
@@ -1419,8 +1426,8 @@ fn key_state_and_ceiling(cluster: &Cluster, id: usize) -> (String, Option<i64>) 
     (shown[0]["key_state"].as_str().unwrap().to_owned(), shown[0]["ceiling"].as_i64())
 }
 
-/// Sets a limit on all cosigners of a 2-of-3 cluster, and lifts it on cosigners 1 and 2. Only
-/// cosigner 1 has a node.
+/// Runs the `state` command `set` (an export or a ceiling) on all cosigners of a 2-of-3 cluster,
+/// and undoes it with `lift` on cosigners 1 and 2. Only cosigner 1 has a node.
 fn cluster_with_limit_lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, MockNode) {
     let mut mock_node = MockNode::listen();
     let spec = ClusterSpec::new(2, 3)
@@ -1693,8 +1700,8 @@ fn stale_disk_is_refused_if_its_watermark_was_seen_damaged_in_this_boot() {
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
-/// The answer of a removed member does not reactivate a chain that the remaining members have left
-/// out, even if they have no key left by which to identify the holders.
+/// The answer of a removed member does not reactivate a chain that the remaining members have
+/// removed from their settings, even if they have no key left by which to identify its holders.
 #[test]
 fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::file(3));
@@ -1703,8 +1710,8 @@ fn removed_member_does_not_reactivate_a_chain_when_no_keys_remain() {
     assert_signs(&mut mock_node, 5, 1);
     let image = disk::snapshot(&mut cluster, 1, ".", "image");
 
-    // The operator abandons cosigner 3, which keeps serving the chain. It stops first, so that it
-    // is no confirmer.
+    // The operator abandons cosigner 3, which keeps serving the chain. It stops first, so that no
+    // stop record names it as a confirmer.
     cluster.kill(3);
     cluster.wait_offline(1, &[3]);
     stop_all(&mut cluster);

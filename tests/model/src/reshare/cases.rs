@@ -1,7 +1,8 @@
 //! The sequences of member lists that are searched, and the case that needs each condition.
 //!
-//! This is the reshare model. A [`Condition`] is a safety rule, and its case must fail without it.
-//! Only member 0 reboots or is rolled back.
+//! A case of the reshare model has one member list for each generation of shares, and a choice of
+//! faults. Only member 0 reboots or is rolled back. A [`Condition`] is a safety rule, and the
+//! search of its case must find a violation once the rule is removed.
 
 use super::protocol::{Condition, MemberList, Reshare, RolledBackFiles};
 use super::state::Member;
@@ -15,7 +16,7 @@ const fn list(members: &'static [Member], threshold: usize) -> MemberList {
     MemberList { members, threshold }
 }
 
-/// Nothing fails.
+/// No cosigner stops, reboots or is malicious.
 const fn no_faults(member_lists: &'static [MemberList]) -> Reshare {
     Reshare {
         member_lists,

@@ -1,9 +1,12 @@
 //! The rules of the reshare model: when a cosigner stores, uses and wipes shares, and which answers
-//! prove a disk.
+//! complete a state recovery.
 //!
-//! A cosigner stores a new generation of shares, activates it, and wipes the previous one. It then
-//! settles a membership change by merging its peers' watermarks. Only member 0 reboots, and its
-//! disk is unproven until enough peers have answered.
+//! A cosigner stores a new generation of shares, activates it, and wipes the previous one. If the
+//! members have changed, it then settles the change: it merges its peers' watermarks, and so learns
+//! what the previous shares have signed.
+//!
+//! Only member 0 reboots. Its disk may have been rolled back, so it counts as proven again only
+//! when enough peers have answered its state recovery.
 
 use std::time::Instant;
 
@@ -34,9 +37,10 @@ pub enum Condition {
     WipeAfterAllActivate,
     /// If the membership is unchanged, n − ⌊n/2⌋ peers must confirm that in a state recovery.
     RecoveryQuorum,
-    /// Otherwise every member that may have signed must answer.
+    /// If the membership has changed or is changing, every member that may have signed must answer
+    /// a state recovery.
     AllAnswerDuringChange,
-    /// Until a change is settled, that includes the members from before the change.
+    /// Until a change is settled, the members from before the change must answer too.
     AsksPreviousMembers,
     /// An answer that names no members does not confirm the membership.
     EmptyAnswerNotCounted,
@@ -45,6 +49,7 @@ pub enum Condition {
     /// A state recovery discards retired shares.
     DiscardsRetiredShares,
     /// Shares count as retired once more peers report it than may be malicious, or n − t + 1 do.
+    /// Without this condition, one more report is required.
     ReportQuorumIsReachable,
     /// A single report does not retire shares if that peer could be malicious.
     ReportsOutnumberMalicious,
@@ -79,6 +84,7 @@ pub enum RolledBackFiles {
     Watermark,
 }
 
+/// The model, with the member lists and faults of one case.
 #[derive(Clone, Copy, Debug)]
 pub struct Reshare {
     /// One list for each generation.
@@ -97,12 +103,14 @@ pub struct Reshare {
     pub joined: Option<Member>,
     /// The joined cosigner runs an older release, which answers with the state from its last start.
     pub is_older_release: bool,
+    /// The safety rule that this search removes, to show that it is necessary.
     pub without: Option<Condition>,
     /// The deadline of the search.
     pub deadline: Option<Instant>,
 }
 
-/// The bit for sessions without member 0. The lower bits each stand for one of its incarnations.
+/// In the masks of `Cosigner::released`, the bit for signing sessions that do not include member 0.
+/// Each lower bit stands for the sessions with one incarnation of member 0.
 const WITHOUT_MEMBER_0: u8 = 1 << 7;
 
 impl Reshare {
@@ -145,7 +153,7 @@ impl Reshare {
         self.is_change(generation) || members(generation + 1) & !members(generation) != 0
     }
 
-    /// Whether a cosigner would release shares of a generation now.
+    /// Whether a cosigner would now release partial signatures with its share of a generation.
     pub fn releases(&self, state: &State, member: Member, generation: Generation) -> bool {
         let cosigner = &state.cosigners[member];
         let is_used = generation == 0
@@ -222,7 +230,9 @@ impl Reshare {
         }
     }
 
-    /// Whether one session has enough shares for a signature.
+    /// Whether one signing session has a threshold of partial signatures for this content. A
+    /// session either excludes member 0 (`first`), or includes exactly one of its incarnations. The
+    /// malicious cosigner contributes to every session.
     fn signs(&self, state: &State, generation: Generation, content: usize) -> bool {
         let [first, others @ ..] = state.cosigners.as_slice() else { return false };
         let MemberList { members, threshold } = self.member_lists[generation];
@@ -260,6 +270,8 @@ impl Reshare {
             return WatermarkSet::default();
         }
 
+        // A reshare among the same members that does not lower the threshold can start at once. Any
+        // other must wait until the remaining members have settled the previous generation.
         let needs_no_settling = !self.is_change(generation) && next.threshold >= last.threshold;
         if needs_no_settling || !self.enforces(Condition::OneChangeAtATime) {
             return WatermarkSet::one(own.watermark);
@@ -298,6 +310,7 @@ impl Reshare {
         let others = self.member_lists[generation].members.iter().filter(|other| **other != member);
         let reports = others.map(|other| state.cosigners[*other].reported[generation]);
         let merged = reports.fold(own, WatermarkSet::with);
+        // The merged set is empty while any peer has not reported yet.
         let nothing = merged == WatermarkSet::default();
         if nothing || self.enforces(Condition::AdoptsHighestWatermark) { merged } else { own }
     }
@@ -340,6 +353,8 @@ impl Reshare {
 
         let has_no_share = disk.held.is_empty();
         let mut known = if has_no_share { disk.held } else { disk.held.and(disk.active) };
+        // Until the latest membership change is settled, the members from before it also count as
+        // possible signers.
         let changes = (0..=disk.active).rev().find(|generation| self.is_change(*generation));
         if let Some(change) =
             changes.filter(|_| !disk.is_settled && self.enforces(Condition::AsksPreviousMembers))
@@ -347,6 +362,7 @@ impl Reshare {
             known = known.and(change - 1);
         }
 
+        // The known generations do not all have the same members.
         let has_others = (0..self.member_lists.len()).any(|generation| {
             known.has(generation)
                 && self.member_lists[generation].member_mask() != self.signers(known)
@@ -369,6 +385,8 @@ impl Reshare {
         let forged =
             Answer { watermark: Watermark::Nothing, is_changing: false, min_generation: 0, ..own };
 
+        // Build every combination of at most one answer from each peer. The malicious peer reports
+        // no watermark, and claims either that no shares are retired or that all are.
         let mut all: Vec<Vec<(Member, Answer)>> = vec![Vec::new()];
         for (member, cosigner) in state.cosigners.iter().enumerate().skip(1) {
             let forged_answers =
@@ -443,7 +461,8 @@ impl Reshare {
 }
 
 /// Releases the cosigner's share for the content of its watermark, in every session that it
-/// accepts.
+/// accepts. Member 0 accepts only sessions that name its own incarnation. A peer accepts those that
+/// name the incarnation that it has recorded, or a higher one.
 fn release_share(state: &mut State, member: Member, generation: Generation) {
     let State { cosigners, incarnations, signed, .. } = state;
     let Cosigner {

@@ -29,7 +29,7 @@ impl Watermark {
         }
     }
 
-    /// The stricter of two reports.
+    /// Merges two reports. Different contents result in `Unknown`, with which nothing is signed.
     pub fn with(self, other: Self) -> Self {
         match (self, other) {
             (Self::Nothing, watermark) | (watermark, Self::Nothing) => watermark,
@@ -49,7 +49,8 @@ impl fmt::Display for Watermark {
     }
 }
 
-/// The set of watermarks that a cosigner has reported. Any of them may arrive.
+/// The set of watermarks that a cosigner has reported. Any of them may arrive. Each bit stands for
+/// the entry of `Watermark::ALL` at its position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatermarkSet(u8);
 
@@ -66,6 +67,7 @@ impl WatermarkSet {
     }
 
     const fn swapped(self) -> Self {
+        // Exchange the bits of the two contents.
         Self(self.0 & 0b1001 | (self.0 & 0b0010) << 1 | (self.0 & 0b0100) >> 1)
     }
 
@@ -93,7 +95,7 @@ impl Incarnation {
     pub const FIRST: Self = Self(1, 2);
 }
 
-/// A set of generations.
+/// A set of generations, with one bit for each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generations(u8);
 
@@ -180,6 +182,7 @@ pub struct Cosigner {
     pub has_stopped: bool,
 }
 
+/// The state of the whole cluster. A content is one of the two conflicting blocks, 0 or 1.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// The state of each cosigner.

@@ -1,6 +1,10 @@
 //! The steps of the reshare model: which are enabled in a state, and what each does.
 //!
 //! Only member 0 reboots. It then takes a higher incarnation, and runs a state recovery.
+//!
+//! Two properties are checked: the two conflicting blocks are never both signed, and the cluster
+//! never gets stuck with too few signers. Each is named after its violation, because the name is
+//! printed when a search finds one.
 
 use std::fmt;
 use std::time::Instant;
@@ -235,6 +239,8 @@ impl Reshare {
             }
 
             if member != 0 {
+                // A peer answers any incarnation above the one that it has recorded. It answers the
+                // recorded one only for the running state recovery, and only once.
                 let may_answer = |asked: &&Incarnation| {
                     let is_current =
                         !state.is_state_current && state.incarnations.last() == Some(*asked);
@@ -311,7 +317,8 @@ impl Reshare {
             steps.push(Step::Snapshot);
         }
 
-        // IDs are random, so a new one may be below or above others with the same number.
+        // IDs are random, so a new one may be below or above others with the same number. The first
+        // incarnation with a number takes the middle ID, 2, which leaves 1 and 3 for later ones.
         let next_incarnations = |above: Incarnation| {
             let is_new = |incarnation: &Incarnation| !state.incarnations.contains(incarnation);
             let all = [2, 1, 3].map(|id| Incarnation(above.0 + 1, id)).into_iter().filter(is_new);
@@ -356,8 +363,8 @@ impl Reshare {
         }
     }
 
-    /// Whether only faults can happen from here, and a remaining member finds too few signers for
-    /// its active generation.
+    /// Whether the cluster is stuck: a member that is in every list finds too few signers for its
+    /// active generation, and no step other than a fault can change the state.
     fn is_stuck(&self, state: &State) -> bool {
         let is_usable = |generation: Generation| {
             let members = self.member_lists[generation].members.iter();

@@ -1,5 +1,6 @@
-//! A minimal signer that follows CometBFT's signing rule. It can break any one conformance rule,
-//! selected by the rule's name.
+//! A minimal signer for testing `cosigner conformance`. It follows CometBFT's signing rule, but can
+//! break any one conformance rule, which `fault` names. Two further faults are not rule names:
+//! `knows no raw bytes` and `another key later`.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -89,6 +90,7 @@ impl Signer {
 fn serve(state: &Weak<Mutex<State>>, mut stream: UnixStream, index: usize) -> io::Result<()> {
     let closed = || io::Error::from(io::ErrorKind::InvalidData);
     loop {
+        // Read the varint that gives the length of the message.
         let mut length = 0;
         let mut byte = [0x80];
         for shift in (0..63).step_by(7) {
@@ -292,6 +294,9 @@ impl State {
         let mut fields = fields;
         if let Some(last) = self.last[index].clone().filter(|last| last.hrs() >= hrs) {
             let is_proposal = hrs.step == Step::Propose;
+            // Name the rule that signing this request would break. The request is refused unless
+            // that rule is this signer's fault. The arms that return `fault` itself are legal
+            // repeats, which are thus always signed.
             let broken = match last.hrs() {
                 previous if previous.height > hrs.height => "height-regression",
                 previous if previous.round > hrs.round => "round-regression",

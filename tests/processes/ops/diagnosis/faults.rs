@@ -50,6 +50,7 @@ impl Fault {
         Self::Rebooted,
     ];
 
+    /// The cosigner that has the fault, or `None` for a fault of a chain.
     pub const fn cosigner(self) -> Option<u16> {
         match self {
             Self::Paused | Self::HandedOver | Self::NodeDown => None,
@@ -74,6 +75,7 @@ impl Fault {
         self == Self::Rebooted
     }
 
+    /// Whether a finding from `/status` has this fault's code, cosigner and chain.
     pub fn is_named_by(self, finding: &Value) -> bool {
         let codes: &[&str] = match self {
             Self::Paused | Self::HandedOver => &["ceiling_reached"],
@@ -220,6 +222,8 @@ impl Site {
         node.votes().last().unwrap().height + 1
     }
 
+    /// Runs the command in `remedy` that starts with `words` on cosigner `id`, and confirms its
+    /// prompt.
     fn run(&self, id: usize, remedy: &str, words: &str) {
         let command = command_in(remedy, words);
         println!("  cosigner {}", command.join(" "));
@@ -230,6 +234,7 @@ impl Site {
         );
     }
 
+    /// Stops cosigner 2, runs `while_stopped`, and starts the cosigner again.
     fn restart_second(&mut self, while_stopped: impl FnOnce()) {
         self.cluster.terminate(2);
         while_stopped();

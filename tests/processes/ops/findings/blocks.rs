@@ -1,4 +1,7 @@
 //! With `rpc` set, the cosigners learn from the blocks which votes were missed.
+//!
+//! The mock chain has one letter for the validator's vote in each block: `c` for commit, `n` for
+//! nil, `a` for absent, and `-` if the validator is not in the active set.
 
 use std::sync::{Arc, Mutex};
 

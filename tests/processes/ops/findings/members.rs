@@ -35,6 +35,7 @@ fn stopped_raft_is_reported_until_the_cosigner_restarts() {
 #[test]
 fn misbehaving_cosigner_is_reported_and_its_peers_sign_without_it() {
     let mut raw = MockNode::listen();
+    // Only cosigner 1 allows raw bytes, so it asks its peers for something that they forbid.
     let spec = ClusterSpec::new(2, 3).raw_bytes(&[1], "sign_bytes").validator(1, raw.address());
     let mut scenario = Scenario::new(spec);
     scenario.cluster.start_all();

@@ -1,4 +1,5 @@
-//! With `rpc` set, the cosigners report the validator's standing, and give the remedy that fits it.
+//! With `rpc` set, the cosigners report the validator's standing in the chain's slashing module:
+//! how many blocks it has missed, and whether it is jailed or tombstoned. The remedy must match.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +13,8 @@ use crate::support::slashing::Slashing;
 /// A time in the year 2100.
 const FAR_FUTURE: i64 = 4_102_444_800;
 
-/// Changes the validator's record, and adds blocks.
+/// Changes the validator's slashing record, and adds one block for each letter: `a` if its vote is
+/// absent, and `-` if it is not in the active set.
 fn advance(rig: &Rig, slashing: Slashing, letters: &str) {
     let mut chain = rig.chain();
     chain.slashing = Some(slashing);

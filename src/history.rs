@@ -186,7 +186,7 @@ impl ChainHistory {
     /// Copies the ring, so that it can be decoded without blocking the signing thread. Also returns
     /// the time since which the history is complete.
     fn snapshot(&self) -> (Ring, u64) {
-        (self.all.clone(), self.all.forgotten_until().unwrap_or(self.since))
+        (self.all.clone(), self.since.max(self.all.forgotten_until().unwrap_or(0)))
     }
 
     fn push(&mut self, event: &HistoryEvent) {
@@ -374,5 +374,20 @@ mod tests {
         assert_eq!(next(&history.to_bytes(true)), (1, 7));
         assert_eq!(next(&history.to_bytes(false)), (1, 9000));
         assert_eq!(next(b"damaged"), (0, 9000));
+    }
+
+    #[test]
+    fn dropping_an_event_from_before_a_crash_does_not_hide_the_gap() {
+        let event_at = |at| HistoryEvent { at, ..event::tests::answered(5, 3, "signed") };
+        let mut history = ChainHistory { since: 9000, ..ChainHistory::default() };
+        let mut fill_until_dropped = |at| {
+            while history.all.forgotten_until() != Some(at) {
+                history.all.push(&event_at(at));
+            }
+            history.snapshot().1
+        };
+
+        assert_eq!(fill_until_dropped(100), 9000);
+        assert_eq!(fill_until_dropped(9500), 9500);
     }
 }

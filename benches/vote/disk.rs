@@ -1,14 +1,15 @@
 //! Measures the disk by itself. All cosigners share it here, so none can avoid its occasional
 //! stalls.
 
-use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::fs::File;
+use std::io::IoSlice;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rustix::fs::OFlags;
+use rustix::io::{ReadWriteFlags, pwritev2};
 
 use crate::row::percentile;
 use crate::row::{Goal, Row, milliseconds};
@@ -30,13 +31,7 @@ pub(crate) struct Disk {
 
 impl Disk {
     pub(crate) fn new(path: &Path) -> Self {
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(true)
-            .write(true)
-            .custom_flags(i32::try_from(OFlags::DSYNC.bits()).unwrap())
-            .open(path)
-            .unwrap();
+        let file = File::create(path).unwrap();
         file.write_all_at(&[SLOT; 2].concat(), 0).unwrap();
         file.sync_all().unwrap();
         Self { file, writes: 0 }
@@ -46,7 +41,9 @@ impl Disk {
     pub(crate) fn write(&mut self) {
         self.writes += 1;
         let slot_bytes = u64::try_from(SLOT.len()).unwrap();
-        self.file.write_all_at(&SLOT, self.writes % 2 * slot_bytes).unwrap();
+        let offset = self.writes % 2 * slot_bytes;
+        let written = pwritev2(&self.file, &[IoSlice::new(&SLOT)], offset, ReadWriteFlags::DSYNC);
+        assert_eq!(written, Ok(SLOT.len()));
     }
 }
 

@@ -155,7 +155,7 @@ impl EngineThread {
             }
             self.run_pending_work().await;
 
-            // A superseded process, or one whose start has failed, must not handle another event.
+            // The engine of a superseded process, or of a failed start, already refuses to sign.
             if let Some(reason) = self.stop_reason.take() {
                 self.stop(false);
                 return Some(reason);

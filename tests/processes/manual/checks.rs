@@ -91,7 +91,8 @@ fn every_documented_command_and_flag_exists() {
 
 #[test]
 fn code_blocks_have_a_language_and_pages_with_commands_have_a_test() {
-    let tests = &rust_code(&["tests"])["tests/processes/manual.rs"];
+    let mut tests = rust_code(&["tests/processes"]);
+    tests.retain(|path, _| path.starts_with("tests/processes/manual"));
     for path in page::paths().into_iter().filter(|path| path != COMMANDS_PAGE) {
         let blocks = page::blocks(&path);
         for block in &blocks {
@@ -102,7 +103,8 @@ fn code_blocks_have_a_language_and_pages_with_commands_have_a_test() {
             );
         }
 
-        let is_tested = tests.contains(&format!("Page::open(\"{path}\")"));
+        let is_tested =
+            tests.values().any(|code| code.contains(&format!("Page::open(\"{path}\")")));
         assert!(
             is_tested || !blocks.iter().any(Block::is_run),
             "{path}: run its commands in tests/processes/manual.rs"

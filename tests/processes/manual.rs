@@ -125,7 +125,8 @@ fn cut_over(machines: &mut Machines, cosigners: &[&'static str], flags: &str) {
     machines.run("10.0.0.1", &stop);
     let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
     let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
-    let position = format!("after {}/{}/", state["height"].as_str().unwrap(), state["round"]);
+    let height = state["height"].as_str().unwrap();
+    let position = format!("after {height}/{}/{}", state["round"], state["step"]);
     let begin = format!("{} {flags}", begin.trim_end());
     assert!(machines.run(cosigners[0], &begin).contains(&position));
     if let Some(second) = cosigners.get(1) {

@@ -106,6 +106,13 @@ impl PacedNode {
         self.votes.lock().unwrap().clone()
     }
 
+    /// Lets the node finish its current height, and returns all its votes.
+    pub fn stop(self) -> Vec<Vote> {
+        let votes = Arc::clone(&self.votes);
+        drop(self);
+        votes.lock().unwrap().clone()
+    }
+
     /// Waits until the node has finished this many more heights.
     pub fn pass_heights(&self, heights: usize) {
         for _ in 0..heights {

@@ -125,8 +125,7 @@ impl Chain for MockChain {
 
     fn stop_node(&mut self) -> String {
         if let Some(node) = self.voting.take() {
-            self.last_signed =
-                node.votes().iter().rfind(|vote| vote.took.is_some()).unwrap().height;
+            self.last_signed = node.stop().iter().rfind(|vote| vote.took.is_some()).unwrap().height;
         }
         Precommit::from_seed(self.seed, &self.id, self.last_signed, 1).cometbft()
     }
@@ -139,7 +138,7 @@ impl Chain for MockChain {
     fn continue_with_key_file(&mut self, state: &str) {
         let state: Value = serde_json::from_str(state).unwrap();
         let height: i64 = state["height"].as_str().unwrap().parse().unwrap();
-        assert!(height > self.last_signed, "{state} does not cover {}", self.last_signed);
+        assert_eq!(height, self.last_signed, "{state}");
     }
 
     fn height(&self) -> i64 {

@@ -159,6 +159,7 @@ fn operate(validator: &mut Validator) {
         let screens = COSIGNERS.map(|machine| machines.run_in_background(machine, &reload));
         screens.iter().for_each(|screen| drop(screen.wait_for("applied")));
         COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
+        assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
     });
 
     let [upgrade, check] = ["sudo -u cosigner cosigner drain", "curl"].map(|it| page.take(it));
@@ -166,7 +167,7 @@ fn operate(validator: &mut Validator) {
         for machine in COSIGNERS {
             machines.wait_all_can_sign(machine);
             machines.write(machine, "root/cosigner", "the new binary");
-            machines.run(machine, &upgrade);
+            assert!(machines.run(machine, &upgrade).contains("stopped"));
             machines.wait_ready(machine);
             assert!(machines.path(machine, "usr/local/bin/cosigner").exists());
             assert!(machines.run(machine, &check).contains("200 OK"));

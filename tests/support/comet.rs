@@ -91,7 +91,6 @@ impl Comet {
         );
 
         let rpc = SocketAddr::from(([127, 0, 0, 1], ports::free()));
-        edit_genesis(&directory.path().join("config/genesis.json"), vote_extensions);
         edit_config(&directory.path().join("config/config.toml"), rpc);
         let node = Self {
             process: None,
@@ -100,6 +99,8 @@ impl Comet {
             rpc,
             directory: Some(directory),
         };
+
+        node.edit_genesis(|genesis| configure_genesis(genesis, vote_extensions));
 
         // Replace the key file, because not every version has a flag for the key type.
         if version.ends_with("+bls") {
@@ -133,32 +134,28 @@ impl Comet {
     }
 
     fn set_genesis_validator(&self, public_key: &PublicKey) {
-        let path = self.home().join("config/genesis.json");
-        let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-
-        let validator = &mut genesis["validators"][0];
-        validator["pub_key"]["value"] = json!(STANDARD.encode(public_key.as_bytes()));
-        validator["address"] = json!(hex::encode_upper(public_key.address()));
-        let algorithm = public_key.algorithm();
-        validator["pub_key"]["type"] = json!(match algorithm {
-            Algorithm::Ed25519 => "tendermint/PubKeyEd25519",
-            Algorithm::Secp256k1 => "tendermint/PubKeySecp256k1",
-            Algorithm::Secp256k1Eth => "tendermint/PubKeySecp256k1eth",
-            Algorithm::MlDsa65 => "cometbft/PubKeyMlDsa65",
-            Algorithm::Bls12381 => "cometbft/PubKeyBls12_381",
+        self.edit_genesis(|genesis| {
+            let validator = &mut genesis["validators"][0];
+            validator["pub_key"]["value"] = json!(STANDARD.encode(public_key.as_bytes()));
+            validator["address"] = json!(hex::encode_upper(public_key.address()));
+            let algorithm = public_key.algorithm();
+            validator["pub_key"]["type"] = json!(match algorithm {
+                Algorithm::Ed25519 => "tendermint/PubKeyEd25519",
+                Algorithm::Secp256k1 => "tendermint/PubKeySecp256k1",
+                Algorithm::Secp256k1Eth => "tendermint/PubKeySecp256k1eth",
+                Algorithm::MlDsa65 => "cometbft/PubKeyMlDsa65",
+                Algorithm::Bls12381 => "cometbft/PubKeyBls12_381",
+            });
+            genesis["consensus_params"]["validator"]["pub_key_types"] = json!([algorithm.name()]);
         });
-        genesis["consensus_params"]["validator"]["pub_key_types"] = json!([algorithm.name()]);
-
-        fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
     }
 
     /// Sets the chain's ID, and the voting power of this node's validator.
     pub fn set_genesis(&self, chain: &str, power: u64) {
-        let path = self.home().join("config/genesis.json");
-        let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-        genesis["chain_id"] = json!(chain);
-        genesis["validators"][0]["power"] = json!(power.to_string());
-        fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
+        self.edit_genesis(|genesis| {
+            genesis["chain_id"] = json!(chain);
+            genesis["validators"][0]["power"] = json!(power.to_string());
+        });
     }
 
     /// Makes the nodes validators of one chain.
@@ -223,6 +220,13 @@ impl Comet {
         let mut address = String::new();
         self.edit_p2p(|p2p| address = p2p["laddr"].as_str().unwrap().replace("tcp://", ""));
         format!("{}@{address}", String::from_utf8(output.stdout).unwrap().trim())
+    }
+
+    fn edit_genesis(&self, edit: impl FnOnce(&mut Value)) {
+        let path = self.home().join("config/genesis.json");
+        let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+        edit(&mut genesis);
+        fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
     }
 
     fn edit_p2p(&self, edit: impl FnOnce(&mut toml::Table)) {
@@ -432,8 +436,7 @@ fn number(value: &Value) -> i64 {
         .unwrap_or_else(|| panic!("not a number: {value}"))
 }
 
-fn edit_genesis(path: &Path, vote_extensions: bool) {
-    let mut genesis: Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+fn configure_genesis(genesis: &mut Value, vote_extensions: bool) {
     genesis["chain_id"] = json!(CHAIN);
     if vote_extensions {
         let parameters = genesis["consensus_params"].as_object_mut().unwrap();
@@ -443,7 +446,6 @@ fn edit_genesis(path: &Path, vote_extensions: bool) {
             parameters.get_mut(section_name).expect("a version that knows vote extensions");
         section["vote_extensions_enable_height"] = json!("1");
     }
-    fs::write(path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
 }
 
 /// Configures twenty blocks per second, but keeps the default round timeouts. A proposal that waits

@@ -72,7 +72,7 @@ pub struct Machines {
 
 impl Machines {
     pub fn new() -> Self {
-        Self::on(None)
+        Self::with_network(None)
     }
 
     /// Gives each cosigner its own network namespace, `round_trip` away from the others. The nodes
@@ -81,10 +81,10 @@ impl Machines {
         let sites = MACHINES.iter().filter_map(|machine| site(machine));
         let network = Network::with_sites(sites.clone().count());
         sites.for_each(|site| network.move_away(site, round_trip));
-        Self::on(Some(network))
+        Self::with_network(Some(network))
     }
 
-    fn on(network: Option<Network>) -> Self {
+    fn with_network(network: Option<Network>) -> Self {
         let temporary =
             |parent| tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(parent).unwrap();
         let mut machines = Self {
@@ -103,7 +103,7 @@ impl Machines {
                 fs::create_dir_all(machines.path(machine, directory)).unwrap();
             }
             let ip = machines
-                .placement(machine)
+                .distant_site(machine)
                 .map_or(Ipv4Addr::LOCALHOST, |(network, site)| network.cosigner_ip(site));
             machines.ops.insert(machine, SocketAddr::from((ip, ports::free())));
             machines.map_address(&format!("{machine}:2222"), &format!("{ip}:{}", ports::free()));
@@ -123,7 +123,7 @@ impl Machines {
     }
 
     /// The network and the site of a distant machine.
-    fn placement(&self, machine: &str) -> Option<(&Network, usize)> {
+    fn distant_site(&self, machine: &str) -> Option<(&Network, usize)> {
         self.network.as_ref().zip(site(machine))
     }
 
@@ -136,7 +136,7 @@ impl Machines {
     pub fn move_to_new_address(&mut self, machine: &'static str) {
         let old = self.localize(machine, &format!("{machine}:2222"));
         let mut address: SocketAddr = old.parse().unwrap();
-        if let Some((network, site)) = self.placement(machine) {
+        if let Some((network, site)) = self.distant_site(machine) {
             address.set_ip(network.change_cosigner_ip(site).into());
         }
 
@@ -174,7 +174,7 @@ impl Machines {
     }
 
     fn bash(&self, machine: &str, script: &str) -> Command {
-        let launcher = self.placement(machine).map(|(network, site)| network.launcher(site));
+        let launcher = self.distant_site(machine).map(|(network, site)| network.launcher(site));
         let mut bash = Command::new("env");
         let path = env::var("PATH").unwrap();
         bash.args(launcher.unwrap_or_default());
@@ -279,7 +279,7 @@ impl Machines {
 
     /// Loses a machine with its disk. A distant machine does not even close its connections.
     pub fn destroy(&mut self, machine: &'static str) {
-        if let Some((network, site)) = self.placement(machine) {
+        if let Some((network, site)) = self.distant_site(machine) {
             network.vanish(site);
         }
         self.running.remove(machine).unwrap().kill();
@@ -289,7 +289,7 @@ impl Machines {
 
     /// Puts an empty machine in the place of a destroyed one.
     pub fn reconnect(&self, machine: &str) {
-        if let Some((network, site)) = self.placement(machine) {
+        if let Some((network, site)) = self.distant_site(machine) {
             network.heal(site);
         }
     }
@@ -372,7 +372,7 @@ impl Machines {
         self.wait_status(machine, |status| Some(awaits_activation(status)));
     }
 
-    /// Waits until a cosigner has no staged key. It is not ready until the key's node has started.
+    /// Waits until all of a cosigner's keys are active. Unlike readiness, this needs no node.
     #[track_caller]
     pub fn wait_activated(&self, machine: &str) {
         self.wait_status(machine, |status| {

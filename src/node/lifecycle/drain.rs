@@ -46,22 +46,28 @@ pub(in crate::node) fn drain_obstacle(
 
 /// Like [`drain_obstacle`], but for a brief restart. Ignores the chains for which waiting would not
 /// help: all holders must sign, this cosigner cannot sign anyway, or too few can sign even with it.
+///
+/// The `silent` peers have just failed to answer a call. They may be stopping, so this cosigner does
+/// not rely on them, even if the snapshot still shows them.
 pub(in crate::node) fn restart_obstacle<'c>(
     chains: impl Iterator<Item = (&'c ChainId, &'c KeyFacts)>,
-    snapshot: &Snapshot,
+    mut snapshot: Snapshot,
+    silent: &BTreeSet<MemberId>,
 ) -> Option<String> {
     if snapshot.recovery.is_some() {
         return None;
     }
 
     let is_needed = |(chain, key): &(&ChainId, &KeyFacts)| {
-        let threshold = key.threshold(chain, snapshot);
+        let threshold = key.threshold(chain, &snapshot);
         let is_unable = snapshot.chains.get(*chain).is_some_and(|own| own.unable.is_some());
-        let able_with_self = able_peers(chain, snapshot).len().saturating_add(1);
+        let able_with_self = able_peers(chain, &snapshot).len().saturating_add(1);
         threshold.t() < threshold.n() && !is_unable && able_with_self >= usize::from(threshold.t())
     };
+    let needed: Vec<_> = chains.filter(is_needed).collect();
 
-    chains.filter(is_needed).find_map(|(chain, key)| chain_obstacle(chain, key, snapshot))
+    snapshot.reachable.retain(|member, _| !silent.contains(member));
+    needed.into_iter().find_map(|(chain, key)| chain_obstacle(chain, key, &snapshot))
 }
 
 /// Returns the peers that can take part in a signature for the chain.
@@ -261,13 +267,26 @@ mod tests {
             chains
                 .values_mut()
                 .for_each(|key| key.initial_threshold = Threshold::new(t, 3).unwrap());
-            restart_obstacle(chains.iter(), &snapshot(false, others)).is_some()
+            restart_obstacle(chains.iter(), snapshot(false, others), &BTreeSet::new()).is_some()
         };
 
         assert!(!waits(2, &[(true, true); 2]));
         assert!(waits(2, &[(true, true)]));
         assert!(!waits(2, &[]), "must not wait if there is no quorum anyway");
         assert!(!waits(3, &[(true, true); 2]), "must not wait if all cosigners are required");
+    }
+
+    #[test]
+    fn restart_does_not_rely_on_a_connected_peer_that_has_stopped_answering() {
+        let waits = |peers: usize, silent: &[u64]| {
+            let silent = silent.iter().map(|id| MemberId::new(*id).unwrap()).collect();
+            let snapshot = snapshot(false, &vec![(true, true); peers]);
+            restart_obstacle(chains(false).iter(), snapshot, &silent).is_some()
+        };
+
+        assert!(waits(2, &[2]));
+        assert!(waits(2, &[2, 3]), "they may only be slow, and still sign with this cosigner");
+        assert!(!waits(3, &[2]), "two other peers can sign");
     }
 
     #[test]
@@ -278,8 +297,8 @@ mod tests {
         let own = ChainSnapshot { record: Some(record), ..ChainSnapshot::default() };
         snapshot.chains.insert(ChainId::new("c").unwrap(), own);
 
-        assert_eq!(restart_obstacle(chains(false).iter(), &snapshot), None);
         assert_eq!(drain_obstacle(&chains(false), &snapshot), None);
+        assert_eq!(restart_obstacle(chains(false).iter(), snapshot, &BTreeSet::new()), None);
     }
 
     #[test]

@@ -123,13 +123,15 @@ impl Reloader {
     ) -> Option<String> {
         let members = self.members.as_ref()?;
 
-        if let Err(other) = self.turn.take(&members.peers, &WantsTurn).await {
-            return Some(format!("cosigner {other} is restarting first"));
-        }
+        let silent = match self.turn.take(&members.peers, &WantsTurn).await {
+            Ok(silent) => silent,
+            Err(other) => return Some(format!("cosigner {other} is restarting first")),
+        };
 
         // Check the quorum only now, because a peer that had the turn may just have gone offline.
         let remaining_keys = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
-        let obstacle = restart_obstacle(remaining_keys, &source.snapshot_with_findings().await?)?;
+        let snapshot = source.snapshot_with_findings().await?;
+        let obstacle = restart_obstacle(remaining_keys, snapshot, &silent)?;
         self.turn.give_up();
         Some(obstacle)
     }

@@ -30,8 +30,9 @@ fn explain_collects_the_events_of_a_vote_from_all_cosigners() {
     // before that vote would be hidden.
     transfer_leadership(&cluster, 1);
 
-    // Skip height 4, and request a second, conflicting block at height 6.
-    for height in [1, 2, 3, 5, 6] {
+    // Skip height 4, and request a second, conflicting block at height 6. With only two intervals
+    // between heights, no uneven pace can look like a node that is catching up.
+    for height in [2, 3, 5, 6] {
         for kind in [Kind::Prevote, Kind::Precommit] {
             let ending = mock_node.ask(&NodeRequest::new(kind, height, [1; 32]), TIMEOUT);
             assert!(matches!(ending, SignOutcome::Signed(_)), "{height}: {ending:?}");

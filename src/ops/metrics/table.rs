@@ -222,7 +222,7 @@ pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
         ),
         chain_gauge(
             "cosigner_key_ready",
-            "1 while this cosigner can use the chain's whole key. Absent for a split key",
+            "1 while this cosigner can use the chain's whole key. Absent for a split Ed25519 key",
             |chain| chain.nonces_ready.is_none().then_some(chain.key_fault.is_none().into()),
         ),
         metric(

@@ -89,7 +89,7 @@ impl Signals {
         tokio::select! {
             () = drain_calls.wait_for_first() => info!("drained: stopping"),
             () = self.stop.next() => {}
-            next = reloader.until_due(source) => return Ok(Some(next)),
+            next = reloader.wait_until_restart_is_due(source) => return Ok(Some(next)),
             never = reload_on_hangup(&mut self.hangup, reloader) => match never {},
             never = ignore_signals(&mut self.ignored) => match never {},
             ended = engine => return Err(match ended {

@@ -1,9 +1,10 @@
 //! The diagnosis: pure functions that turn the cosigners' reports into readiness and findings.
 //! `/readyz`, the status page, `status`, `doctor`, the log and the metrics only print the result.
 //!
-//! [`evaluate`] takes three steps:
+//! [`derive_findings`] takes three steps:
 //!
-//! 1. [`assess`] decides which chains are stopped on purpose, who can sign, and who is ready.
+//! 1. [`derive_readiness`] decides which chains are stopped on purpose, who can sign, and who
+//!    is ready.
 //! 2. Each other module reports the findings of its subject, one for each chain and cosigner.
 //! 3. `causes` links each symptom to its cause, and sorts the causes first.
 //!
@@ -29,13 +30,13 @@ use super::view::View;
 
 pub use groups::{FindingGroup, group, group_for_chain};
 pub use members::refusal_status;
-pub use readiness::assess;
+pub use readiness::derive_readiness;
 pub use timeline::Timeline;
 
-/// Fills in the view's findings, and everything that [`assess`] does. [`Timeline`] adds the start
-/// times afterwards.
-pub fn evaluate(view: &mut View) {
-    assess(view);
+/// Fills in the view's findings, and everything that [`derive_readiness`] does. [`Timeline`] adds
+/// the start times afterwards.
+pub fn derive_findings(view: &mut View) {
+    derive_readiness(view);
     view.findings = causes::arrange(all_findings(view));
 }
 

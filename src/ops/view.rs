@@ -21,7 +21,7 @@ pub struct View {
     pub has_asked_peers: bool,
     /// The recent votes, by chain ID.
     pub votes: Arc<BTreeMap<String, Vec<Vote>>>,
-    /// Filled in by [`super::evaluate`].
+    /// Filled in by [`super::derive_findings`].
     pub findings: Vec<Finding>,
 }
 
@@ -77,7 +77,7 @@ impl View {
 pub(super) mod tests {
     use serde_json::{Value, json};
 
-    use super::super::evaluate;
+    use super::super::derive_findings;
     use super::*;
 
     /// The status of member `id` in a cluster of three. `overrides` replaces top-level fields.
@@ -122,7 +122,7 @@ pub(super) mod tests {
             votes,
             findings: vec![],
         };
-        evaluate(&mut view);
+        derive_findings(&mut view);
         view
     }
 

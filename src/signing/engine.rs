@@ -400,8 +400,8 @@ impl<R: TryCryptoRng> Engine<R> {
         coordinator.link_up(peer, incarnation, event);
         self.recovery.introduce(cx, peer);
 
-        self.nonces.refill(cx, Caller::Link(link), NONCE_REFILL_COUNT);
-        self.nonces.refill(cx, Caller::Own, NONCE_REFILL_COUNT);
+        self.nonces.generate_and_send(cx, Caller::Link(link), NONCE_REFILL_COUNT);
+        self.nonces.generate_and_send(cx, Caller::Own, NONCE_REFILL_COUNT);
         self.next_ping = cx.now;
     }
 
@@ -508,7 +508,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Message::RawShareRequest(request) => self.on_raw_share_request(caller, request),
             Message::NeedCommitments(count) => {
                 let count = usize::try_from(count).unwrap_or(usize::MAX);
-                self.nonces.refill(&mut self.cx, caller, count.min(NONCE_REFILL_COUNT));
+                self.nonces.generate_and_send(&mut self.cx, caller, count.min(NONCE_REFILL_COUNT));
             }
             _ => {}
         }
@@ -535,7 +535,7 @@ impl<R: TryCryptoRng> Engine<R> {
             }
         }
 
-        self.nonces.top_up(cx, caller);
+        self.nonces.top_up_after_request(cx, caller);
     }
 
     /// Takes a request for raw bytes as a participant. [`Self::work_raw`] computes the shares.
@@ -556,7 +556,7 @@ impl<R: TryCryptoRng> Engine<R> {
             }
         }
 
-        self.nonces.top_up(cx, caller);
+        self.nonces.top_up_after_request(cx, caller);
     }
 
     /// Takes a request for an approval of a whole key, or for shares of a BLS signature.
@@ -688,12 +688,12 @@ impl<R: TryCryptoRng> Engine<R> {
     /// (I8).
     fn start_signing(&mut self) {
         let cx = &mut self.cx;
-        self.nonces.refill(cx, Caller::Own, NONCE_REFILL_COUNT);
+        self.nonces.generate_and_send(cx, Caller::Own, NONCE_REFILL_COUNT);
         let peers: Vec<(MemberId, LinkId)> =
             cx.peers.iter().map(|(&member, peer)| (member, peer.link)).collect();
         for (peer, link) in peers {
             self.recovery.introduce(cx, peer);
-            self.nonces.refill(cx, Caller::Link(link), NONCE_REFILL_COUNT);
+            self.nonces.generate_and_send(cx, Caller::Link(link), NONCE_REFILL_COUNT);
         }
     }
 

@@ -88,7 +88,7 @@ pub fn twice_on_all(cluster: &Cluster, line: &str) {
 
 /// Asserts that a command changes something on one home directory, and nothing when it is repeated.
 #[track_caller]
-pub fn twice(home: &Path, line: &str, typed: &str) -> Report {
+pub fn assert_idempotent(home: &Path, line: &str, typed: &str) -> Report {
     let first = script_typing(home, line, typed);
     assert!(first.is(0, "done", Some(true)), "{line}: {first:#?}");
 

@@ -22,7 +22,7 @@ pub(in crate::node) trait ClusterHealth {
     /// The keys that this cosigner serves.
     fn keys(&self) -> &BTreeMap<ChainId, KeyFacts>;
 
-    /// The engine's snapshot after [`with_findings`]. `None` if the engine does not answer.
+    /// The engine's snapshot after [`with_findings`]. `None` if the engine has stopped.
     async fn snapshot_with_findings(&self) -> Option<Snapshot>;
 }
 

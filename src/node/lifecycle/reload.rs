@@ -9,6 +9,7 @@
 //! - `members`: makes the cosigners of a cluster restart one at a time.
 //! - `origin`: passes the checked settings to the next process, which falls back to the previous
 //!   ones if it cannot start.
+//! - `stamps`: detects changes to the certificate and identity files.
 
 mod changes;
 mod keys;
@@ -48,7 +49,8 @@ enum State {
     Refused(String),
     /// This process is going to restart.
     Pending {
-        /// The chains for which the peers must be able to sign during the restart.
+        /// The chains for which the peers must be able to sign during the restart. Empty for a
+        /// forced reload, which does not wait for the peers.
         chains: BTreeSet<ChainId>,
         /// What has changed, or what the reload is waiting for.
         what: String,
@@ -90,16 +92,14 @@ impl Reloader {
         self.failing_keys.send_replace(keys::failing_keys(own));
     }
 
-    /// Whether `cosigner.toml` has changes for which no reload was requested, other than the
-    /// removal of this chain.
-    pub(in crate::node) async fn has_unrequested_edits(&self, removed: &ChainId) -> bool {
+    /// Whether `cosigner.toml` has changes for which no reload was requested, apart from the
+    /// tables of this chain.
+    pub(in crate::node) async fn has_unrequested_edits(&self, chain: &ChainId) -> bool {
         let is_requested = self.is_pending();
         let active_config = Arc::clone(&self.active_config);
-        let removed = removed.clone();
+        let chain = chain.clone();
         !is_requested
-            && spawn_blocking(move || active_config.is_edited_except(&removed))
-                .await
-                .unwrap_or(true)
+            && spawn_blocking(move || active_config.is_edited_except(&chain)).await.unwrap_or(true)
     }
 
     /// The flags and variables that the next process will also have.
@@ -116,7 +116,8 @@ impl Reloader {
         *self.is_restarting.borrow()
     }
 
-    pub(in crate::node) fn pending(&self) -> Option<PendingAction> {
+    /// The status entry of a reload that is waiting for its peers.
+    pub(in crate::node) fn pending_action(&self) -> Option<PendingAction> {
         let State::Pending { what, is_waiting: true, .. } = self.state.borrow().clone() else {
             return None;
         };
@@ -136,6 +137,7 @@ impl Reloader {
         &self,
         reload: Reload,
     ) -> Result<ReloadProgress, CallError> {
+        // A peer's request reloads only if a new share has added a chain to `cosigner.toml`.
         if reload == Reload::ForShares {
             let active_config = Arc::clone(&self.active_config);
             if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {
@@ -179,7 +181,10 @@ impl Reloader {
     }
 
     /// Waits until this process should restart, and returns the settings for the next one.
-    pub(in crate::node) async fn until_due(&self, source: &impl ClusterHealth) -> SettingsText {
+    pub(in crate::node) async fn wait_until_restart_is_due(
+        &self,
+        source: &impl ClusterHealth,
+    ) -> SettingsText {
         let mut states = self.state.subscribe();
         loop {
             if !matches!(*states.borrow(), State::Pending { .. }) {

@@ -69,6 +69,7 @@ impl PeerCalls {
 
 impl CallDispatcher {
     pub(in crate::node) async fn answer(&self, from: MemberId, call: &[u8]) -> SecretJson {
+        // A joining cosigner has no incarnation yet, so its request has no envelope.
         if call == WELCOME {
             return SecretJson::encode(&self.changes.welcome(from).await, b"");
         }
@@ -82,6 +83,7 @@ impl CallDispatcher {
         let maker = &shares.maker;
         let envelope: Envelope<&RawValue> =
             serde_json::from_slice(call).map_err(|_| CallError::Unsupported)?;
+        // Opening fails if either process has been superseded by a newer one.
         let call = Incoming(envelope.open(from, &maker.vault().status().await?.snapshot)?);
 
         match call.tag(&[]).as_str() {

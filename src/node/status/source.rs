@@ -26,7 +26,7 @@ use crate::node::status::standings::Standings;
 use crate::ops::{
     ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus, PendingAction,
     RecoveryStatus, RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus,
-    View, WatermarkStatus, assess, evaluate, refusal_status,
+    View, WatermarkStatus, derive_findings, derive_readiness, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
@@ -52,6 +52,7 @@ pub(in crate::node) struct StatusSource {
     /// The disk space that is available to this user in the home directory, in bytes.
     pub(in crate::node) disk_free: watch::Receiver<Option<u64>>,
     pub(in crate::node) backup: watch::Receiver<HomeFacts>,
+    /// The validator's bonding and slashing status on each chain.
     pub(in crate::node) standings: Standings,
     pub(in crate::node) keepers: Keepers,
     /// The ID by which nodes recognise this cosigner on `noise://`.
@@ -120,22 +121,22 @@ impl StatusSource {
 
     /// The diagnosis of the cluster. `engine` is `None` if the signing engine did not answer.
     pub(in crate::node) fn view_of(&self, engine: Option<&EngineStatus>) -> View {
-        let mut view = self.reports(engine);
-        evaluate(&mut view);
+        let mut view = self.view_without_findings(engine);
+        derive_findings(&mut view);
         self.observed.borrow().timeline.annotate(&mut view);
         view
     }
 
     /// This cosigner's status for its peers, which derive their own findings.
     pub(in crate::node) fn status_for_peers(&self, engine: &EngineStatus) -> Option<Status> {
-        let mut view = self.reports(Some(engine));
-        assess(&mut view);
+        let mut view = self.view_without_findings(Some(engine));
+        derive_readiness(&mut view);
         view.members.remove(&self.me)?.ok()
     }
 
     /// Combines this cosigner's current status with the peers' last polled status.
-    fn reports(&self, engine: Option<&EngineStatus>) -> View {
-        let own = engine.map(|engine| self.assemble(engine));
+    fn view_without_findings(&self, engine: Option<&EngineStatus>) -> View {
+        let own = engine.map(|engine| self.own_status(engine));
         let observed = self.observed.borrow();
         let mut members = observed.others.clone();
         members
@@ -152,7 +153,7 @@ impl StatusSource {
     }
 
     /// Builds this cosigner's own status, without the derived fields.
-    fn assemble(&self, engine: &EngineStatus) -> Status {
+    fn own_status(&self, engine: &EngineStatus) -> Status {
         // A standalone signer is its own leader. Until Raft is running, a cluster's leader is
         // unknown.
         let raft = self.raft.borrow().clone();
@@ -228,7 +229,7 @@ impl StatusSource {
         }
         });
 
-        imports.chain(self.keepers.pending_approvals()).chain(reloader.pending()).collect()
+        imports.chain(self.keepers.pending_approvals()).chain(reloader.pending_action()).collect()
     }
 
     fn is_removed(&self) -> bool {
@@ -330,6 +331,7 @@ impl StatusSource {
         } = snapshot;
 
         let threshold = facts.threshold(chain, &engine.snapshot);
+        // The heights whose blocks were compared with the signed votes, to detect another signer.
         let blocks =
             self.explainer.memory.history().update_blocks(chain, |blocks| blocks.compared());
 

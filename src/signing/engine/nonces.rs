@@ -1,7 +1,7 @@
 //! Generates nonces ahead of time for every coordinator, and sends it their commitments.
 //!
 //! Each coordinator (`Caller`) has its own pool of unused FROST nonces on this cosigner. No nonces
-//! are generated until the disk is [proven].
+//! are generated until the disk is [proven] to be current, that is, not restored from a copy.
 //!
 //! [proven]: crate::signing::StateCurrent
 
@@ -42,13 +42,13 @@ impl<R: TryCryptoRng> NonceSupply<R> {
         }
 
         // Finish a partial batch first, so that it is sent in one message.
-        let short = cx.participant.short_pools().map(|(caller, missing)| {
+        let unfilled_pools = cx.participant.short_pools().map(|(caller, missing)| {
             let has_partial_batch =
                 matches!(caller, Caller::Link(link) if self.unsent.contains_key(&link));
             (has_partial_batch, missing, caller)
         });
-        let emptiest =
-            short.max_by_key(|&(has_partial_batch, missing, _)| (has_partial_batch, missing));
+        let emptiest = unfilled_pools
+            .max_by_key(|&(has_partial_batch, missing, _)| (has_partial_batch, missing));
         let Some((has_partial_batch, missing, caller)) = emptiest else { return false };
         if !has_partial_batch && missing < COMMITMENT_BATCH {
             return false;
@@ -58,25 +58,27 @@ impl<R: TryCryptoRng> NonceSupply<R> {
         true
     }
 
-    /// If idle time is too short to fill a pool, each answer tops it up.
-    pub(super) fn top_up(&mut self, cx: &mut Context, caller: Caller) {
+    /// Generates a few nonces if the pool is less than half full. A busy cosigner may have no idle
+    /// time.
+    pub(super) fn top_up_after_request(&mut self, cx: &mut Context, caller: Caller) {
         if cx.participant.missing_nonces(caller) > POOL_TARGET / 2 {
             self.generate(cx, caller, NONCES_PER_IDLE_STEP);
         }
     }
 
     /// Generates up to an eighth of a pool and sends the commitments at once.
-    pub(super) fn refill(&mut self, cx: &mut Context, caller: Caller, max_count: usize) {
+    pub(super) fn generate_and_send(&mut self, cx: &mut Context, caller: Caller, max_count: usize) {
         self.generate(cx, caller, max_count.min(POOL_TARGET / 8));
         self.send(cx, caller);
     }
 
-    /// Drops the unsent commitments of a closed link. Its nonce pool was dropped with it (I4).
+    /// Drops the unsent commitments of a closed link. Its nonce pool was dropped with it, so that
+    /// no nonce is used twice (invariant I4).
     pub(super) fn forget(&mut self, link: LinkId) {
         self.unsent.remove(&link);
     }
 
-    /// I8: a cosigner with an unproven disk releases no shares, so it needs no nonces.
+    /// A cosigner with an unproven disk releases no shares (invariant I8), so it needs no nonces.
     const fn needs_nonces(&self, cx: &Context) -> bool {
         self.has_frost_key && cx.participant.is_state_current()
     }

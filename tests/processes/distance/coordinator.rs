@@ -3,6 +3,9 @@
 //! Automatic placement moves the coordination of a chain close to its node, unless an operator has
 //! pinned the leader with `leader transfer`. Each cosigner is at its own site. A layout gives the
 //! round trips between sites 1 and 2, 1 and 3, and 2 and 3, in milliseconds.
+//!
+//! `add_node(site, cosigners)` adds a node that only those cosigners dial. Its *holder* is the
+//! cosigner whose connection it is using.
 
 use std::time::Duration;
 
@@ -119,6 +122,7 @@ fn one_late_answer_does_not_send_later_votes_to_the_distant_peer() {
             || "five votes with the near peer".into(),
             || !(0..5).any(|_| goes_far()),
         );
+        // Cut the link for one vote, so that the near peer's answer is late.
         sites.network.cut(1, 2);
         assert!(goes_far());
         sites.network.heal(2);

@@ -12,7 +12,7 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{leave, reload};
 use crate::support::mock_node::MockNode;
-use crate::support::script::twice;
+use crate::support::script::assert_idempotent;
 use crate::support::second_chain::{SECOND, SecondChain};
 use crate::support::service::file_key;
 use crate::support::staged::{has_staged_key, wait_recovered};
@@ -108,7 +108,7 @@ fn old_share_files_cannot_restore_a_removed_chain() {
     let watermark = cosigner::watermark::file_name(&ChainId::new(SECOND).unwrap(), &key);
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     for id in [2, 3] {
-        twice(cluster.home(id), &format!("member drop-key {SECOND}"), SECOND);
+        assert_idempotent(cluster.home(id), &format!("member drop-key {SECOND}"), SECOND);
     }
     for id in cluster.ids() {
         fs::remove_file(cluster.home(id).join("state/watermarks").join(&watermark)).unwrap();

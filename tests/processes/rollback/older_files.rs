@@ -135,7 +135,8 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     reshare(&cluster, 2, &[]).unwrap();
     reshare(&cluster, RESTORED, &[]).unwrap();
 
-    // A file from before the rotation of this cosigner's own certificate.
+    // A file from before the rotation of this cosigner's own certificate. `certificate.key` exists
+    // only after the first rotation, so rotate before the backup too.
     renew(&mut cluster, RESTORED);
     let after_rotation = backup(&mut cluster, "renewed");
     renew(&mut cluster, RESTORED);

@@ -12,7 +12,7 @@ use getrandom::SysRng;
 
 use crate::support::cli::{run, run_ok, terminal_command};
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of, edit};
-use crate::support::script::{changes_all, script, twice, twice_on_all, write_private};
+use crate::support::script::{assert_idempotent, changes_all, script, twice_on_all, write_private};
 use crate::support::states::horcrux_shard;
 use crate::support::votes::{signs, started};
 
@@ -66,7 +66,7 @@ fn backup_is_current_only_with_the_same_settings_and_passphrase() {
     };
     let first = backup("first");
 
-    twice(cluster.home(1), &first, "");
+    assert_idempotent(cluster.home(1), &first, "");
     assert_eq!(script(cluster.home(1), &backup("second")).code, 3);
     edit(&cluster, 1, |text| text + "# edited\n");
     assert_eq!(script(cluster.home(1), &first).code, 3);
@@ -177,7 +177,7 @@ fn root_runs_commands_for_the_services_user_with_its_own_files() {
         2
     );
     twice_on_all(&cluster, &format!("{backup} {passphrase}"));
-    twice(cluster.home(1), "certificate renew", "");
+    assert_idempotent(cluster.home(1), "certificate renew", "");
     run_ok(cluster.home(1), &["config", "check"], "");
 
     assert!(has_owner(Path::new(&private.to_string()), 0));

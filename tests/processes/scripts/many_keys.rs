@@ -11,7 +11,7 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::key;
 use crate::support::mock_node::MockNode;
 use crate::support::script::{
-    Report, changes_all, changes_none, script, twice, twice_on_all, write_private,
+    Report, assert_idempotent, changes_all, changes_none, script, twice_on_all, write_private,
 };
 use crate::support::states::horcrux_shard;
 use crate::support::votes::{signs, started, while_voting};
@@ -112,14 +112,18 @@ fn stopped_cosigner_imports_several_keys_from_one_file() {
     cluster.add_validator_at(&cluster.ids(), &first.address());
     let desk = Desk::new(&cluster);
     let [(_, staged), (mut node, new)] = ["a-1", "b-1"].map(|chain| desk.key(chain));
-    twice(
+    assert_idempotent(
         cluster.home(1),
         &desk.split_line("both", &format!("{staged}{new}never_signed = true\n")),
         "",
     );
 
     for id in cluster.ids() {
-        twice(cluster.home(id), &desk.import_line("both").replace("{}", &id.to_string()), "");
+        assert_idempotent(
+            cluster.home(id),
+            &desk.import_line("both").replace("{}", &id.to_string()),
+            "",
+        );
     }
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     signs(&mut node, 1);

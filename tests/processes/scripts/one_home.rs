@@ -8,7 +8,7 @@ use clap::Command;
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::code::rust_code;
-use crate::support::script::{script, script_typing, twice, write_private};
+use crate::support::script::{assert_idempotent, script, script_typing, write_private};
 use crate::support::{key, ports};
 
 #[test]
@@ -27,24 +27,28 @@ fn commands_that_create_homes_accept_only_the_same_request_again() {
         format!("{whole} {}", cluster("whole")),
         format!("{split} {}", cluster("split")),
     ] {
-        twice(&path("home"), &format!("{line} --state-height 5"), "");
+        assert_idempotent(&path("home"), &format!("{line} --state-height 5"), "");
         for other in ["--state-height 6", "--state-later"] {
             assert_eq!(script(&path("home"), &format!("{line} {other}")).code, 3, "{line} {other}");
         }
     }
 
-    twice(&path("home"), &format!("init --members-only {}", cluster("empty")), "");
+    assert_idempotent(&path("home"), &format!("init --members-only {}", cluster("empty")), "");
     let homes = [1, 2, 3].map(|id| path(&format!("empty/cosigner-{id}")).display().to_string());
-    twice(
+    assert_idempotent(
         &path("empty/cosigner-1"),
         &format!("{split} --never-signed --join {}", homes.join(" ")),
         "",
     );
 
     fs::remove_file(path("home/identity.json")).unwrap();
-    let signer = twice(&path("home"), "peer-id --new", "").message;
+    let signer = assert_idempotent(&path("home"), "peer-id --new", "").message;
     let relay = format!("relay init --chain-id c-1 --listen 127.0.0.1:1 --signer {signer}");
-    twice(&path("home"), &format!("{relay} --config {}", path("relay.toml").display()), "");
+    assert_idempotent(
+        &path("home"),
+        &format!("{relay} --config {}", path("relay.toml").display()),
+        "",
+    );
 }
 
 #[test]
@@ -53,12 +57,16 @@ fn state_commands_can_be_repeated() {
     let (home, directory) = (cluster.home(1), cluster.directory());
     let state = write_private(directory, "old.json", r#"{"height":"7","round":0,"step":3}"#);
 
-    twice(home, &format!("state import --from cometbft {state}"), "");
-    twice(home, "state raise --height 9", "");
-    twice(home, "state ceiling --height 20", "");
-    twice(home, "state ceiling --clear", "");
+    assert_idempotent(home, &format!("state import --from cometbft {state}"), "");
+    assert_idempotent(home, "state raise --height 9", "");
+    assert_idempotent(home, "state ceiling --height 20", "");
+    assert_idempotent(home, "state ceiling --clear", "");
     let out = directory.join("new.json");
-    twice(home, &format!("state export --disk-is-never-restored --out {}", out.display()), "");
+    assert_idempotent(
+        home,
+        &format!("state export --disk-is-never-restored --out {}", out.display()),
+        "",
+    );
 
     let reset = script_typing(home, &format!("state reset --chain-id {CHAIN}"), CHAIN);
     assert!(reset.is(0, "done", Some(true)), "{reset:#?}");
@@ -66,7 +74,7 @@ fn state_commands_can_be_repeated() {
     for watermark in fs::read_dir(home.join("state/watermarks")).unwrap() {
         fs::remove_file(watermark.unwrap().path()).unwrap();
     }
-    twice(home, "state init --height 30", "");
+    assert_idempotent(home, "state init --height 30", "");
 }
 
 #[test]
@@ -75,26 +83,26 @@ fn key_and_certificate_commands_can_be_repeated() {
     let (home, directory) = (cluster.home(1), cluster.directory());
     let passphrase = write_private(directory, "passphrase", "eight or more letters");
     let export = format!("share export --chain-id {CHAIN} --out {}", directory.display());
-    twice(home, &format!("{export}/share --passphrase-file {passphrase}"), "");
-    twice(home, &format!("{export}/shard --to horcrux --disk-is-never-restored"), "");
+    assert_idempotent(home, &format!("{export}/share --passphrase-file {passphrase}"), "");
+    assert_idempotent(home, &format!("{export}/shard --to horcrux --disk-is-never-restored"), "");
 
     let keys = [2, 3].map(|id| cluster.home(id).join("keys").display().to_string()).join(" ");
     let combine = format!("share combine --chain-id {CHAIN} --out {passphrase}.key {keys}");
     assert_eq!([(); 2].map(|()| script_typing(home, &combine, CHAIN).code), [0, 3]);
 
-    twice(home, "certificate renew", "");
-    twice(home, "certificate cancel", "");
-    twice(home, &format!("certificate accept 2 sha256:{}", "ab".repeat(32)), "");
-    twice(home, "certificate cancel 2", "");
+    assert_idempotent(home, "certificate renew", "");
+    assert_idempotent(home, "certificate cancel", "");
+    assert_idempotent(home, &format!("certificate accept 2 sha256:{}", "ab".repeat(32)), "");
+    assert_idempotent(home, "certificate cancel 2", "");
     run_ok(home, &["certificate", "renew"], "");
-    twice(home, "certificate use --without 2 --without 3", "");
+    assert_idempotent(home, "certificate use --without 2 --without 3", "");
 
     let secret = write_private(directory, "secret", &"0123456789abcdef".repeat(4));
     edit(&cluster, 1, |text| {
         text.replace("[node]\n", &format!("[node]\nkeys_secret = \"file:{secret}\"\n"))
     });
-    twice(home, "keys encrypt", "");
-    twice(home, "keys decrypt", "");
+    assert_idempotent(home, "keys encrypt", "");
+    assert_idempotent(home, "keys decrypt", "");
 }
 
 #[test]
@@ -102,19 +110,19 @@ fn member_commands_can_be_repeated() {
     let directory = tempfile::tempdir().unwrap();
     let home = |id: usize| directory.path().join(id.to_string());
     let new = |id| format!("member new --address 127.0.0.1:{}", 2220 + id);
-    let requests = [1, 2, 3, 4].map(|id| twice(&home(id), &new(id), "").message);
+    let requests = [1, 2, 3, 4].map(|id| assert_idempotent(&home(id), &new(id), "").message);
     let first = write_private(directory.path(), "first", &requests[..3].join("\n"));
     let fourth = write_private(directory.path(), "fourth", &requests[3]);
 
-    twice(&home(1), &format!("member list {first}"), "");
+    assert_idempotent(&home(1), &format!("member list {first}"), "");
     assert!(script(&home(1), &new(1)).is(0, "done", Some(false)));
-    twice(&home(1), &format!("member add {fourth}"), "");
+    assert_idempotent(&home(1), &format!("member add {fourth}"), "");
     for id in [4, 5] {
         fs::create_dir_all(home(id)).unwrap();
         fs::copy(home(1).join("cluster.toml"), home(id).join("cluster.toml")).unwrap();
     }
-    twice(&home(4), "member join", "");
-    twice(&home(1), "member remove 4", "");
+    assert_idempotent(&home(4), "member join", "");
+    assert_idempotent(&home(1), "member remove 4", "");
 
     // These replace something that is lost, so they refuse to run on what exists.
     assert_eq!(
@@ -138,6 +146,7 @@ fn member_commands_can_be_repeated() {
     assert_eq!(script(&home(6), &line).message, waiting.message);
 }
 
+/// A command that accepts `--wait` is meant for scripts.
 #[test]
 fn every_command_with_the_flags_for_scripts_is_tested() {
     fn collect(command: &Command, names: &mut Vec<String>) {

@@ -1,7 +1,7 @@
 //! Parses the list of guards in `guards.toml`.
 //!
 //! Mutation tests disable each guard in a scratch copy of the project, where the injected function
-//! `is_out(name)` says whether it is disabled.
+//! `is_guard_disabled(name)` says whether it is disabled.
 
 use serde::Deserialize;
 
@@ -72,7 +72,7 @@ impl Guard {
     /// The edits that make it possible to disable the guard at run time.
     pub fn edits(&self) -> Vec<Edit> {
         let Self { name, file, old, new, either, also, .. } = self;
-        let is_disabled = format!("crate::is_out({name:?})");
+        let is_disabled = format!("crate::is_guard_disabled({name:?})");
         let switchable = match (new, either) {
             (Some(new), None) => {
                 let switchable = format!("if {is_disabled} {{ {new} }} else {{ {old} }}");

@@ -64,7 +64,7 @@ fn run_without_guard(scratch: &Scratch, guard: &Guard) -> Result<String, String>
 fn the_copy_has_a_switch_for_every_guard() {
     let scratch = Scratch::copy();
     for guard in guards() {
-        let switch = format!("is_out({:?})", guard.name);
+        let switch = format!("is_guard_disabled({:?})", guard.name);
         let has_switch = |edit: &Edit| scratch.read(&edit.file).contains(&switch);
         assert!(guard.edits().iter().any(has_switch), "{}", guard.name);
     }

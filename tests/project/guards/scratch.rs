@@ -1,5 +1,6 @@
 //! A copy of the project in which any guard can be disabled at run time, so that one build serves
-//! for all guards.
+//! for all guards. A guard is a safety check in the product's code, listed in `guards.toml` with the
+//! tests that must fail without it.
 //!
 //! The copy has its own target directory, so that a binary with switchable guards can never be
 //! mistaken for the real one.
@@ -27,8 +28,8 @@ const DISABLED_GUARD_VARIABLE: &str = "GUARD_TAKEN_OUT";
 
 /// The code that is appended to each `lib.rs` of the copy.
 const SWITCH: &str = r#"
-/// Whether a guard is taken out.
-pub(crate) fn is_out(guard: &str) -> bool {
+/// Whether a guard is disabled.
+pub(crate) fn is_guard_disabled(guard: &str) -> bool {
     static OUT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
     OUT.get_or_init(|| std::env::var("GUARD_TAKEN_OUT").ok()).iter().any(|out| out.split('+').any(|it| it == guard))
 }
@@ -55,7 +56,7 @@ impl Scratch {
     /// guards.
     pub fn build(chosen: &[Guard]) -> Self {
         let mut scratch = Self::copy();
-        scratch.borrow_dependencies(&our_target());
+        scratch.copy_compiled_dependencies(&our_target());
         let files = chosen.iter().flat_map(|guard| &guard.tests).map(|test| test.file.as_str());
         scratch.build_test_binaries(&files.collect());
         scratch
@@ -79,7 +80,7 @@ impl Scratch {
     }
 
     /// Copies the compiled dependencies from our target directory, to avoid building them again.
-    fn borrow_dependencies(&self, ours: &Path) {
+    fn copy_compiled_dependencies(&self, ours: &Path) {
         let from = ours.join("debug");
         let to = self.target.join("debug");
         if to.exists() || !from.join("deps").exists() {
@@ -182,10 +183,10 @@ impl Scratch {
     }
 
     /// Runs tests from one file, with the `disabled` guard switched off, or with all guards if it
-    /// is `None`.
+    /// is `None`. `file` is `lib` for unit tests, or the name of a file of process tests.
     pub fn run(&self, file: &str, tests: &[&Test], disabled: Option<&str>) -> TestRun {
         let mut combined = TestRun { failed: BTreeSet::new(), aborted: None };
-        // Both crates have a library.
+        // `cosigner` and `cosigner-core` each have a test binary named `lib`.
         for (_, binary) in self.binaries.iter().filter(|(name, _)| name == binary_of(file)) {
             let TestRun { failed, aborted } = self.run_binary(binary, tests, disabled);
             combined.failed.extend(failed);

@@ -37,6 +37,7 @@ peer_call!(Serve: "serve" => Serving, PEER_TIMEOUT);
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::node) enum Serving {
+    /// The peer serves every chain for which it has a share.
     Serves,
     /// The peer is about to restart, or is waiting for its turn.
     NotYet,
@@ -57,7 +58,7 @@ impl ReloadPeers {
     }
 
     /// Waits until a peer serves every chain for which it has a share. Returns a message for the
-    /// operator, unless the peer needed no restart.
+    /// operator, unless the peer needed no restart or is unreachable from the start.
     async fn wait_until_serving(&self, member: MemberId) -> Option<String> {
         let started = Instant::now();
         let mut is_restarting = false;
@@ -121,6 +122,7 @@ impl Reloader {
         source: &impl ClusterHealth,
         chains: &BTreeSet<ChainId>,
     ) -> Option<String> {
+        // A standalone signer has no peers to wait for.
         let members = self.members.as_ref()?;
 
         let silent = match self.turn.take(&members.peers, &WantsTurn).await {
@@ -129,10 +131,13 @@ impl Reloader {
         };
 
         // Check the quorum only now, because a peer that had the turn may just have gone offline.
-        let remaining_keys = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
+        let served_after_reload = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
+        // A stopped engine signs nothing, so a restart then costs nothing.
         let snapshot = source.snapshot_with_findings().await?;
-        let obstacle = restart_obstacle(remaining_keys, snapshot, &silent)?;
-        self.turn.give_up();
-        Some(obstacle)
+        let obstacle = restart_obstacle(served_after_reload, snapshot, &silent);
+        if obstacle.is_some() {
+            self.turn.give_up();
+        }
+        obstacle
     }
 }

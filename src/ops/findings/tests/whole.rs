@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{from, lose_third, readyz};
 use crate::code::in_words;
-use crate::ops::findings::{Code, FindingGroup, Level, Stop, evaluate, group};
+use crate::ops::findings::{Code, FindingGroup, Level, Stop, derive_findings, group};
 use crate::ops::overview::{headline, overview};
 use crate::ops::status::{ChainStatus, NodeState, Status, ValidatorStatus};
 use crate::ops::view::View;
@@ -35,7 +35,7 @@ fn diagnose(all: Vec<Status>, failing: usize) -> View {
     let mut view = view(all, vec![]);
     let missed = || (51..56).map(|height| vote(height, "never_asked")).collect();
     view.votes = Arc::new((0..failing).map(|number| (format!("c-{number}"), missed())).collect());
-    evaluate(&mut view);
+    derive_findings(&mut view);
     view
 }
 
@@ -189,7 +189,7 @@ fn cosigner_without_a_share_is_not_ready_unless_the_chain_is_being_removed() {
 #[test]
 fn cosigner_is_not_ready_before_it_has_asked_its_peers() {
     let mut view = View { has_asked_peers: false, ..diagnose(healthy(), 0) };
-    evaluate(&mut view);
+    derive_findings(&mut view);
     assert_eq!(view.own().unwrap().not_ready, [Code::BelowThreshold]);
 }
 

@@ -333,9 +333,14 @@ impl Dispatcher {
         let is_proven = self.links.get(&best).is_some_and(|link| !link.is_on_probation(now));
         let distances = current.and_then(distance).zip(distance(best));
         let is_nearer = distances.is_some_and(|(current, best)| is_clear_gain(current, best));
-        if current.is_none() || (is_proven && is_nearer) {
-            self.primary = Some(best);
+        if current.is_some() && !(is_proven && is_nearer) {
+            return;
         }
+
+        if let Some(times) = current.and_then(|id| self.links.get(&id)).map(Link::signing_times) {
+            self.links.entry(best).and_modify(|link| link.inherit_signing_times(times));
+        }
+        self.primary = Some(best);
     }
 
     const fn standby_signal(&self) -> RelaySignal {

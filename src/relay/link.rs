@@ -95,6 +95,16 @@ impl Link {
         self.demotion = Backoff::default();
     }
 
+    /// Expects this cosigner to sign as slowly as the previous primary. Its requests go to the same
+    /// coordinator until placement has followed it, and an earlier hedge would take it back there.
+    pub(super) fn inherit_signing_times(&mut self, times: VecDeque<Duration>) {
+        self.signing_times = times;
+    }
+
+    pub(super) fn signing_times(&self) -> VecDeque<Duration> {
+        self.signing_times.clone()
+    }
+
     pub(super) fn demote(&mut self, now: Instant) {
         self.demotion.record_failure(DEMOTION, now);
     }

@@ -140,6 +140,22 @@ fn frozen_primary_delays_one_request_and_is_chosen_again_after_it_thaws() {
 }
 
 #[test]
+fn nearest_cosigner_is_primary_again_although_the_coordinator_has_moved_away() {
+    let mut rig = Rig::new(&[0, 130]);
+    rig.ask(0);
+    rig.cosigners[0].behaviour = Behaviour::Frozen;
+    rig.cosigners[1].behaviour = Behaviour::Signs(130);
+    (1..4).for_each(|number| assert_eq!(rig.ask(number).0, Outcome::Success));
+
+    // Until placement follows, its votes go through the distant cosigner.
+    rig.cosigners[0].behaviour = Behaviour::Signs(300);
+    rig.pass(1000);
+    let distant_requests = rig.requests()[1];
+    (4..8).for_each(|number| assert_eq!(rig.ask(number), (Outcome::Success, 300)));
+    assert_eq!(rig.requests()[1], distant_requests);
+}
+
+#[test]
 fn closed_primary_is_replaced_without_waiting() {
     let mut rig = Rig::new(&[0, 20]);
     rig.cosigners[0].behaviour = Behaviour::Frozen;

@@ -33,8 +33,9 @@ const MACHINES: [&str; 6] =
 /// Shell code that runs before each block.
 ///
 /// `scp` maps a remote path to that host's directory, and expands `*` there. Exported variables
-/// carry over to the next block. `sudo` sets `COSIGNER_HOME`, because the default home is outside
-/// the machine's directory. `scripts/day --sdk` uses the real default.
+/// carry over to the next block, except for the machine's address, which can change. `sudo` sets
+/// `COSIGNER_HOME`, because the default home is outside the machine's directory.
+/// `scripts/day --sdk` uses the real default.
 const PRELUDE: &str = r#"
 set -euo pipefail
 sudo() { shift 2; COSIGNER_HOME=$PWD/../var/lib/cosigner "$@"; }
@@ -53,7 +54,7 @@ scp() {
     cp "${copied[@]}"
 }
 if [[ -e ../exported ]]; then source ../exported; fi
-trap 'export -p > "$HOME/../exported"' EXIT
+trap 'unset COSIGNER_OPS_LISTEN; export -p > "$HOME/../exported"' EXIT
 "#;
 
 /// The simulated machines. Each has a directory that stands for its `/`.

@@ -180,8 +180,10 @@ fn operate(validator: &mut Validator) {
         machines.stop("10.0.0.12");
         machines.move_to_new_address("10.0.0.12");
         machines.start("10.0.0.12");
-        machines.wait_linked("10.0.0.12");
+        // Until the announcement, cosigner 1 dials the previous address.
+        machines.wait_ready("10.0.0.12");
         assert!(machines.run("10.0.0.12", &announce).contains("All cosigners now use"));
+        machines.wait_linked("10.0.0.12");
     });
 
     let rotate = page.take(PROPOSE);

@@ -1,9 +1,9 @@
 """Entry point. scripts/day runs it in the hub's namespace, and kills all processes afterwards.
 
-Arguments: WORK NODE DISTANCE [STEP... | --changes | --sdk [STORY...]]
+Arguments: WORK NODE DISTANCE [STEP... | --sdk [STORY...]]
 NODE is the binary of the nodes: sdkd with --sdk, and otherwise CometBFT.
 DISTANCE is the round trip between the machines in ms, or empty if a bridge joins them.
-To validate the arguments only: --check [STEP... | --changes | --sdk [STORY...]]
+To validate the arguments only: --check [STEP... | --sdk [STORY...]]
 """
 
 import json
@@ -12,7 +12,6 @@ import time
 from collections import namedtuple
 from pathlib import Path
 
-import changes
 import distance
 import sdk
 from chains import Chain
@@ -69,16 +68,12 @@ def run_scenario(work, cometbft, names):
     return report(day, phases, readings)
 
 if sys.argv[1] == "--check":
-    if "--changes" in sys.argv:
-        sys.exit("scripts/day: --changes takes no steps; see --help" if sys.argv[3:] else 0)
     known = ["--sdk", *sdk.STORIES] if "--sdk" in sys.argv else STEPS
     unknown = [name for name in sys.argv[2:] if name not in known]
     sys.exit(f"scripts/day: unknown argument {unknown[0]}; see --help" if unknown else 0)
 try:
     if sys.argv[3]:
         distance.network = distance.Network(int(sys.argv[3]))
-    if sys.argv[4:] == ["--changes"]:
-        sys.exit(changes.run_scenario(Path(sys.argv[1]), sys.argv[2]))
     if "--sdk" in sys.argv:
         sys.exit(sdk.run_scenario(Path(sys.argv[1]), sys.argv[2], [name for name in sys.argv[4:] if name != "--sdk"]))
     sys.exit(run_scenario(Path(sys.argv[1]), sys.argv[2], sys.argv[4:] or list(STEPS)))

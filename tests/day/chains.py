@@ -25,12 +25,6 @@ class Chain:
         self.other_key = self.homes["other"] / "config/priv_validator_key.json"
         slow_signer.start(work, self.id, self.other_key, port + 60, port + 61)
 
-    def backlog(self):
-        """The addresses whose connections our node has not accepted yet. Such a socket has no inode."""
-        sockets = run("ss", "-Htne", "state", "established", "src", self.validator.removeprefix("tcp://"))
-        rows = [line.split() for line in sockets.splitlines()]
-        return [row[3].split(":")[0] for row in rows if "ino:0" in row]
-
     def configure(self, node, peers, p2p_port, rpc, signer):
         genesis, config = (self.homes[node] / "config" / name for name in ("genesis.json", "config.toml"))
         genesis.write_text(json.dumps({**json.loads(genesis.read_text()), "chain_id": self.id}))

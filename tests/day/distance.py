@@ -9,8 +9,7 @@ from pathlib import Path
 from tools import HUB, ScenarioError
 
 ROUTER = Path(__file__).parent.parent / "support/network/router.py"
-# The last address is the one that a machine moves to in `--changes`.
-MACHINES = [f"10.77.0.{number}" for number in (11, 12, 13, 14, 15, 16, 99)]
+MACHINES = [f"10.77.0.{number}" for number in (11, 12, 13)]
 
 class Network:
     """The machines are a round trip apart from each other. The nodes in the hub are near all of them."""

@@ -13,13 +13,13 @@ from collections.abc import Callable
 from datetime import datetime
 from pathlib import Path
 
-from changes import YES, status
 from hosts import Desk, Host, Terminal, install
 from manual import PAGES, quote
 from sdk_chain import CHAIN_ID, RPC, SIGNER, STAKE, Json, Node, SdkChain
-from tools import HUB, READ_ERRORS, ScenarioError, wait_until
+from tools import HUB, READ_ERRORS, ScenarioError, get, wait_until
 from verdict import ranges
 
+YES = (r"\[y/N\] $", "y")
 CONFIRM = (r"\[y/N\]: $", "y")
 NEW_CHAIN_ID = "cosmoshub-5"
 # The blocks that a validator must sign after each event.
@@ -27,6 +27,9 @@ STEADY_BLOCKS = 5
 # After the node has caught up, the height in progress and the next one may still lack its vote.
 REJOIN_BLOCKS = 2
 STANDING_FINDINGS = {"jail_near", "not_in_set", "tombstoned"}
+
+def status(host: Host) -> Json:
+    return json.loads(get(host.ops, "/status")[1])
 
 def expect(is_true: object, what: str) -> None:
     if not is_true:
@@ -74,7 +77,7 @@ class Operator:
         self.transcript.write(f"\n({what})\n{self.hosts[0].cosigner('status')}")
 
     def start_cluster(self) -> None:
-        """Copies and starts the home directories on the desk. `--changes` covers the backups of that step."""
+        """Copies and starts the home directories on the desk. The process tests cover the backups of that step."""
         self.type(self.desk, re.sub(r".*cosigner backup.*\n", "", quote("setup", "scp -rp")))
         for host in self.hosts:
             self.type(host, quote("setup", "chown"))

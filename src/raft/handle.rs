@@ -2,10 +2,12 @@
 
 mod change;
 mod leader_transfer;
+mod vote;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendError, TransferLeaderRequest};
@@ -44,6 +46,8 @@ pub(super) struct SharedState {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) timing: Timing,
     transfers: Transfers,
+    /// The term of the last pre-vote request that this cosigner has received.
+    pre_vote_term: AtomicU64,
 }
 
 impl Raft {
@@ -103,6 +107,7 @@ impl Raft {
             leadership,
             timing,
             transfers: Transfers::default(),
+            pre_vote_term: AtomicU64::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -166,20 +171,8 @@ impl Raft {
                     })
                 });
             }
-            Request::Vote(mut rpc) => {
-                // A successor that runs an earlier release does not mark its vote request as part
-                // of a leadership transfer. Add the mark, so that the leader's lease does not block
-                // the vote.
-                if self
-                    .shared
-                    .transfers
-                    .is_successor(rpc.vote.leader_id.node_id, current.leader_id.term)
-                {
-                    rpc.leadership_transfer_from = Some(current);
-                }
-                return to_reply(core.vote(rpc).await, RaftReply::Vote);
-            }
-            Request::PreVote(rpc) => return to_reply(core.pre_vote(rpc).await, RaftReply::Vote),
+            Request::Vote(rpc) => return self.answer_vote(rpc, current).await,
+            Request::PreVote(rpc) => return self.answer_pre_vote(rpc).await,
             Request::Snapshot { vote, meta, contents } => {
                 let snapshot = Snapshot { meta, snapshot: contents };
                 let installed = core.install_full_snapshot(vote, snapshot).await;

@@ -29,6 +29,37 @@ async fn leadership_is_transferred_to_a_member_that_knows_only_stand() {
 }
 
 #[tokio::test]
+async fn leaderless_member_stands_after_a_candidate_without_pre_vote_whose_log_is_behind() {
+    let cluster = Cluster::new(SLOW_ELECTIONS);
+    let raft = cluster.start(1).await;
+    let exchange = async |from, request: Value| {
+        let payload = json!({"to": 0x101, "request": request}).to_string().into_bytes();
+        serde_json::from_slice::<Value>(&raft.handle(id(from), payload).await).unwrap()
+    };
+    let vote = |term: u64, node: u64, committed| json!({"leader_id": {"term": term, "node_id": node}, "committed": committed});
+
+    // Returns this member's term and choice after cosigner 3, with an empty log, has stood in `term`.
+    let choice_after = async |kinds: &[&str], term| {
+        let mut reply = Value::Null;
+        for (kind, term) in kinds.iter().map(|kind| (*kind, term)).chain([("Vote", 1)]) {
+            let request = json!({kind: {"vote": vote(term, 0x103, false), "last_log_id": null}});
+            reply = exchange(3, request).await;
+            assert_eq!(reply["Vote"]["vote_granted"], false, "{reply}");
+        }
+        reply["Vote"]["vote"].clone()
+    };
+
+    assert_eq!(choice_after(&["Vote"], 50).await, vote(51, 0x101, false));
+    assert_eq!(choice_after(&["PreVote", "Vote"], 60).await, vote(51, 0x101, false));
+
+    let leader = vote(70, 0x102, true);
+    let heartbeat =
+        json!({"vote": leader, "prev_log_id": null, "entries": [], "leader_commit": null});
+    assert_eq!(exchange(2, json!({"Append": heartbeat})).await, json!({"Append": "Success"}));
+    assert_eq!(choice_after(&["Vote"], 80).await, leader);
+}
+
+#[tokio::test]
 async fn requests_and_replies_keep_their_released_json() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;

@@ -12,6 +12,7 @@ use std::{env, fs};
 use crate::support::cli::run;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::raft::term;
 use crate::support::second_chain::SecondChain;
 use crate::support::staged::{has_staged_key, wait_recovered};
 use crate::support::votes::signs;
@@ -278,6 +279,26 @@ fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);
     signs(&mut mock_node, 1);
+}
+
+/// Alone, the older cosigner raises its term faster than the others hold elections.
+#[test]
+#[ignore = "needs the program of an earlier release; step: upgrade"]
+fn leader_is_elected_although_an_older_peer_with_a_shorter_log_keeps_standing() {
+    let released = Program::Released.path();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).made_by(&released));
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_leader();
+    cluster.terminate(1);
+    cluster.terminate(2);
+
+    cluster.start_as(3, &released);
+    let is_ahead = || cluster.try_status(3).is_some() && term(&cluster) > 10;
+    wait::until(TIMEOUT, || cluster.log(3), is_ahead);
+
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_all_ready();
+    assert_ne!(cluster.wait_leader(), 3);
 }
 
 /// Each cosigner's commands come from its own binary.

@@ -47,12 +47,12 @@ pub(in crate::node) fn drain_obstacle(
 /// Like [`drain_obstacle`], but for a brief restart. Ignores the chains for which waiting would not
 /// help: all holders must sign, this cosigner cannot sign anyway, or too few can sign even with it.
 ///
-/// The `silent` peers have just failed to answer a call. They may be stopping, so this cosigner does
-/// not rely on them, even if the snapshot still shows them.
+/// This cosigner does not rely on the peers that may be `stopping`, even if the snapshot still shows
+/// them.
 pub(in crate::node) fn restart_obstacle<'c>(
     chains: impl Iterator<Item = (&'c ChainId, &'c KeyFacts)>,
     mut snapshot: Snapshot,
-    silent: &BTreeSet<MemberId>,
+    stopping: &BTreeSet<MemberId>,
 ) -> Option<String> {
     if snapshot.recovery.is_some() {
         return None;
@@ -66,7 +66,7 @@ pub(in crate::node) fn restart_obstacle<'c>(
     };
     let needed: Vec<_> = chains.filter(is_needed).collect();
 
-    snapshot.reachable.retain(|member, _| !silent.contains(member));
+    snapshot.reachable.retain(|member, _| !stopping.contains(member));
     needed.into_iter().find_map(|(chain, key)| chain_obstacle(chain, key, &snapshot))
 }
 

@@ -34,6 +34,7 @@ use crate::ops::{PendingAction, Status};
 use crate::types::ChainId;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
+use members::SilentPeers;
 pub(in crate::node) use members::{ReloadPeers, Serve, WantsTurn};
 pub use origin::Origin;
 pub(in crate::node) use origin::SettingsText;
@@ -186,9 +187,11 @@ impl Reloader {
         source: &impl ClusterHealth,
     ) -> SettingsText {
         let mut states = self.state.subscribe();
+        let mut silent_peers = SilentPeers::default();
         loop {
             if !matches!(*states.borrow(), State::Pending { .. }) {
                 self.turn.give_up();
+                silent_peers = SilentPeers::default();
             }
 
             let due = states.wait_for(|state| matches!(state, State::Pending { .. })).await;
@@ -199,7 +202,8 @@ impl Reloader {
             drop(due);
 
             if !chains.is_empty()
-                && let Some(reason) = self.restart_obstacle(source, &chains).await
+                && let Some(reason) =
+                    self.restart_obstacle(source, &chains, &mut silent_peers).await
             {
                 self.state
                     .send_if_modified(|state| state.set_waiting(format!("waiting: {reason}")));

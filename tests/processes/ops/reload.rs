@@ -112,6 +112,21 @@ fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
     signs(&mut second, height + 1);
 }
 
+/// Cosigner 2 dials the signing link, so it is connected although cosigner 3 cannot call it.
+#[test]
+fn reload_corrects_the_wrong_address_of_a_connected_peer() {
+    let (cluster, mut mock_node) = started(ClusterSpec::new(2, 3));
+    let wrong = format!("[node]\naddresses = {{ 2 = \"127.0.0.1:{}\" }}\n", ports::free());
+    edit(&cluster, 3, |text| text.replacen("[node]\n", &wrong, 1));
+    reload(&cluster, 3);
+    cluster.wait_peers_connected();
+
+    edit(&cluster, 3, |text| text.replacen(&wrong, "[node]\n", 1));
+    let output = reload(&cluster, 3);
+    assert!(output.lines().any(|line| line == "applied"), "{output}");
+    signs(&mut mock_node, 2);
+}
+
 /// A reload with settings that cannot be applied is refused, and the cosigner does not restart.
 #[test]
 fn reload_refuses_unusable_settings_without_restarting() {

@@ -4,7 +4,7 @@
 //! This affects only liveness. A malicious peer can delay a cosigner's reload, or make it start
 //! using a share that it already holds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +23,23 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a command waits for the peers to restart with their new shares.
 const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a peer that does not answer calls may be stopping. One that stays connected for longer
+/// is only unreachable from here, for example at a wrong address that this reload corrects.
+const MAX_STOPPING_TIME: Duration = Duration::from_secs(5);
+
+/// Since when each peer has not answered this cosigner's calls.
+#[derive(Default)]
+pub(super) struct SilentPeers(BTreeMap<MemberId, Instant>);
+
+impl SilentPeers {
+    /// Records the peers that are `silent` now, and returns those that may be stopping.
+    fn update(&mut self, mut silent: BTreeSet<MemberId>, now: Instant) -> BTreeSet<MemberId> {
+        self.0.retain(|member, _| silent.contains(member));
+        silent.retain(|member| now < *self.0.entry(*member).or_insert(now) + MAX_STOPPING_TIME);
+        silent
+    }
+}
 
 /// Asks whether the receiver is about to restart.
 #[derive(Serialize, Deserialize)]
@@ -121,23 +138,44 @@ impl Reloader {
         &self,
         source: &impl ClusterHealth,
         chains: &BTreeSet<ChainId>,
+        silent_peers: &mut SilentPeers,
     ) -> Option<String> {
         // A standalone signer has no peers to wait for.
         let members = self.members.as_ref()?;
 
-        let silent = match self.turn.take(&members.peers, &WantsTurn).await {
-            Ok(silent) => silent,
-            Err(other) => return Some(format!("cosigner {other} is restarting first")),
-        };
+        let turn = self.turn.take(&members.peers, &WantsTurn).await;
+        let stopping = silent_peers.update(turn.clone().unwrap_or_default(), Instant::now());
+        if let Err(other) = turn {
+            return Some(format!("cosigner {other} is restarting first"));
+        }
 
         // Check the quorum only now, because a peer that had the turn may just have gone offline.
         let served_after_reload = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
         // A stopped engine signs nothing, so a restart then costs nothing.
         let snapshot = source.snapshot_with_findings().await?;
-        let obstacle = restart_obstacle(served_after_reload, snapshot, &silent);
+        let obstacle = restart_obstacle(served_after_reload, snapshot, &stopping);
         if obstacle.is_some() {
             self.turn.give_up();
         }
         obstacle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_peer_counts_as_stopping_only_for_a_short_time() {
+        let peer = BTreeSet::from([MemberId::new(2).unwrap()]);
+        let start = Instant::now();
+        let later = start + MAX_STOPPING_TIME;
+        let mut peers = SilentPeers::default();
+
+        assert_eq!(peers.update(peer.clone(), start), peer);
+        assert!(peers.update(peer.clone(), later).is_empty());
+
+        peers.update(BTreeSet::new(), later);
+        assert_eq!(peers.update(peer.clone(), later), peer, "an answer starts the time again");
     }
 }

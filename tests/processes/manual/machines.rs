@@ -334,6 +334,14 @@ impl Machines {
         });
     }
 
+    /// Waits until a cosigner has restarted without a removed chain.
+    #[track_caller]
+    pub fn wait_chain_unloaded(&self, machine: &str, id: &str) {
+        self.wait_status(machine, |status| {
+            Some(status["chains"].as_array()?.iter().all(|chain| chain["id"] != id))
+        });
+    }
+
     #[track_caller]
     fn wait_status(&self, machine: &str, condition: impl Fn(&Value) -> Option<bool>) {
         let answer = || {

@@ -366,6 +366,8 @@ fn move_out(validator: &mut Validator) {
         machines.run("10.0.0.12", &page.take(APPROVE));
         screen.wait_for("The next signer may start now");
         screen.wait_for("was removed from all cosigners");
+        COSIGNERS.iter().for_each(|machine| machines.wait_chain_unloaded(machine, chain.id()));
+        COSIGNERS.iter().for_each(|machine| machines.wait_all_can_sign(machine));
 
         machines.run("10.0.0.1", &page.take("install"));
         let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");

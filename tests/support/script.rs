@@ -81,7 +81,7 @@ pub fn changes_none(cluster: &Cluster, line: &str) {
 }
 
 #[track_caller]
-pub fn twice_on_all(cluster: &Cluster, line: &str) {
+pub fn assert_idempotent_on_all(cluster: &Cluster, line: &str) {
     changes_all(cluster, line);
     changes_none(cluster, line);
 }

@@ -138,7 +138,7 @@ impl Reloader {
         &self,
         reload: Reload,
     ) -> Result<ReloadProgress, CallError> {
-        // A peer's request reloads only if a new share has added a chain to `cosigner.toml`.
+        // `ForShares` reloads only if a new share has added a chain to `cosigner.toml`.
         if reload == Reload::ForShares {
             let active_config = Arc::clone(&self.active_config);
             if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {

@@ -31,12 +31,12 @@ impl Raft {
         if self.shared.transfers.is_successor(candidate.leader_id.node_id, current.leader_id.term) {
             rpc.leadership_transfer_from = Some(current);
         }
-        let is_unannounced = rpc.leadership_transfer_from.is_none()
+        let has_skipped_pre_vote = rpc.leadership_transfer_from.is_none()
             && candidate.leader_id.term != self.shared.pre_vote_term.load(Ordering::Relaxed);
 
         let response = self.shared.core.vote(rpc).await;
         if let Ok(own) = &response
-            && is_unannounced
+            && has_skipped_pre_vote
             && candidate_log < own.last_log_id
         {
             self.stand_after(candidate, own.last_log_id).await;

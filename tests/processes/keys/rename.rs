@@ -20,7 +20,7 @@ use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
 use crate::support::script::{
-    changes_all, changes_none, script, script_typing, twice_on_all, write_private,
+    assert_idempotent_on_all, changes_all, changes_none, script, script_typing, write_private,
 };
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
@@ -78,7 +78,7 @@ fn settings(home: &Path) -> String {
 
 /// The procedure of the manual, with every command on all cosigners at once.
 fn follows_its_chain(cluster: &Cluster, mut node: MockNode, key: PublicKey, initial_height: i64) {
-    while_voting(&mut node, || twice_on_all(cluster, &rename(CHAIN, NEW)));
+    while_voting(&mut node, || assert_idempotent_on_all(cluster, &rename(CHAIN, NEW)));
     wait_key_state(cluster, NEW, Some("staged"));
     remove_on_all(cluster, CHAIN);
     changes_all(cluster, &begin(NEW, 0));

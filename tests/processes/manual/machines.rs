@@ -33,8 +33,8 @@ const MACHINES: [&str; 6] =
 /// Shell code that runs before each block.
 ///
 /// `scp` maps a remote path to that host's directory, and expands `*` there. Exported variables
-/// carry over to the next block, except for the machine's address, which can change. `sudo` sets
-/// `COSIGNER_HOME`, because the default home is outside the machine's directory.
+/// carry over to the next block, except `COSIGNER_OPS_LISTEN`, which follows the machine's address.
+/// `sudo` sets `COSIGNER_HOME`, because the default home is outside the machine's directory.
 /// `scripts/day --sdk` uses the real default.
 const PRELUDE: &str = r#"
 set -euo pipefail

@@ -7,7 +7,7 @@ use crate::support::cluster::{CHAIN, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::script::{
-    at_once, changes_all, changes_none, script, twice_on_all, write_private,
+    assert_idempotent_on_all, at_once, changes_all, changes_none, script, write_private,
 };
 use crate::support::second_chain::{SECOND, SecondChain};
 use crate::support::sites::Sites;
@@ -41,12 +41,12 @@ fn pause_and_resume(round_trip_ms: u64) {
         changes_none(cluster, "chain pause");
         refuses(&mut node, height);
 
-        twice_on_all(cluster, "chain resume --no-other-signer");
+        assert_idempotent_on_all(cluster, "chain resume --no-other-signer");
         signs(&mut node, height);
     }
 
-    twice_on_all(cluster, "chain pause --at-height 7");
-    twice_on_all(cluster, "resume --height 9");
+    assert_idempotent_on_all(cluster, "chain pause --at-height 7");
+    assert_idempotent_on_all(cluster, "resume --height 9");
     refuses(&mut node, 9);
     signs(&mut node, 10);
     for id in cluster.ids() {
@@ -63,16 +63,22 @@ fn life_of_a_chain(round_trip_ms: u64) {
     let passphrase = format!("--passphrase-file {}", second.path("passphrase"));
 
     let import = format!("share import {} {passphrase}", second.path("second/cosigner-{}.share"));
-    twice_on_all(cluster, &import);
+    assert_idempotent_on_all(cluster, &import);
     let begin = format!("begin --chain-id {SECOND} --state-height 50");
-    twice_on_all(cluster, &begin);
+    assert_idempotent_on_all(cluster, &begin);
     signs(&mut second.mock_node, 51);
     changes_none(cluster, &begin);
     changes_none(cluster, &import);
-    twice_on_all(cluster, &format!("backup --out {} {passphrase}", second.path("{}.backup")));
+    assert_idempotent_on_all(
+        cluster,
+        &format!("backup --out {} {passphrase}", second.path("{}.backup")),
+    );
 
     let out = second.path("state-{}.json");
-    twice_on_all(cluster, &format!("chain export --chain-id {SECOND} --remove --out {out}"));
+    assert_idempotent_on_all(
+        cluster,
+        &format!("chain export --chain-id {SECOND} --remove --out {out}"),
+    );
     for id in cluster.ids() {
         let state = std::fs::read_to_string(out.replace("{}", &id.to_string())).unwrap();
         assert!(state.contains("\"height\": \"51\""), "{state}");
@@ -86,16 +92,19 @@ fn keys_and_members(round_trip_ms: u64) {
     let cluster = &sites.cluster;
 
     let options = "--validator unix://generated.sock --bech32-prefix lava@";
-    twice_on_all(cluster, &format!("keygen --chain-id generated-1 --threshold 2 {options}"));
-    twice_on_all(cluster, "chain remove --chain-id generated-1");
+    assert_idempotent_on_all(
+        cluster,
+        &format!("keygen --chain-id generated-1 --threshold 2 {options}"),
+    );
+    assert_idempotent_on_all(cluster, "chain remove --chain-id generated-1");
     changes_all(cluster, &format!("reshare --chain-id {CHAIN}"));
-    twice_on_all(cluster, "propose --threshold 3 --yes");
+    assert_idempotent_on_all(cluster, "propose --threshold 3 --yes");
     changes_all(cluster, "reshare --threshold 2");
 
     for id in cluster.ids() {
         edit(cluster, id, |text| text.replace("[ops]\n", "[ops]\nhosts = [\"new.example\"]\n"));
     }
-    twice_on_all(cluster, "reload");
+    assert_idempotent_on_all(cluster, "reload");
     signs(&mut node, 2);
 }
 
@@ -135,14 +144,14 @@ fn whole_key_leadership_and_address_commands_can_be_repeated() {
     let second = SecondChain::new(&cluster);
 
     let target = if cluster.wait_leader() == 1 { 2 } else { 1 };
-    twice_on_all(&cluster, &format!("leader transfer --to {target}"));
+    assert_idempotent_on_all(&cluster, &format!("leader transfer --to {target}"));
     let address = cluster.status(1)["members"][0]["address"].as_str().unwrap().to_owned();
     let report = script(cluster.home(1), &format!("member address {address}"));
     assert!(report.is(0, "done", Some(false)), "{report:#?}");
 
     let home = cluster.home(1).display().to_string().replace("cosigner-1", "cosigner-{}");
     let key = format!("--backend file --path {}", second.path("second.json"));
-    twice_on_all(
+    assert_idempotent_on_all(
         &cluster,
         &format!("init --join {home} --chain-id {SECOND} {key} --state-height 5"),
     );

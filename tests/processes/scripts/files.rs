@@ -12,7 +12,9 @@ use getrandom::SysRng;
 
 use crate::support::cli::{run, run_ok, terminal_command};
 use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of, edit};
-use crate::support::script::{assert_idempotent, changes_all, script, twice_on_all, write_private};
+use crate::support::script::{
+    assert_idempotent, assert_idempotent_on_all, changes_all, script, write_private,
+};
 use crate::support::states::horcrux_shard;
 use crate::support::votes::{signs, started};
 
@@ -166,7 +168,7 @@ fn root_runs_commands_for_the_services_user_with_its_own_files() {
     let state = write_private(&private, "state.json", r#"{"height":"7","round":0,"step":3}"#);
     let private = private.display();
 
-    twice_on_all(
+    assert_idempotent_on_all(
         &cluster,
         &format!("share import --from horcrux {private}/{{}} --threshold 2 --state-later"),
     );
@@ -176,7 +178,7 @@ fn root_runs_commands_for_the_services_user_with_its_own_files() {
         script(cluster.home(1), &format!("{backup} /nonexistent").replace("{}", "1")).code,
         2
     );
-    twice_on_all(&cluster, &format!("{backup} {passphrase}"));
+    assert_idempotent_on_all(&cluster, &format!("{backup} {passphrase}"));
     assert_idempotent(cluster.home(1), "certificate renew", "");
     run_ok(cluster.home(1), &["config", "check"], "");
 

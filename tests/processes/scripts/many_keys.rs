@@ -11,7 +11,8 @@ use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::key;
 use crate::support::mock_node::MockNode;
 use crate::support::script::{
-    Report, assert_idempotent, changes_all, changes_none, script, twice_on_all, write_private,
+    Report, assert_idempotent, assert_idempotent_on_all, changes_all, changes_none, script,
+    write_private,
 };
 use crate::support::states::horcrux_shard;
 use crate::support::votes::{signs, started, while_voting};
@@ -79,7 +80,7 @@ fn twenty_keys_take_one_split_one_import_and_one_restart() {
     assert_eq!(desk.split("all", &tables).code, 0);
 
     while_voting(&mut first, || {
-        twice_on_all(&cluster, &desk.import_line("all"));
+        assert_idempotent_on_all(&cluster, &desk.import_line("all"));
         assert_eq!(restarts(&cluster), [1; 3]);
         changes_all(&cluster, "begin --chain-id c-17 --state-height 70");
         signs(&mut nodes[16], 71);
@@ -169,7 +170,7 @@ fn directory_of_horcrux_shards_is_imported_with_one_restart() {
         script(cluster.home(1), &format!("{import} --state-height 5").replace("{}", "1"));
     assert_eq!(one_height.code, 2, "{one_height:#?}");
 
-    twice_on_all(&cluster, &format!("{import} --state-later"));
+    assert_idempotent_on_all(&cluster, &format!("{import} --state-later"));
     assert_eq!(restarts(&cluster), [1; 3]);
     assert_eq!(cluster.status(3)["chains"].as_array().unwrap().len(), 4);
 }

@@ -24,7 +24,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a command waits for the peers to restart with their new shares.
 const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a peer that does not answer calls may be stopping. One that stays connected for longer
+/// How long a silent peer counts as stopping. A peer that is silent and still connected after that
 /// is only unreachable from here, for example at a wrong address that this reload corrects.
 const MAX_STOPPING_TIME: Duration = Duration::from_secs(5);
 
@@ -144,6 +144,7 @@ impl Reloader {
         let members = self.members.as_ref()?;
 
         let turn = self.turn.take(&members.peers, &WantsTurn).await;
+        // While another cosigner goes first, the times of silence start again.
         let stopping = silent_peers.update(turn.clone().unwrap_or_default(), Instant::now());
         if let Err(other) = turn {
             return Some(format!("cosigner {other} is restarting first"));

@@ -35,7 +35,8 @@ impl<R: TryCryptoRng> NonceSupply<R> {
         Self { rng, has_frost_key, unsent: BTreeMap::new() }
     }
 
-    /// Generates some nonces for the emptiest pool; `false` if no pool needs any.
+    /// Generates some nonces for the emptiest pool. Returns `false` if no pool needs any, or if the
+    /// random number generator failed: the caller would otherwise retry in a busy loop.
     pub(super) fn idle(&mut self, cx: &mut Context) -> bool {
         if !self.needs_nonces(cx) {
             return false;
@@ -54,8 +55,7 @@ impl<R: TryCryptoRng> NonceSupply<R> {
             return false;
         }
 
-        self.generate(cx, caller, missing.min(NONCES_PER_IDLE_STEP));
-        true
+        self.generate(cx, caller, missing.min(NONCES_PER_IDLE_STEP))
     }
 
     /// Generates a few nonces if the pool is less than half full. A busy cosigner may have no idle
@@ -83,22 +83,22 @@ impl<R: TryCryptoRng> NonceSupply<R> {
         self.has_frost_key && cx.participant.is_state_current()
     }
 
-    /// Generates nonces. Their commitments are sent in batches, because a message costs more than a
-    /// nonce.
-    fn generate(&mut self, cx: &mut Context, caller: Caller, count: usize) {
+    /// Generates nonces, and returns whether there are new ones. Their commitments are sent in
+    /// batches, because a message costs more than a nonce.
+    fn generate(&mut self, cx: &mut Context, caller: Caller, count: usize) -> bool {
         if !self.needs_nonces(cx) {
-            return;
+            return false;
         }
 
         let commitments = match cx.participant.refill(caller, count, &mut self.rng) {
             Ok(commitments) => commitments,
             Err(error) => {
                 error!(why = %error, "cannot generate nonces");
-                return;
+                return false;
             }
         };
         if commitments.is_empty() {
-            return;
+            return false;
         }
 
         match caller {
@@ -111,6 +111,7 @@ impl<R: TryCryptoRng> NonceSupply<R> {
                 }
             }
         }
+        true
     }
 
     fn send(&mut self, cx: &mut Context, caller: Caller) {

@@ -4,6 +4,7 @@
 //! recently late or have misbehaved. The verdict `NotNow` asks the node to retry, and `GivenUp`
 //! gives it an error.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, incarnation, link, precommit, prevote};
@@ -396,6 +397,21 @@ fn used_nonces_are_replenished_without_a_request() {
     assert_eq!(cluster.take_held(), []);
     let ready = cluster.cosigners[&id(1)].engine.snapshot().chains[&chain()].nonces_ready;
     assert!(ready >= 16, "{ready}: a quarter of a full pool, though there was no idle time");
+}
+
+#[test]
+fn failing_random_number_generator_does_not_keep_the_engine_busy() {
+    let mut cluster = Cluster::new(2, 2);
+    cluster.at(id(2)).is_rng_broken.store(true, Ordering::Relaxed);
+    // Use enough nonces for the pool to need a batch.
+    for height in 1..=20 {
+        let reply = cluster.answer(id(1), prevote(height, 1, 6), None);
+        assert!(matches!(reply.verdict, SignVerdict::Signed(_)), "height {height}");
+    }
+    assert!((0..1000).any(|_| !cluster.idle(id(2))), "the idle work never ends");
+
+    cluster.at(id(2)).is_rng_broken.store(false, Ordering::Relaxed);
+    assert!(cluster.idle(id(2)), "nonces are generated again");
 }
 
 #[test]

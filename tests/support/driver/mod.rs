@@ -30,6 +30,7 @@ pub use disk::{Damage, Disk, MemoryDisk};
 pub use effects::KeyBehaviour;
 pub use keys::{Keys, SECRET, SETUP, split_keys, whole_keys};
 pub use process::{Process, SimCosigner};
+use rng::BreakableRng;
 pub use rng::TestRng;
 
 /// The wall-clock time at which every run starts.
@@ -228,7 +229,7 @@ impl<O: Observer> Driver<O> {
     fn call<T>(
         &mut self,
         seat: MemberId,
-        action: impl FnOnce(&mut Engine<TestRng>) -> T,
+        action: impl FnOnce(&mut Engine<BreakableRng>) -> T,
     ) -> (T, usize) {
         let engine = &mut self.cosigners.get_mut(&seat).unwrap().engine;
         let mut outcome = None;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use cosigner::watermark::{JumpLimit, Record, Transition, WatermarkFile};
 
 use super::disk::{Damage, Disk, MemoryDisk};
 use super::effects::{KeyBehaviour, RecoveryWrite};
-use super::{Driver, TestRng, incarnation, starts};
+use super::{BreakableRng, Driver, TestRng, incarnation, starts};
 
 /// The parameters with which a process starts.
 pub struct Process {
@@ -54,7 +55,8 @@ pub struct SimCosigner {
     pub give_up_after: Option<Duration>,
     pub disk: Disk,
     pub bytes: MemoryDisk,
-    pub engine: Engine<TestRng>,
+    pub engine: Engine<BreakableRng>,
+    pub is_rng_broken: Arc<AtomicBool>,
     pub file: WatermarkFile<MemoryDisk>,
     pub writes: VecDeque<Transition>,
     /// Writes stay in the queue until [`Driver::flush_watermark_writes`].
@@ -115,7 +117,8 @@ impl<O> Driver<O> {
             hold: Default::default(),
         };
 
-        let mut rng = TestRng(seed, 0);
+        let is_rng_broken = Arc::default();
+        let mut rng = BreakableRng { rng: TestRng(seed, 0), is_broken: Arc::clone(&is_rng_broken) };
         let replica = Arc::new(Mutex::new(None));
         let read = Arc::clone(&replica);
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
@@ -147,6 +150,7 @@ impl<O> Driver<O> {
             disk,
             bytes,
             engine: Engine::new(options, rng, self.now, self.wall),
+            is_rng_broken,
             file,
             writes: VecDeque::new(),
             slow_watermark_writes: false,

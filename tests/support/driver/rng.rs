@@ -1,6 +1,9 @@
 //! The random number generator, which makes every run repeatable.
 
 use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rand_core::{TryCryptoRng, TryRng};
 use sha2::{Digest as _, Sha256};
@@ -35,3 +38,31 @@ impl TryRng for TestRng {
 }
 
 impl TryCryptoRng for TestRng {}
+
+/// An engine's generator, which fails while `is_broken` is set.
+pub struct BreakableRng {
+    pub rng: TestRng,
+    pub is_broken: Arc<AtomicBool>,
+}
+
+impl TryRng for BreakableRng {
+    type Error = io::Error;
+
+    fn try_next_u32(&mut self) -> io::Result<u32> {
+        rand_core::utils::next_word_via_fill(self)
+    }
+
+    fn try_next_u64(&mut self) -> io::Result<u64> {
+        rand_core::utils::next_word_via_fill(self)
+    }
+
+    fn try_fill_bytes(&mut self, out: &mut [u8]) -> io::Result<()> {
+        if self.is_broken.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::Other.into());
+        }
+        let Ok(()) = self.rng.try_fill_bytes(out);
+        Ok(())
+    }
+}
+
+impl TryCryptoRng for BreakableRng {}

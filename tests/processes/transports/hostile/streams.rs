@@ -105,12 +105,14 @@ pub fn cuts() -> Vec<Case> {
         }),
         case("requests in one write, answered in order", in_order),
         case("thousands of pings in one write", |bad| {
-            let pings = delimited(&ping()).repeat(5000);
+            // Each encrypted reply takes a frame of 1 KiB. All of them must fit into the signer's
+            // send buffer of at most 4 MiB, or a slow reader runs into the write timeout.
+            let mut due = 2000;
+            let pings = delimited(&ping()).repeat(due);
             let connection = bad.connection();
             connection.send(&pings).unwrap();
             // The replies drain slowly through this side's small buffer. Send an occasional ping,
             // so that the signer, which has already written them all, does not time out.
-            let mut due = 5000;
             let mut read = 0;
             while read < due {
                 assert_eq!(connection.receive().unwrap(), [0x42, 0]);

@@ -189,17 +189,14 @@ impl Reloader {
         let mut states = self.state.subscribe();
         let mut silent_peers = SilentPeers::default();
         loop {
-            if !matches!(*states.borrow(), State::Pending { .. }) {
+            let state = states.borrow_and_update().clone();
+            let State::Pending { chains, .. } = state else {
                 self.turn.give_up();
                 silent_peers = SilentPeers::default();
-            }
-
-            let due = states.wait_for(|state| matches!(state, State::Pending { .. })).await;
-            let chains = match due.as_deref() {
-                Ok(State::Pending { chains, .. }) => chains.clone(),
-                _ => BTreeSet::new(),
+                // This cannot fail, because `self` holds the sender.
+                let _ = states.changed().await;
+                continue;
             };
-            drop(due);
 
             if !chains.is_empty()
                 && let Some(reason) =

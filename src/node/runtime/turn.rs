@@ -13,6 +13,8 @@ use crate::types::MemberId;
 #[derive(Default)]
 pub(in crate::node) struct Turn {
     is_wanted: AtomicBool,
+    /// Whether the last attempt found a peer with a lower ID that wants the turn.
+    has_yielded: AtomicBool,
 }
 
 impl Turn {
@@ -22,30 +24,51 @@ impl Turn {
         self.is_wanted.load(Ordering::SeqCst)
     }
 
-    /// Takes the turn until [`Self::give_up`], or returns the peer that goes first. On success, it
-    /// returns the peers that did not answer. They may have taken the turn and be restarting.
+    /// Takes the turn, or returns the peer that goes first. On success, it returns the peers that
+    /// did not answer. They may have taken the turn and be restarting. In both cases, the caller
+    /// must end with [`Self::give_up`].
     ///
     /// A cosigner announces that it wants the turn before it asks its peers. So if two ask at the
     /// same time, at least one learns of the other, and the one with the higher ID yields.
+    ///
+    /// After yielding, a cosigner does not announce again while a lower ID wants the turn. Each
+    /// attempt would block the winner for a round trip, which at a distance is almost all the time.
     pub(in crate::node) async fn take(
         &self,
         peers: &PeerCaller,
         question: &impl PeerCall<Reply = bool>,
     ) -> Result<BTreeSet<MemberId>, MemberId> {
-        self.is_wanted.store(true, Ordering::SeqCst);
-        let replies: BTreeMap<_, _> = peers.ask_each(peers.others(), question).collect().await;
-        let Some((&first, _)) = replies.iter().find(|(_, reply)| matches!(reply, Ok(true))) else {
-            let silent =
-                replies.iter().filter(|(_, it)| matches!(it, Err(CallError::NoAnswer(..))));
-            return Ok(silent.map(|(&member, _)| member).collect());
-        };
-        if first < peers.me {
-            self.give_up();
+        if self.has_yielded.load(Ordering::SeqCst)
+            && let Err(first) = ask_peers(peers, question).await
+            && first < peers.me
+        {
+            return Err(first);
         }
-        Err(first)
+
+        self.is_wanted.store(true, Ordering::SeqCst);
+        let outcome = ask_peers(peers, question).await;
+        let must_yield = outcome.as_ref().is_err_and(|first| *first < peers.me);
+        self.is_wanted.store(!must_yield, Ordering::SeqCst);
+        self.has_yielded.store(must_yield, Ordering::SeqCst);
+        outcome
     }
 
     pub(in crate::node) fn give_up(&self) {
         self.is_wanted.store(false, Ordering::SeqCst);
+        self.has_yielded.store(false, Ordering::SeqCst);
     }
+}
+
+/// Fails with the lowest ID that wants the turn. Otherwise returns the peers that did not answer.
+async fn ask_peers(
+    peers: &PeerCaller,
+    question: &impl PeerCall<Reply = bool>,
+) -> Result<BTreeSet<MemberId>, MemberId> {
+    let replies: BTreeMap<_, _> = peers.ask_each(peers.others(), question).collect().await;
+    if let Some((&first, _)) = replies.iter().find(|(_, reply)| matches!(reply, Ok(true))) {
+        return Err(first);
+    }
+
+    let silent = replies.iter().filter(|(_, reply)| matches!(reply, Err(CallError::NoAnswer(..))));
+    Ok(silent.map(|(&member, _)| member).collect())
 }

@@ -157,7 +157,7 @@ fn operate(validator: &mut Validator) {
                 .unwrap();
         }
         let screens = COSIGNERS.map(|machine| machines.run_in_background(machine, &reload));
-        screens.iter().for_each(|screen| drop(screen.wait_for("applied")));
+        screens.iter().for_each(|screen| drop(screen.wait_for("\napplied\n")));
         COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
         assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
     });

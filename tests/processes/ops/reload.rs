@@ -14,6 +14,7 @@ use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, all_reshare, reload, reshare, reshare_pending};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::sites::Sites;
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
@@ -71,6 +72,14 @@ fn logged_at(cluster: &Cluster, id: usize, message: &str) -> String {
     serde_json::from_str::<serde_json::Value>(line.unwrap()).unwrap()["timestamp"].to_string()
 }
 
+#[track_caller]
+fn assert_were_offline_in_turn(cluster: &Cluster) {
+    let mut downtimes =
+        [1, 2, 3].map(|id| ["stopped", "started"].map(|message| logged_at(cluster, id, message)));
+    downtimes.sort();
+    assert!(downtimes.as_flattened().is_sorted(), "{downtimes:?}");
+}
+
 /// Cosigners that are reloaded at the same time restart one after another, and sign every vote.
 #[test]
 fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
@@ -102,14 +111,26 @@ fn simultaneous_reloads_restart_one_at_a_time_and_lose_no_vote() {
 
     // The original processes are still running, so the restarts were in place.
     cluster.assert_running();
-    let mut downtimes =
-        [1, 2, 3].map(|id| ["stopped", "started"].map(|message| logged_at(&cluster, id, message)));
-    downtimes.sort();
-    assert!(downtimes.as_flattened().is_sorted(), "{downtimes:?}");
+    assert_were_offline_in_turn(&cluster);
 
     let other = second.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
     assert!(matches!(other, SignOutcome::Refused(_)), "{other:?}");
     signs(&mut second, height + 1);
+}
+
+/// At a distance, asking the peers for the turn takes longer than the pause between two attempts.
+#[test]
+fn simultaneous_reloads_of_distant_cosigners_all_get_their_turn() {
+    let mut sites = Sites::proxied([400, 400, 400]);
+    let cluster = &mut sites.cluster;
+    cluster.start_all();
+    cluster.wait_all_ready();
+    cluster.wait_peers_connected();
+
+    cluster.ids().into_iter().for_each(|id| change_settings(cluster, id));
+    let output = [1, 2, 3].map(|id| spawn_command(cluster, id, &["reload"])).map(wait_for_output);
+    assert!(output.iter().all(|(code, _)| *code == 0), "{output:#?}");
+    assert_were_offline_in_turn(cluster);
 }
 
 /// Cosigner 2 dials the signing link, so it is connected although cosigner 3 cannot call it.

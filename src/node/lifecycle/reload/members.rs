@@ -143,6 +143,13 @@ impl Reloader {
         // A standalone signer has no peers to wait for.
         let members = self.members.as_ref()?;
 
+        // Do not compete for a turn that cannot be used, because a peer may have to restart first.
+        if let Some(obstacle) = quorum_obstacle(source, chains, &BTreeSet::new()).await {
+            self.turn.give_up();
+            *silent_peers = SilentPeers::default();
+            return Some(obstacle);
+        }
+
         let turn = self.turn.take(&members.peers, &WantsTurn).await;
         // While another cosigner goes first, the times of silence start again.
         let stopping = silent_peers.update(turn.clone().unwrap_or_default(), Instant::now());
@@ -150,16 +157,22 @@ impl Reloader {
             return Some(format!("cosigner {other} is restarting first"));
         }
 
-        // Check the quorum only now, because a peer that had the turn may just have gone offline.
-        let served_after_reload = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
-        // A stopped engine signs nothing, so a restart then costs nothing.
-        let snapshot = source.snapshot_with_findings().await?;
-        let obstacle = restart_obstacle(served_after_reload, snapshot, &stopping);
-        if obstacle.is_some() {
-            self.turn.give_up();
-        }
-        obstacle
+        // Check the quorum again, because a peer that had the turn may just have gone offline.
+        // Keep the turn meanwhile. The first check releases it if the obstacle lasts.
+        quorum_obstacle(source, chains, &stopping).await
     }
+}
+
+/// Explains why `chains` could not be signed without this cosigner and the `stopping` peers.
+async fn quorum_obstacle(
+    source: &impl ClusterHealth,
+    chains: &BTreeSet<ChainId>,
+    stopping: &BTreeSet<MemberId>,
+) -> Option<String> {
+    let served_after_reload = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
+    // A stopped engine signs nothing, so a restart then costs nothing.
+    let snapshot = source.snapshot_with_findings().await?;
+    restart_obstacle(served_after_reload, snapshot, stopping)
 }
 
 #[cfg(test)]

@@ -192,7 +192,7 @@ impl Reloader {
             let state = states.borrow_and_update().clone();
             let State::Pending { chains, .. } = state else {
                 self.turn.give_up();
-                silent_peers = SilentPeers::default();
+                silent_peers.clear();
                 // This cannot fail, because `self` holds the sender.
                 let _ = states.changed().await;
                 continue;

@@ -28,7 +28,7 @@ const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 /// is only unreachable from here, for example at a wrong address that this reload corrects.
 const MAX_STOPPING_TIME: Duration = Duration::from_secs(5);
 
-/// Since when each peer has not answered this cosigner's calls.
+/// When each peer stopped answering. Only measured while this cosigner has the turn.
 #[derive(Default)]
 pub(super) struct SilentPeers(BTreeMap<MemberId, Instant>);
 
@@ -38,6 +38,10 @@ impl SilentPeers {
         self.0.retain(|member, _| silent.contains(member));
         silent.retain(|member| now < *self.0.entry(*member).or_insert(now) + MAX_STOPPING_TIME);
         silent
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
     }
 }
 
@@ -146,16 +150,17 @@ impl Reloader {
         // Do not compete for a turn that cannot be used, because a peer may have to restart first.
         if let Some(obstacle) = quorum_obstacle(source, chains, &BTreeSet::new()).await {
             self.turn.give_up();
-            *silent_peers = SilentPeers::default();
+            silent_peers.clear();
             return Some(obstacle);
         }
 
-        let turn = self.turn.take(&members.peers, &WantsTurn).await;
-        // While another cosigner goes first, the times of silence start again.
-        let stopping = silent_peers.update(turn.clone().unwrap_or_default(), Instant::now());
-        if let Err(other) = turn {
-            return Some(format!("cosigner {other} is restarting first"));
-        }
+        let stopping = match self.turn.take(&members.peers, &WantsTurn).await {
+            Ok(silent) => silent_peers.update(silent, Instant::now()),
+            Err(other) => {
+                silent_peers.clear();
+                return Some(format!("cosigner {other} is restarting first"));
+            }
+        };
 
         // Check the quorum again, because a peer that had the turn may just have gone offline.
         // Keep the turn meanwhile. The first check releases it if the obstacle lasts.

@@ -159,11 +159,16 @@ fn own_vote_does_not_clear_a_foreign_vote_below_it() {
     wait::until(TIMEOUT, || rig.cluster.log(1), have_stopped);
 }
 
+/// The block's vote differs from the cluster's in its timestamp, which restarted signers cannot
+/// notice. The cluster's exact vote could reach cosigner 1 through Raft, and so be explained.
 #[test]
 fn restarted_signers_cannot_tell_so_the_cluster_reports_and_signs_above() {
     let (mut rig, network) = partitioned();
-    commit_own(&mut rig, 4);
+    rig.sign(4);
     rig.sign(5);
+    rig.chain().commit(rig.foreign(4, 1));
+    rig.wait_check(1, "unexplained_height", 4);
+
     [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
     network.heal(1);
     rig.cluster.start(2);

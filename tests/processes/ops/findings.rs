@@ -453,9 +453,10 @@ fn silent_node_and_its_skipped_heights_are_reported() {
     scenario.height += 3;
     scenario.sign_next();
     for id in scenario.cluster.ids() {
-        let finding = wait_finding(&scenario.cluster, id, "votes_missed");
-        assert!(finding.contains("3 of the last 30 votes were missed"), "{finding}");
-        assert!(scenario.run(id, &finding, "explain", 0).contains("never asked"));
+        // The last vote counts only once the cosigner that answered the node has reported it.
+        let finding = || wait_finding(&scenario.cluster, id, "votes_missed");
+        wait::until(TIMEOUT, finding, || finding().contains("3 of the last 30 votes were missed"));
+        assert!(scenario.run(id, &finding(), "explain", 0).contains("never asked"));
     }
 
     (0..100).for_each(|_| scenario.sign_next());

@@ -13,6 +13,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::thread;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -395,6 +396,15 @@ impl Machines {
         let log = || self.log(machine);
         let lacks_only_key = |body: &str| body.lines().all(|line| line.starts_with("no_key"));
         wait::until(TIMEOUT, log, || answer().is_ok_and(|answer| lacks_only_key(&answer.body)));
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.root.disable_cleanup(true);
+            println!("--- kept for inspection: {}", self.root.path().display());
+        }
     }
 }
 

@@ -25,6 +25,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 mod code;
+mod connect;
 pub mod privval;
 pub mod watermark;
 #[doc(inline)]

@@ -4,8 +4,6 @@ kind: Service
 metadata:
   name: cosigner-relay
 spec:
-  # A noise:// address needs an IP address, so choose a free one from the cluster's service range.
-  clusterIP: 10.96.0.59
   # The node cannot start, and so cannot become ready, until the cosigners have reached the relay.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: node }

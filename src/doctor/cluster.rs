@@ -23,6 +23,7 @@ use tower::{ServiceExt as _, service_fn};
 use super::machine::{clock_differs, clock_offset};
 use super::{Check, Finding};
 use crate::code::join;
+use crate::connect::connect_any;
 use crate::ops::{self, Code, MemberStatus, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
@@ -180,7 +181,9 @@ async fn probe(
 
     let connected = timeout(PEER_TIMEOUT, async {
         let tcp =
-            TcpStream::connect(&member.address).await.map_err(|error| match error.kind() {
+            connect_any(&member.address, TcpStream::connect).await.map_err(|error| match error
+                .kind()
+            {
                 io::ErrorKind::ConnectionRefused => ProbeError::NotListening,
                 _ => network(&error),
             })?;

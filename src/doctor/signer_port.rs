@@ -28,8 +28,7 @@ pub fn reach_nodes<'n>(nodes: impl Iterator<Item = &'n ValidatorSettings>) -> Ve
 
 fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Finding {
     let reached = match address {
-        Address::Tcp(at) => connect_by_name(at.host(), at.port()),
-        Address::Noise { at, .. } => connect(*at),
+        Address::Tcp(at) | Address::Noise { at, .. } => connect_by_name(at.host(), at.port()),
         // A Unix socket has no handshake, so the node would mistake a connection for its signer.
         Address::Unix(path) => find_socket(path),
     };

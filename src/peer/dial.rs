@@ -30,6 +30,7 @@ use super::setup::{
 };
 use super::wire::{Envelope, MAX_MESSAGE_BYTES, PeerClient};
 use super::{handshake, tls};
+use crate::connect::connect_any;
 use crate::protocol::{Certificates, Misbehaviour};
 use crate::types::{Member, MemberId};
 
@@ -212,7 +213,7 @@ impl Dialer {
     pub(super) async fn connect(&self) -> Result<MemberStream, DialError> {
         let address = || self.address.clone();
         let connected = timeout(CONNECT_TIMEOUT, async {
-            let tcp = TcpStream::connect(&self.address)
+            let tcp = connect_any(&self.address, TcpStream::connect)
                 .await
                 .and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp))
                 .map_err(|error| DialError::Tcp { address: address(), error })?;

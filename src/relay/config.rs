@@ -76,11 +76,10 @@ impl Settings {
             one.port() == other.port() && (is_any || one.ip() == other.ip())
         };
         let node = match &self.node {
-            Address::Tcp(at) => {
+            Address::Tcp(at) | Address::Noise { at, .. } => {
                 let host = if at.host() == "localhost" { "127.0.0.1" } else { at.host() };
                 host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, at.port()))
             }
-            Address::Noise { at, .. } => Some(*at),
             Address::Unix(path) if path.is_relative() => {
                 return Err("the node's socket needs an absolute path".to_owned());
             }

@@ -15,12 +15,8 @@ pub enum Address {
     Tcp(HostPort),
     /// `unix://path`, not encrypted.
     Unix(PathBuf),
-    /// `noise://peerid@ip:port`, encrypted. Each side checks the identity of the other.
-    Noise {
-        peer: PeerId,
-        /// An IP address, because CometBFT accepts no host name there.
-        at: SocketAddr,
-    },
+    /// `noise://peerid@host:port`, encrypted. Each side checks the identity of the other.
+    Noise { peer: PeerId, at: HostPort },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,8 +31,9 @@ impl Address {
     pub fn is_every_interface(&self) -> bool {
         let is_wildcard = |ip: IpAddr| ip.to_canonical().is_unspecified();
         match self {
-            Self::Tcp(at) => at.host() == "0" || at.host().parse().is_ok_and(is_wildcard),
-            Self::Noise { at, .. } => is_wildcard(at.ip()),
+            Self::Tcp(at) | Self::Noise { at, .. } => {
+                at.host() == "0" || at.host().parse().is_ok_and(is_wildcard)
+            }
             Self::Unix(_) => false,
         }
     }
@@ -54,7 +51,7 @@ impl Address {
                 "means all interfaces, so the cosigner dials its own machine. Use the address of \
                  the node's machine",
             ),
-            Self::Tcp(at) if is_short(at.host()) => Some(
+            Self::Tcp(at) | Self::Noise { at, .. } if is_short(at.host()) => Some(
                 "has fewer than four numbers, so the system pads it with zeros (10.0.1 becomes \
                  10.0.0.1). Write all four",
             ),
@@ -99,11 +96,8 @@ fn parse(text: &str) -> Result<Address, String> {
         // Without a scheme, it is unclear whether to encrypt the connection.
         None => {
             let is_address = HostPort::from_system_format(text).is_some();
-            let [tcp, noise] =
-                ["host:port", "ip:port"].map(|form| if is_address { text } else { form });
-            format!(
-                " has no scheme. Use tcp://{tcp}, unix:///path/to/socket or noise://PEERID@{noise}"
-            )
+            let at = if is_address { text } else { "host:port" };
+            format!(" has no scheme. Use tcp://{at}, unix:///path/to/socket or noise://PEERID@{at}")
         }
     };
     Err(problem)
@@ -127,27 +121,24 @@ fn parse_tcp(rest: &str, text: &str) -> Result<Address, String> {
 
 fn parse_noise(rest: &str, text: &str) -> Result<Address, String> {
     let Some((peer, at)) = rest.rsplit_once('@').filter(|(peer, _)| !peer.is_empty()) else {
-        return Err(" has no peer ID. Use noise://PEERID@ip:port, and get PEERID from \
-            `cometbft show-node-id --libp2p` on the node"
+        return Err(" has no peer ID. Use noise://PEERID@host:port, and get PEERID from \
+            `cosigner relay init`, or from `cometbft show-node-id --libp2p` on the node"
             .to_owned());
     };
     let peer = peer.parse::<PeerId>().map_err(|error| {
         format!(
-            ": {peer:?} is not a valid peer ID: {error}. Get the ID from \
-             `cometbft show-node-id --libp2p` on the node"
+            ": {peer:?} is not a valid peer ID: {error}. Get the ID from `cosigner relay init`, \
+             or from `cometbft show-node-id --libp2p` on the node"
         )
     })?;
 
-    if let Some(at) = HostPort::from_system_format(at) {
-        check_host(at.host(), text)?;
-    }
-    match at.parse::<SocketAddr>() {
-        Ok(at) if at.port() != 0 => Ok(Address::Noise { peer, at }),
-        _ => Err(" must end with an IP address and a port from 1 to 65535, for example \
-            noise://PEERID@10.0.0.1:26659 or noise://PEERID@[fd00::1]:26659. Host names are not \
-            resolved for noise://"
-            .to_owned()),
-    }
+    let form = " must end with a host and a port from 1 to 65535, for example \
+                noise://PEERID@10.0.0.1:26661 or noise://PEERID@[fd00::1]:26661";
+    // Cosigners compare their addresses as text, so an IP address gets its canonical spelling.
+    let at = at.parse::<SocketAddr>().map_or_else(|_| at.to_owned(), |at| at.to_string());
+    let at = HostPort::from_system_format(&at).ok_or(form)?;
+    check_host(at.host(), text)?;
+    Ok(Address::Noise { peer, at })
 }
 
 /// Refuses a host that the system would read as another address.
@@ -204,6 +195,8 @@ mod tests {
             "unix://relative.sock",
             "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@10.0.0.1:26659",
             "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@[fd00::1]:26659",
+            "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@[fe80::1%2]:26659",
+            "noise://12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB@relay.internal:26661",
             "noise://16Uiu2HAmLhLvBoYaoZfaMUKuibM6ac163GwKY74c5kiSLg5KvLpY@10.0.0.1:1",
         ] {
             assert_eq!(text.parse::<Address>().unwrap().to_string(), text);
@@ -303,16 +296,9 @@ mod tests {
             assert!(refused.contains("show-node-id --libp2p"), "{refused}");
         }
 
-        for at in [
-            "10.0.0.1",
-            "10.0.0.1:0",
-            "10.0.0.1:65536",
-            "validator.internal:26659",
-            "fd00::1:1",
-            "",
-        ] {
+        for at in ["10.0.0.1", "10.0.0.1:0", "10.0.0.1:65536", "fd00::1:1", ""] {
             let refused = refusal(&format!("noise://{id}@{at}"));
-            assert!(refused.starts_with(" must end with an IP address and a port"), "{refused}");
+            assert!(refused.starts_with(" must end with a host and a port"), "{refused}");
         }
 
         // The likely mistake is CometBFT's own node ID, in hexadecimal.

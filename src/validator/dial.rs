@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use rustix::net::sockopt;
-use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
+use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::{Instant, timeout};
 
 use super::Address;
+use crate::connect::connect_any;
 use crate::privval::noise::PeerId;
 use crate::types::HostPort;
 
@@ -25,8 +26,6 @@ pub(super) enum DialError {
     /// No answer: a firewall drops packets, the machine is off, or the backlog is full.
     #[error("no answer within {} ms", CONNECT_TIMEOUT.as_millis())]
     Timeout,
-    #[error("the host name {0} does not resolve to any address")]
-    NoAddress(String),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -52,7 +51,7 @@ pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration),
                 (DialledSocket::Tcp(stream), distance)
             }
             Address::Noise { peer, at } => {
-                let (stream, distance) = connect_to(*at).await?;
+                let (stream, distance) = connect_tcp(at).await?;
                 (DialledSocket::Noise(stream, *peer), distance)
             }
             Address::Unix(path) => {
@@ -64,15 +63,8 @@ pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration),
 }
 
 /// Resolves the name each time, because the node may have moved.
-async fn connect_tcp(host_port: &HostPort) -> Result<(TcpStream, Duration), DialError> {
-    let mut last_error = DialError::NoAddress(host_port.host().to_owned());
-    for address in lookup_host((host_port.host(), host_port.port())).await? {
-        match connect_to(address).await {
-            Ok(connected) => return Ok(connected),
-            Err(error) => last_error = error.into(),
-        }
-    }
-    Err(last_error)
+async fn connect_tcp(at: &HostPort) -> io::Result<(TcpStream, Duration)> {
+    connect_any((at.host(), at.port()), connect_to).await
 }
 
 async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {

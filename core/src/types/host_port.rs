@@ -58,12 +58,13 @@ impl HostPort {
     /// IPv6 address must be in brackets, as in a URL.
     pub fn from_system_format(text: &str) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;
-        let port = port.parse().ok().filter(|port| *port != 0)?;
+        let port: u16 = port.parse().ok().filter(|port| *port != 0)?;
 
         let host = match host.strip_prefix('[') {
             Some(rest) => {
                 let inner = rest.strip_suffix(']')?;
-                inner.parse::<Ipv6Addr>().ok()?;
+                // Unlike `Ipv6Addr`, this allows the scope ID of a link-local address.
+                format!("[{inner}]:{port}").parse::<SocketAddr>().ok()?;
                 inner
             }
             None => {

@@ -57,7 +57,7 @@ pub(in crate::cli) struct ChainOptions {
     /// otherwise cosmos]
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     pub(super) bech32_prefix: Option<Bech32Prefix>,
-    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@ip:port; may be
+    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@host:port; may be
     /// repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,

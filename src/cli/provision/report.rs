@@ -72,7 +72,7 @@ fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
         Some(Address::Unix(path)) => format!("unix://{}", path.display()),
         Some(Address::Tcp(at)) => format!("tcp://{}", node_bind_address(ip, at.host(), at.port())),
         Some(Address::Noise { at, .. }) => {
-            format!("noise://{signer}@{}", node_bind_address(ip, &at.ip().to_string(), at.port()))
+            format!("noise://{signer}@{}", node_bind_address(ip, at.host(), at.port()))
         }
         None => "tcp://0.0.0.0:26659".to_owned(),
     }

@@ -20,17 +20,17 @@ use std::time::Instant;
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use tracing::{info, warn};
 
 use crate::ops::{VERSION, serve_router};
-use crate::validator::{NodeActivity, pass_on};
+use crate::validator::{NodeActivity, Response, pass_on};
 use accept::{Connection, ConnectionEvent};
-use dispatcher::{Action, Dispatcher, LinkId, Request};
 use metrics::Metrics;
 
 pub use config::{Config, ConfigError, Settings};
+pub use dispatcher::{Action, Answer, Dispatcher, LinkId, Outcome, Request};
 
 /// How many replies and connection changes may wait for the dispatcher.
 const MAX_QUEUED_EVENTS: usize = 64;
@@ -67,10 +67,17 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
 
     tokio::spawn(serve_router(ops, metrics.router(&chain), std::future::pending()));
     tokio::spawn(accept::accept(listener, Arc::clone(&identity), signer, events, metrics.clone()));
-    tokio::spawn(pass_on(chain, node, identity, activity));
+    let wants_node = watch::Sender::new(false);
+    tokio::spawn(pass_on(chain, node, identity, wants_node.subscribe(), activity));
 
     let connections = BTreeMap::new();
-    let relay = Relay { dispatcher: Dispatcher::default(), connections, reply: None, metrics };
+    let relay = Relay {
+        dispatcher: Dispatcher::default(),
+        connections,
+        response: None,
+        wants_node,
+        metrics,
+    };
     tokio::spawn(relay.run(from_node, from_cosigners));
 
     // Stop without finishing an open request, because the node retries it.
@@ -84,8 +91,9 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
 struct Relay {
     dispatcher: Dispatcher,
     connections: BTreeMap<LinkId, Connection>,
-    /// Takes the reply to the node's open request.
-    reply: Option<oneshot::Sender<Vec<u8>>>,
+    /// Takes the response to the node's open request.
+    response: Option<oneshot::Sender<Response>>,
+    wants_node: watch::Sender<bool>,
     metrics: Metrics,
 }
 
@@ -110,17 +118,26 @@ impl Relay {
             for action in self.dispatcher.advance(now) {
                 self.carry_out(action);
             }
+            let wants_node = self.dispatcher.wants_node(now);
+            self.wants_node
+                .send_if_modified(|old| std::mem::replace(old, wants_node) != wants_node);
             self.metrics.set_connected(self.dispatcher.has_node(), self.dispatcher.responsive(now));
         }
     }
 
     fn on_node(&mut self, activity: NodeActivity) {
+        let now = Instant::now();
         match activity {
-            NodeActivity::Connected => self.dispatcher.set_node(true),
-            NodeActivity::Disconnected => self.dispatcher.set_node(false),
-            NodeActivity::Request { message, needs_signature, reply } => {
-                self.reply = Some(reply);
-                self.dispatcher.on_request(Request::new(&message, needs_signature, Instant::now()));
+            NodeActivity::Connected => self.dispatcher.set_node(true, now),
+            NodeActivity::Disconnected => self.dispatcher.set_node(false, now),
+            NodeActivity::Request { message, needs_signature, names_own_chain, response } => {
+                self.response = Some(response);
+                self.dispatcher.on_request(Request::new(
+                    &message,
+                    needs_signature,
+                    names_own_chain,
+                    now,
+                ));
             }
         }
     }
@@ -151,7 +168,7 @@ impl Relay {
             Action::Answer(answer) => {
                 self.metrics.count(&answer);
                 // The node's connection may have ended.
-                let _ = self.reply.take().map(|reply| reply.send(answer.message));
+                let _ = self.response.take().map(|to| to.send(answer.response));
             }
         }
     }

@@ -45,6 +45,7 @@ pub(crate) use placement::is_clear_gain;
 pub use placement::{Misplacement, NodeEvent, Obstacle};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
+pub(crate) use requests::LetGoPace;
 pub use task::{Computed, Task};
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ mod connection_log;
 mod control;
 mod dial;
 mod error;
+mod let_go;
 mod pass_on;
 mod relayed;
 mod run;
@@ -20,6 +21,7 @@ mod serve;
 
 pub use address::{Address, AddressError};
 pub use control::{Connection, ConnectionState, Control};
+pub use let_go::Response;
 pub use pass_on::{NodeActivity, pass_on};
 pub use relayed::{RelaySignal, Relayed};
 pub use run::run;

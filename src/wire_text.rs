@@ -22,6 +22,9 @@ const OBSERVED_BY: &str = ", says member ";
 /// Separates the cause from the remedy in the reason why a cosigner cannot sign.
 const BEFORE_REMEDY: &str = ": ";
 
+/// Begins the reason for which a cosigner refuses a node of another chain.
+const OTHER_CHAIN: &str = "this signer is configured for chain ";
+
 /// Why another process refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -63,6 +66,16 @@ pub fn unknown_call() -> String {
 /// The refusal of a control request that could not be parsed.
 pub fn unknown_control_request() -> String {
     UNKNOWN_CONTROL_REQUEST.to_owned()
+}
+
+/// The refusal of a node's request for chain `asked`, on a connection for chain `ours`.
+pub fn other_chain(ours: &str, asked: &str) -> String {
+    format!("{OTHER_CHAIN}{ours}, not {asked:?}")
+}
+
+/// Whether an error reply to a node has the reason [`other_chain`], after CometBFT's usual prefix.
+pub fn is_other_chain(description: &str) -> bool {
+    description.split_once(": ").is_some_and(|(_, reason)| reason.starts_with(OTHER_CHAIN))
 }
 
 /// A mismatch between a node and the settings, as it is passed on from the cosigner that observed
@@ -139,6 +152,15 @@ mod tests {
         assert_eq!(observed_by("it asks for x", MemberId::new(2).unwrap()), released);
         assert_eq!(without_observer(released), "it asks for x");
         assert_eq!(without_observer("it asks for x"), "it asks for x");
+    }
+
+    #[test]
+    fn another_chain_is_written_and_read_as_earlier_releases_do() {
+        let released = "this signer is configured for chain a, not \"b\"";
+
+        assert_eq!(other_chain("a", "b"), released);
+        assert!(is_other_chain(&format!("error signing vote: {released}")));
+        assert!(!is_other_chain("error signing vote: conflicting data"));
     }
 
     #[test]

@@ -5,6 +5,10 @@
 //! first success wins, and its cosigner becomes the primary. A refusal is passed on only when the
 //! others have refused too, or after a timeout.
 //!
+//! A relay that cannot get votes signed must leave the node to another signer. It therefore dials
+//! the node only while it has a cosigner, and lets go if a request times out, if every cosigner
+//! says that the node belongs to another chain, or if a cosigner has let go and none has signed.
+//!
 //! The relay also pings each cosigner, which measures the round trip. A ping can carry a
 //! `RelaySignal`, which tells the cosigner that it is a standby, that the node is disconnected, or
 //! that the next request has already gone to another cosigner.
@@ -16,13 +20,19 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 
 use super::link::{Awaited, Link};
+use crate::privval::delimited;
 use crate::privval::proto::{Message, message::Sum};
-use crate::privval::{Reply, delimited};
 use crate::signing::is_clear_gain;
-use crate::validator::RelaySignal;
+use crate::validator::{RelaySignal, Response};
+use crate::wire_text;
 
-/// The node is asked to retry after this long. CometBFT closes the connection after 5 s.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(4700);
+/// The relay lets go of the node after this long. CometBFT closes the connection itself after 5 s,
+/// which uses up exactly one of its 50 tries. An earlier close would use up two on a Unix socket.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(5200);
+/// How long the node is kept after the last cosigner has gone. A distant one needs that to redial.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long cosigners of the node's chain may take to connect, if only others have so far.
+const OTHER_CHAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a refusal waits for another cosigner's signature.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A cosigner is late after this margin plus one and a half times its usual time.
@@ -43,37 +53,38 @@ pub(super) type Frame = Arc<[u8]>;
 
 /// Identifies a connection. Cosigners share one identity, so they cannot be told apart otherwise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LinkId(u64);
+pub struct LinkId(u64);
 
 impl LinkId {
-    pub(super) const fn next(self) -> Self {
+    pub const fn next(self) -> Self {
         Self(self.0.wrapping_add(1))
     }
 }
 
 #[derive(Debug)]
-pub(super) enum Action {
+pub enum Action {
     Send(LinkId, Frame),
     Close(LinkId, &'static str),
     Answer(Answer),
 }
 
-/// The reply that the node gets.
+/// The end of the node's request.
 #[derive(Debug)]
-pub(super) struct Answer {
-    /// With its length prefix.
-    pub(super) message: Vec<u8>,
-    pub(super) outcome: Outcome,
-    pub(super) needs_signature: bool,
-    pub(super) took: Duration,
+pub struct Answer {
+    pub response: Response,
+    pub outcome: Outcome,
+    pub needs_signature: bool,
+    pub took: Duration,
     /// Whether a cosigner other than the first was needed.
-    pub(super) is_failover: bool,
+    pub is_failover: bool,
 }
 
 /// Of two replies, the greater one is passed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outcome {
-    /// The empty reply, after which the node retries.
+pub enum Outcome {
+    /// The cosigner has this relay's address configured for another chain than the node's.
+    OtherChain,
+    /// The empty reply, or none at all. The node retries.
     Retry,
     /// A denial or another error, after which the node continues without the signature.
     Denied,
@@ -82,7 +93,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     /// Returns `None` if the message is not a reply to a request.
-    fn from_reply(reply: &[u8]) -> Option<Self> {
+    fn from_reply(reply: &[u8], request: &Request) -> Option<Self> {
         let error = match Message::decode(reply).ok()?.sum {
             None => return Some(Self::Retry),
             Some(Sum::PubKeyResponse(response)) => response.error,
@@ -91,14 +102,23 @@ impl Outcome {
             Some(Sum::SignBytesResponse(response)) => response.error,
             Some(_) => return None,
         };
-        Some(if error.is_some() { Self::Denied } else { Self::Success })
+        Some(match error {
+            Some(error)
+                if request.names_own_chain && wire_text::is_other_chain(&error.description) =>
+            {
+                Self::OtherChain
+            }
+            Some(_) => Self::Denied,
+            None => Self::Success,
+        })
     }
 }
 
 /// The node's open request.
-pub(super) struct Request {
+pub struct Request {
     frame: Frame,
     needs_signature: bool,
+    names_own_chain: bool,
     received: Instant,
     /// The cosigners that were asked, in order.
     asked: Vec<LinkId>,
@@ -106,6 +126,10 @@ pub(super) struct Request {
     hedge_at: Instant,
     /// The reply with the greatest `Outcome` so far.
     best: Option<ReceivedReply>,
+    /// How many cosigners have replied.
+    replies: usize,
+    /// Whether a cosigner has closed its connection instead of replying.
+    is_let_go: bool,
 }
 
 struct ReceivedReply {
@@ -116,28 +140,50 @@ struct ReceivedReply {
 }
 
 impl Request {
-    pub(super) fn new(message: &[u8], needs_signature: bool, now: Instant) -> Self {
+    pub fn new(message: &[u8], needs_signature: bool, names_own_chain: bool, now: Instant) -> Self {
         let frame = delimited(message).into();
-        Self { frame, needs_signature, received: now, asked: Vec::new(), hedge_at: now, best: None }
+        Self {
+            frame,
+            needs_signature,
+            names_own_chain,
+            received: now,
+            asked: Vec::new(),
+            hedge_at: now,
+            best: None,
+            replies: 0,
+            is_let_go: false,
+        }
+    }
+
+    /// Whether every cosigner that was asked says that the node belongs to another chain.
+    fn is_other_chain(&self) -> bool {
+        self.replies == self.asked.len()
+            && self.best.as_ref().is_some_and(|best| best.outcome == Outcome::OtherChain)
     }
 
     fn deadline(&self) -> Instant {
-        let refusal = self.best.as_ref().map(|refusal| refusal.at + REFUSAL_TIMEOUT);
-        refusal.into_iter().fold(self.received + REQUEST_TIMEOUT, Instant::min)
+        let early = match &self.best {
+            Some(best) if self.is_other_chain() => Some(best.at + OTHER_CHAIN_TIMEOUT),
+            Some(best) if best.outcome != Outcome::OtherChain => Some(best.at + REFUSAL_TIMEOUT),
+            _ => None,
+        };
+        early.into_iter().fold(self.received + REQUEST_TIMEOUT, Instant::min)
     }
 }
 
 #[derive(Default)]
-pub(super) struct Dispatcher {
+pub struct Dispatcher {
     links: BTreeMap<LinkId, Link>,
     primary: Option<LinkId>,
     has_node: bool,
+    /// When a cosigner was last connected.
+    last_cosigner: Option<Instant>,
     request: Option<Request>,
     actions: Vec<Action>,
 }
 
 impl Dispatcher {
-    pub(super) fn add_link(&mut self, id: LinkId, now: Instant) {
+    pub fn add_link(&mut self, id: LinkId, now: Instant) {
         if self.links.len() >= MAX_LINKS {
             return self.close(id, "too many cosigners are connected");
         }
@@ -146,31 +192,38 @@ impl Dispatcher {
         self.ping(id, Some(self.standby_signal()), now);
     }
 
-    pub(super) fn remove_link(&mut self, id: LinkId) {
-        self.links.remove(&id);
+    pub fn remove_link(&mut self, id: LinkId) {
+        if let Some((link, request)) = self.links.remove(&id).zip(self.request.as_mut()) {
+            request.is_let_go |= link.awaits(Awaited::Reply);
+        }
     }
 
-    pub(super) fn set_node(&mut self, has_node: bool) {
+    pub fn set_node(&mut self, has_node: bool, now: Instant) {
         self.has_node = has_node;
-        self.end_request();
+        if let Some(request) = self.request.take() {
+            self.answer(Request { best: None, ..request }, now);
+        }
     }
 
-    pub(super) fn on_request(&mut self, request: Request) {
+    pub fn on_request(&mut self, request: Request) {
         self.end_request();
         self.request = Some(request);
     }
 
-    pub(super) fn on_reply(&mut self, from: LinkId, reply: &[u8], now: Instant) {
+    pub fn on_reply(&mut self, from: LinkId, reply: &[u8], now: Instant) {
         let Some(link) = self.links.get_mut(&from) else { return };
         let outcome = match link.record_received(now) {
             Some(Awaited::Pong | Awaited::LateReply) => return,
-            Some(Awaited::Reply) => Outcome::from_reply(reply),
+            Some(Awaited::Reply) => {
+                self.request.as_ref().and_then(|request| Outcome::from_reply(reply, request))
+            }
             None => None,
         };
         let Some((outcome, request)) = outcome.zip(self.request.as_mut()) else {
             return self.close(from, "it sent a message that answers no request");
         };
 
+        request.replies += 1;
         if request.best.as_ref().is_none_or(|best| outcome > best.outcome) {
             request.best =
                 Some(ReceivedReply { from, outcome, message: delimited(reply), at: now });
@@ -178,9 +231,12 @@ impl Dispatcher {
     }
 
     /// Takes the next steps. Call it after each input, and at [`Self::next_timer`].
-    pub(super) fn advance(&mut self, now: Instant) -> Vec<Action> {
+    pub fn advance(&mut self, now: Instant) -> Vec<Action> {
         for id in self.links_where(|_, link| link.is_silent(now)) {
             self.close(id, "it has stopped responding");
+        }
+        if !self.links.is_empty() {
+            self.last_cosigner = Some(now);
         }
 
         if let Some(mut request) = self.request.take() {
@@ -200,17 +256,22 @@ impl Dispatcher {
         std::mem::take(&mut self.actions)
     }
 
-    pub(super) fn next_timer(&self, now: Instant) -> Instant {
+    pub fn next_timer(&self, now: Instant) -> Instant {
         let timers = self.request.iter().flat_map(|request| [request.hedge_at, request.deadline()]);
         timers.filter(|at| *at > now).fold(now + TICK_INTERVAL, Instant::min)
     }
 
-    pub(super) const fn has_node(&self) -> bool {
+    /// Whether to dial the node, wait in its backlog and keep its connection.
+    pub fn wants_node(&self, now: Instant) -> bool {
+        self.request.is_some() || self.last_cosigner.is_some_and(|at| now < at + RECONNECT_TIMEOUT)
+    }
+
+    pub const fn has_node(&self) -> bool {
         self.has_node
     }
 
     /// The number of cosigners that answer pings.
-    pub(super) fn responsive(&self, now: Instant) -> usize {
+    pub fn responsive(&self, now: Instant) -> usize {
         self.links.values().filter(|link| link.is_responsive(now)).count()
     }
 
@@ -267,23 +328,32 @@ impl Dispatcher {
     /// still overturn, or at the deadline.
     fn is_settled(&self, request: &Request, now: Instant) -> bool {
         let may_succeed = |link: &Link| link.awaits(Awaited::Reply) && link.is_responsive(now);
-        let is_final = |best: &ReceivedReply| {
-            best.outcome == Outcome::Success || !self.links.values().any(may_succeed)
+        let is_final = |best: &ReceivedReply| match best.outcome {
+            Outcome::Success => true,
+            Outcome::Denied | Outcome::Retry => !self.links.values().any(may_succeed),
+            Outcome::OtherChain => false,
         };
         request.best.as_ref().is_some_and(is_final) || now >= request.deadline()
     }
 
     fn answer(&mut self, request: Request, now: Instant) {
-        let Request { needs_signature, received, asked, best, .. } = request;
+        let is_other_chain = request.is_other_chain();
+        let Request { needs_signature, received, asked, best, is_let_go, .. } = request;
         let took = now.saturating_duration_since(received);
         let first = asked.first().copied();
         let winner =
             best.as_ref().filter(|best| best.outcome == Outcome::Success).map(|best| best.from);
         let is_failover = winner.is_some() && winner != first;
-        let (outcome, message) = best.map_or_else(
-            || (Outcome::Retry, Reply::Empty.encode()),
-            |best| (best.outcome, best.message),
-        );
+        let (outcome, response) = match best.map(|best| (best.outcome, best.message)) {
+            Some((outcome, error)) if is_other_chain => {
+                (outcome, Response::other_chain(error, needs_signature))
+            }
+            // A cosigner lets go once before it sends an error that may be its own. The signers
+            // that the relay does not reach must get their turn too.
+            Some((Outcome::Denied, _)) if is_let_go => (Outcome::Retry, Response::LetGo),
+            None | Some((Outcome::OtherChain, _)) => (Outcome::Retry, Response::LetGo),
+            Some((outcome, reply)) => (outcome, Response::Reply(reply)),
+        };
 
         if let Some(link) = first.and_then(|first| self.links.get_mut(&first)) {
             if is_failover {
@@ -296,7 +366,7 @@ impl Dispatcher {
         self.primary = winner.or(self.primary);
         self.end_request();
         self.actions.push(Action::Answer(Answer {
-            message,
+            response,
             outcome,
             needs_signature,
             took,

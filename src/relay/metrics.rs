@@ -32,7 +32,7 @@ const fn label(outcome: Outcome) -> [(&'static str, &'static str); 1] {
     let result = match outcome {
         Outcome::Success => "signed",
         Outcome::Denied => "denied",
-        Outcome::Retry => "failed",
+        Outcome::Retry | Outcome::OtherChain => "failed",
     };
     [("result", result)]
 }

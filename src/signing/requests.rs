@@ -34,7 +34,7 @@ use coordinator_health::{CoordinatorHealth, OverdueRequest, Route, route};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
-use let_go::LetGoPace;
+pub(crate) use let_go::LetGoPace;
 
 /// The lower bound of the forward timeout, after which a forwarded request goes to another
 /// coordinator. The timeout is twice the time within which the coordinator usually answers, but at

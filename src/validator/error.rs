@@ -56,9 +56,12 @@ pub(super) enum ConnectionError {
     /// The connection to the relay stays open.
     #[error("the relay is not connected to its node")]
     RelayWithoutNode,
-    /// See [`super::Sign::has_peers`].
-    #[error("this cosigner cannot sign at the moment, so the node should use another signer")]
+    /// [`super::Response::LetGo`].
+    #[error("this signer cannot sign at the moment, so the node should use another signer")]
     CannotSign,
+    /// [`super::Response::OtherChain`].
+    #[error("the node belongs to another chain, and is left to its own signer")]
+    OtherChain,
     /// [`super::Control::leave`].
     #[error("another cosigner is better placed to serve this node")]
     Left,

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
+use tracing::info;
 
 use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry};
 use super::error::ConnectionError;
+use super::let_go::{NodeChain, Response};
 use super::run::maintain;
-use super::serve::Serve;
-use super::serve::{read, write};
+use super::serve::{Serve, read};
 use super::{Address, Control};
 use crate::privval::noise::Identity;
 use crate::privval::proto::{Message, message::Sum};
@@ -32,49 +33,71 @@ pub enum NodeActivity {
         /// Valid protobuf, without its length prefix.
         message: Vec<u8>,
         needs_signature: bool,
-        /// Takes the reply, with its length prefix.
-        reply: oneshot::Sender<Vec<u8>>,
+        /// Whether the request names the chain that the node belongs to.
+        names_own_chain: bool,
+        response: oneshot::Sender<Response>,
     },
 }
 
-/// Maintains a connection to a node as `run` does, and reports to `activity`.
+/// Maintains a connection to a node as `run` does, but only while `is_wanted`. Reports to
+/// `activity`.
 pub async fn pass_on(
     chain: ChainId,
     address: Address,
     identity: Arc<Identity>,
+    mut is_wanted: watch::Receiver<bool>,
     activity: UnboundedSender<NodeActivity>,
 ) {
-    let log = ConnectionLog::new(chain.clone(), address.clone());
-    maintain(&chain, address, Some(identity), PassOn { log, activity }, &Control::new()).await;
+    let control = Control::new();
+    loop {
+        info!(%chain, validator = %address, "not dialling the node until a cosigner is connected");
+        if is_wanted.wait_for(|is_wanted| *is_wanted).await.is_err() {
+            return;
+        }
+
+        let log = ConnectionLog::new(chain.clone(), address.clone());
+        let server = PassOn { log, activity: activity.clone(), has_met_other_chain: false };
+        let identity = Some(Arc::clone(&identity));
+        tokio::select! {
+            () = maintain(&chain, address.clone(), identity, server, &control) => {}
+            _ = is_wanted.wait_for(|is_wanted| !is_wanted) => {}
+        }
+        // The receiver is gone if the relay is stopping.
+        let _ = activity.send(NodeActivity::Disconnected);
+    }
 }
 
 struct PassOn {
     log: ConnectionLog,
     activity: UnboundedSender<NodeActivity>,
+    has_met_other_chain: bool,
 }
 
 impl PassOn {
     async fn answer<R: AsyncRead + Unpin>(
-        &self,
+        &mut self,
         message: Vec<u8>,
+        node_chain: &mut NodeChain,
         reader: &mut MessageReader<R>,
-    ) -> Result<Vec<u8>, ConnectionError> {
+    ) -> Result<Response, ConnectionError> {
         // A cosigner closes the connection on invalid protobuf, so that must not reach one.
-        let decoded = Message::decode(message.as_slice());
-        let needs_signature = match decoded
-            .map_err(|error| ConnectionError::Malformed(error.into()))?
-            .sum
-        {
-            Some(Sum::PingRequest(_)) => return Ok(Reply::Ping.encode()),
-            Some(
-                Sum::SignVoteRequest(_) | Sum::SignProposalRequest(_) | Sum::SignBytesRequest(_),
-            ) => true,
-            _ => false,
+        let decoded = Message::decode(message.as_slice())
+            .map_err(|error| ConnectionError::Malformed(error.into()))?;
+        let (needs_signature, chain) = match decoded.sum {
+            Some(Sum::PingRequest(_)) => return Ok(Response::Reply(Reply::Ping.encode())),
+            Some(Sum::PubKeyRequest(request)) => (false, Some(request.chain_id)),
+            Some(Sum::SignVoteRequest(request)) => (true, Some(request.chain_id)),
+            Some(Sum::SignProposalRequest(request)) => (true, Some(request.chain_id)),
+            Some(Sum::SignBytesRequest(_)) => (true, None),
+            _ => (false, None),
         };
+        let chain = chain.and_then(|chain| ChainId::new(chain).ok());
+        let names_own_chain = chain.is_some_and(|chain| node_chain.observe(chain.as_str()));
 
-        let (reply, mut answer) = oneshot::channel();
-        // If the relay is stopping, `reply` is dropped, which is handled below.
-        let _ = self.activity.send(NodeActivity::Request { message, needs_signature, reply });
+        let (response, mut answer) = oneshot::channel();
+        let request = NodeActivity::Request { message, needs_signature, names_own_chain, response };
+        // If the relay is stopping, `response` is dropped, which is handled below.
+        let _ = self.activity.send(request);
 
         // A node that restarts waits only 3 s for its signer, so notice its exit at once.
         let answer = tokio::select! {
@@ -84,7 +107,9 @@ impl PassOn {
                 false => return Err(ConnectionError::Closed),
             },
         };
-        answer.map_err(|_| ConnectionError::Shutdown)
+        let response = answer.map_err(|_| ConnectionError::Shutdown)?;
+        self.has_met_other_chain = matches!(response, Response::OtherChain { .. });
+        Ok(response)
     }
 }
 
@@ -98,6 +123,10 @@ impl Serve for PassOn {
             // The receiver is gone if the relay is stopping.
             let _ = self.activity.send(NodeActivity::Disconnected);
         }
+    }
+
+    fn has_met_other_chain(&self) -> bool {
+        self.has_met_other_chain
     }
 
     async fn serve<R, W>(
@@ -115,9 +144,9 @@ impl Serve for PassOn {
         self.activity.send(NodeActivity::Connected).map_err(|_| ConnectionError::Shutdown)?;
 
         let mut message = first;
+        let mut node_chain = NodeChain::default();
         loop {
-            let reply = self.answer(message, reader).await?;
-            write(writer, &reply).await?;
+            self.answer(message, &mut node_chain, reader).await?.send(writer).await?;
             self.log.answered();
 
             yield_now().await;

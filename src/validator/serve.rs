@@ -4,6 +4,7 @@
 //! signing requests.
 
 use std::convert::Infallible;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -15,16 +16,18 @@ use tracing::trace;
 use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
+use super::let_go::{NodeChain, Response};
 use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
-    Dialect, Echo, Extension, FramingError, MAX_REQUEST_BYTES, MessageReader, RawMessage,
-    RawRefused, Reply, ReplyKind, Request, RequestError, SignRequest, VoteEncoding, parse_for,
-    write_message,
+    Dialect, Echo, Extension, FramingError, InvalidRequest, MAX_REQUEST_BYTES, MessageReader,
+    RawAllowed, RawMessage, RawRefused, Reply, ReplyKind, Request, RequestError, SignRequest,
+    VoteEncoding, parse_for, write_message,
 };
 use crate::protocol::Signed;
-use crate::signing::{NodeEvent, RawVerdict, SignVerdict};
+use crate::signing::{LetGoPace, NodeEvent, RawVerdict, SignVerdict};
 use crate::types::{ChainId, Step};
+use crate::wire_text;
 
 /// CometBFT closes the connection when it has no reply after 5 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
@@ -32,13 +35,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
 /// the node is stopping.
 const IDENTITY_REJECTION_WINDOW: Duration = Duration::from_secs(2);
 /// How long a reply may take to arrive before the connection is reset.
-const REPLY_LINGER: Duration = Duration::from_millis(50);
+pub(super) const REPLY_LINGER: Duration = Duration::from_millis(50);
 
 /// Answers the requests on a node's connection.
 pub(super) trait Serve {
     fn log(&mut self) -> &mut ConnectionLog;
 
     fn report(&self, event: NodeEvent);
+
+    /// Whether the last node that named its chain belonged to another one.
+    fn has_met_other_chain(&self) -> bool;
 
     /// The connection has been in the backlog for longer than a handshake takes.
     fn on_waiting(&mut self) {
@@ -68,6 +74,9 @@ pub(super) struct Responder<S> {
     rate_limiter: RateLimiter,
     /// How the node's last request contradicted the settings.
     mismatch: Option<SettingsMismatch>,
+    has_met_other_chain: bool,
+    /// Identifies a request that contradicts the settings by the hash of its message.
+    pace: LetGoPace<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +96,7 @@ struct Usage {
     is_relay: bool,
     /// The previous message was [`RelaySignal::SecondOpinion`].
     is_second_opinion: bool,
+    node_chain: NodeChain,
 }
 
 impl<S: Sign> Serve for Responder<S> {
@@ -96,6 +106,10 @@ impl<S: Sign> Serve for Responder<S> {
 
     fn report(&self, event: NodeEvent) {
         self.signer.report_connection(&self.chain, &self.address, event);
+    }
+
+    fn has_met_other_chain(&self) -> bool {
+        self.has_met_other_chain
     }
 
     /// Also clears a reported mismatch. The signer that is in use reports it if it persists.
@@ -140,6 +154,9 @@ impl<S: Sign> Serve for Responder<S> {
 
             let dialect = self.signer.dialect(&self.chain);
             let request = parse_for(&message, &dialect);
+            if let Some(response) = self.let_go(&mut usage, &dialect, &request, &message) {
+                response.send(writer).await?;
+            }
             // Free the message, which can have megabytes, before the request is signed.
             drop(message);
 
@@ -194,7 +211,16 @@ impl<S: Sign> Responder<S> {
         // Start with a mismatch, so that the first valid request clears any that an earlier
         // connection has reported.
         let mismatch = Some(SettingsMismatch::Chain);
-        Self { chain, address, signer, connection_log, rate_limiter, mismatch }
+        Self {
+            chain,
+            address,
+            signer,
+            connection_log,
+            rate_limiter,
+            mismatch,
+            has_met_other_chain: false,
+            pace: LetGoPace::default(),
+        }
     }
 
     /// Updates the connection's state for a message. `signal` is set if the message is a relay's
@@ -234,6 +260,56 @@ impl<S: Sign> Responder<S> {
         }
 
         (usage.is_relay && signal.is_none()).then(|| Relayed::new(is_second_opinion))
+    }
+
+    /// Ends the connection if this cosigner's settings rule out a request that another signer may
+    /// serve.
+    fn let_go(
+        &mut self,
+        usage: &mut Usage,
+        dialect: &Dialect,
+        request: &Result<Request, RequestError>,
+        message: &[u8],
+    ) -> Option<Response> {
+        if let Some((kind, chain)) = request.as_ref().ok().and_then(named_chain) {
+            let is_other = chain != self.chain.as_str();
+            // A relay needs the error. It asks the other cosigners, and then lets go itself.
+            if !usage.is_relay && usage.node_chain.observe(chain) {
+                self.has_met_other_chain = is_other;
+            }
+            if is_other {
+                let needs_signature = kind != ReplyKind::PublicKey;
+                return (self.has_met_other_chain && !usage.is_relay).then(|| {
+                    Response::other_chain(self.refuse_chain(kind, chain).encode(), needs_signature)
+                });
+            }
+        }
+
+        if !self.signer.has_peers() || !self.contradicts_settings(dialect, request) {
+            return None;
+        }
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(message);
+        let now = Instant::now().into_std();
+        self.pace.replaces_error(hash, now).then(|| {
+            self.pace.record_let_go(hash, now);
+            Response::LetGo
+        })
+    }
+
+    fn contradicts_settings(
+        &self,
+        dialect: &Dialect,
+        request: &Result<Request, RequestError>,
+    ) -> bool {
+        match request {
+            Ok(Request::Sign { request, .. }) => self.settings_mismatch(dialect, request).is_some(),
+            Ok(Request::Raw { message, .. }) => matches!(
+                RawAllowed::new(&self.chain, dialect, message),
+                Err(RawRefused::Off { .. })
+            ),
+            Err(RequestError::Invalid { reason: InvalidRequest::NonRpExtension, .. }) => true,
+            _ => false,
+        }
     }
 
     async fn sign(&self, request: SignRequest, relayed: Option<&Relayed>) -> SignVerdict {
@@ -316,36 +392,47 @@ impl<S: Sign> Responder<S> {
         let asked: String = chain.chars().take(50).collect();
         let reason = format!(
             "the node at {at} is requesting chain {asked:?}, but this signer has that address \
-             configured for {ours:?}. Correct the address in cosigner.toml. If the chain has a new \
-             ID, see `cosigner chain rename --help`"
+             configured for {ours:?}. Correct the address in cosigner.toml, or the relay's --node. \
+             If the chain has a new ID, see `cosigner chain rename --help`"
         );
 
         self.mismatch = Some(SettingsMismatch::Chain);
         self.signer.report_mismatch(&self.chain, Some(reason));
-        Reply::error(kind, format!("this signer is configured for chain {ours}, not {asked:?}"))
+        Reply::error(kind, wire_text::other_chain(ours, &asked))
+    }
+
+    /// How a signing request for the right chain contradicts the settings, and the remedy.
+    fn settings_mismatch(
+        &self,
+        dialect: &Dialect,
+        request: &SignRequest,
+    ) -> Option<(SettingsMismatch, String)> {
+        let at = &self.address;
+        let has_non_rp = request.extension.as_ref().and_then(Extension::non_rp).is_some();
+        if has_non_rp && !dialect.non_rp_extensions {
+            let reason = RawRefused::NonRpExtensions;
+            return Some((SettingsMismatch::Extension, format!("the node at {at}: {reason}")));
+        }
+
+        let configured = self.signer.vote_encoding(&self.chain);
+        let observed = VoteEncoding::from_request(&request.fields);
+        let observed = observed.filter(|observed| *observed != configured)?;
+        let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
+        let reason = format!(
+            "votes from the node at {at} {has} timestamp, so the chain will reject their \
+             signatures. Set vote_encoding = \"{observed}\" on every cosigner and run \
+             `cosigner reload`"
+        );
+        Some((SettingsMismatch::VoteEncoding, reason))
     }
 
     /// Reports whether a signing request for the right chain matches the settings.
     fn check_settings(&mut self, dialect: &Dialect, request: &SignRequest) {
-        let at = &self.address;
-        let has_non_rp = request.extension.as_ref().and_then(Extension::non_rp).is_some();
-        let configured = self.signer.vote_encoding(&self.chain);
-        let observed = VoteEncoding::from_request(&request.fields);
-
-        if has_non_rp && !dialect.non_rp_extensions {
-            let reason = RawRefused::NonRpExtensions;
-            self.mismatch = Some(SettingsMismatch::Extension);
-            self.signer.report_mismatch(&self.chain, Some(format!("the node at {at}: {reason}")));
-        } else if let Some(observed) = observed.filter(|observed| *observed != configured) {
-            let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
-            let reason = format!(
-                "votes from the node at {at} {has} timestamp, so the chain will reject their \
-                 signatures. Set vote_encoding = \"{observed}\" on every cosigner and run \
-                 `cosigner reload`"
-            );
-            self.mismatch = Some(SettingsMismatch::VoteEncoding);
+        let shows_encoding = VoteEncoding::from_request(&request.fields).is_some();
+        if let Some((mismatch, reason)) = self.settings_mismatch(dialect, request) {
+            self.mismatch = Some(mismatch);
             self.signer.report_mismatch(&self.chain, Some(reason));
-        } else if observed.is_none() && self.mismatch == Some(SettingsMismatch::VoteEncoding) {
+        } else if !shows_encoding && self.mismatch == Some(SettingsMismatch::VoteEncoding) {
             // A proposal is the same in every encoding, so it does not clear the mismatch.
         } else if self.mismatch.take().is_some() {
             self.signer.report_mismatch(&self.chain, None);
@@ -385,6 +472,16 @@ impl<S: Sign> Responder<S> {
             SignVerdict::NotNow(_) => Reply::Empty,
             SignVerdict::GivenUp(reason) => Reply::error(kind, reason),
         }
+    }
+}
+
+/// The chain that a request names, and the kind of its reply.
+fn named_chain(request: &Request) -> Option<(ReplyKind, &str)> {
+    match request {
+        Request::PublicKey { chain } => Some((ReplyKind::PublicKey, chain)),
+        Request::Sign { chain, echo, .. } => Some((echo.kind(), chain)),
+        Request::Raw { chain, .. } => Some((ReplyKind::Bytes, chain.as_deref()?)),
+        Request::Ping | Request::Unknown => None,
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use super::*;
-use crate::privval::ReplyKind;
 use crate::privval::proto::SignBytesResponse;
+use crate::privval::{Reply, ReplyKind};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -13,6 +13,7 @@ enum Behaviour {
     /// Signs after this many milliseconds.
     Signs(u32),
     Denies,
+    OtherChain,
     /// Answers pings, and a request only once it is withdrawn.
     CutOff,
     Frozen,
@@ -47,6 +48,9 @@ impl Cosigner {
             _ if message[0] == PING[0] => (0, Reply::Ping.encode()),
             Behaviour::Signs(work) => (work, delimited(&signature(message))),
             Behaviour::Denies => (0, Reply::error(ReplyKind::Bytes, "denied").encode()),
+            Behaviour::OtherChain => {
+                (0, Reply::error(ReplyKind::Vote, wire_text::other_chain("a", "b")).encode())
+            }
             Behaviour::CutOff if self.inbox.len() > 1 => (0, Reply::Empty.encode()),
             Behaviour::CutOff => return None,
         };
@@ -69,7 +73,7 @@ impl Rig {
         let now = Instant::now();
         let mut rig = Self { dispatcher: Dispatcher::default(), cosigners, now, answer: None };
 
-        rig.dispatcher.set_node(true);
+        rig.dispatcher.set_node(true, rig.now);
         (0..distances.len() as u64).for_each(|id| rig.dispatcher.add_link(LinkId(id), now));
         rig.pass(4000);
         rig
@@ -101,14 +105,24 @@ impl Rig {
     /// Returns the outcome of a request, and its time in milliseconds.
     fn ask(&mut self, number: u8) -> (Outcome, u128) {
         let request = [0x4a, 1, number];
-        self.dispatcher.on_request(Request::new(&request, true, self.now));
+        self.dispatcher.on_request(Request::new(&request, true, true, self.now));
+
+        let Answer { response, outcome, took, .. } = self.wait_for_answer();
+        let expected = match outcome {
+            Outcome::Success => Response::Reply(delimited(&signature(&request))),
+            Outcome::Denied => Response::Reply(Reply::error(ReplyKind::Bytes, "denied").encode()),
+            Outcome::Retry => Response::LetGo,
+            Outcome::OtherChain => Response::OtherChain { error: None },
+        };
+        assert_eq!(response, expected);
+        (outcome, took.as_millis())
+    }
+
+    fn wait_for_answer(&mut self) -> Answer {
         while self.answer.is_none() {
             self.pass(1);
         }
-
-        let Answer { message, outcome, took, .. } = self.answer.take().unwrap();
-        assert!(outcome != Outcome::Success || message[1..] == signature(&request));
-        (outcome, took.as_millis())
+        self.answer.take().unwrap()
     }
 
     fn requests(&self) -> Vec<usize> {
@@ -159,7 +173,7 @@ fn nearest_cosigner_is_primary_again_although_the_coordinator_has_moved_away() {
 fn closed_primary_is_replaced_without_waiting() {
     let mut rig = Rig::new(&[0, 20]);
     rig.cosigners[0].behaviour = Behaviour::Frozen;
-    rig.dispatcher.on_request(Request::new(&[0x4a, 0], true, rig.now));
+    rig.dispatcher.on_request(Request::new(&[0x4a, 0], true, true, rig.now));
     rig.pass(1);
     rig.dispatcher.remove_link(LinkId(0));
     rig.pass(1);
@@ -207,11 +221,11 @@ fn denial_by_a_standby_is_no_failover() {
 }
 
 #[test]
-fn node_is_asked_to_retry_before_its_own_timeout() {
+fn relay_lets_go_of_an_unanswered_node_without_shortening_its_try() {
     for distances in [&[][..], &[0, 0]] {
         let mut rig = Rig::new(distances);
         rig.cosigners.iter_mut().for_each(|cosigner| cosigner.behaviour = Behaviour::Frozen);
-        assert_eq!(rig.ask(0), (Outcome::Retry, 4700));
+        assert_eq!(rig.ask(0), (Outcome::Retry, 5200));
 
         rig.pass(3000);
         assert!(rig.dispatcher.links.is_empty(), "silent connections are closed");
@@ -221,10 +235,11 @@ fn node_is_asked_to_retry_before_its_own_timeout() {
 #[test]
 fn reply_for_a_node_that_has_left_answers_no_later_request() {
     let mut rig = Rig::new(&[20]);
-    rig.dispatcher.on_request(Request::new(&[0x4a, 1, 7], true, rig.now));
+    rig.dispatcher.on_request(Request::new(&[0x4a, 1, 7], true, true, rig.now));
     rig.pass(5);
-    rig.dispatcher.set_node(false);
-    rig.dispatcher.set_node(true);
+    rig.dispatcher.set_node(false, rig.now);
+    assert_eq!(rig.wait_for_answer().outcome, Outcome::Retry);
+    rig.dispatcher.set_node(true, rig.now);
     assert_eq!(rig.ask(8).0, Outcome::Success);
 }
 
@@ -235,4 +250,44 @@ fn cosigner_that_answers_nothing_that_was_asked_is_disconnected() {
     rig.dispatcher.on_reply(LinkId(0), &signature(b"forged"), rig.now);
     assert_eq!(rig.ask(1).0, Outcome::Success);
     assert_eq!(rig.requests(), [0, 1]);
+}
+
+#[test]
+fn node_is_wanted_only_while_a_cosigner_is_connected_or_redialling() {
+    let rig = Rig::new(&[]);
+    assert!(!rig.dispatcher.wants_node(rig.now));
+
+    let mut rig = Rig::new(&[0]);
+    rig.dispatcher.remove_link(LinkId(0));
+    rig.pass(1900);
+    assert!(rig.dispatcher.wants_node(rig.now));
+    rig.pass(100);
+    assert!(!rig.dispatcher.wants_node(rig.now));
+}
+
+#[test]
+fn node_belongs_to_another_chain_only_if_every_cosigner_says_so() {
+    let outcome_with = |other| {
+        let mut rig = Rig::new(&[0, 20]);
+        rig.cosigners[0].behaviour = Behaviour::OtherChain;
+        rig.cosigners[1].behaviour = other;
+        rig.ask(0)
+    };
+
+    assert_eq!(outcome_with(Behaviour::OtherChain), (Outcome::OtherChain, 1 + 500));
+    assert_eq!(outcome_with(Behaviour::Signs(3000)), (Outcome::Success, 1 + 20 + 3000));
+    assert_eq!(outcome_with(Behaviour::Denies), (Outcome::Denied, 1 + 20));
+    assert_eq!(outcome_with(Behaviour::CutOff), (Outcome::Retry, 5200));
+}
+
+#[test]
+fn relay_lets_go_before_a_denial_if_a_cosigner_has() {
+    let mut rig = Rig::new(&[10, 20]);
+    rig.cosigners[1].behaviour = Behaviour::Denies;
+    rig.dispatcher.on_request(Request::new(&[0x4a, 0], true, true, rig.now));
+    rig.pass(1);
+    rig.dispatcher.remove_link(LinkId(0));
+
+    assert_eq!(rig.wait_for_answer().response, Response::LetGo);
+    assert_eq!(rig.ask(0).0, Outcome::Denied);
 }

@@ -25,15 +25,21 @@ const OUTAGE_GAP: Duration = Duration::from_secs(300);
 
 /// The vote for which this cosigner last let go of a chain's node, and when it did so. A successful
 /// request clears it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LetGoPace(Option<(Hrs, Instant)>);
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LetGoPace<Vote = Hrs>(Option<(Vote, Instant)>);
 
-impl LetGoPace {
+impl<Vote> Default for LetGoPace<Vote> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<Vote: Copy + Eq> LetGoPace<Vote> {
     pub(super) const fn succeeded(&mut self) {
         self.0 = None;
     }
 
-    pub(super) const fn record_let_go(&mut self, vote: Hrs, now: Instant) {
+    pub(crate) const fn record_let_go(&mut self, vote: Vote, now: Instant) {
         self.0 = Some((vote, now));
     }
 
@@ -48,7 +54,7 @@ impl LetGoPace {
     /// The error is sent if this cosigner has already let go for the same vote, because the peers
     /// have then had their turn. It is also sent if this cosigner has let go for any vote within
     /// the last [`KEEP_OPEN`].
-    pub(super) fn replaces_error(self, vote: Hrs, now: Instant) -> bool {
+    pub(crate) fn replaces_error(self, vote: Vote, now: Instant) -> bool {
         let has_returned = self.0.is_some_and(|(last, _)| last == vote);
         !has_returned && !self.was_within(KEEP_OPEN, now)
     }

@@ -21,7 +21,7 @@ pub use check::Check;
 pub use cluster::{check_status, reach_members, refusing_members};
 pub use disk::check_disk;
 pub use machine::{check_machine, lock_holder};
-pub use signer_port::reach_nodes;
+pub use signer_port::{StagedNode, VerifiedRelay, reach_nodes};
 pub use standing::{check_standing, read_standing};
 
 /// The severity of a finding, most severe first.
@@ -47,30 +47,20 @@ pub struct Finding {
     /// Absent if no action is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay: Option<VerifiedRelay>,
 }
 
 impl Finding {
     pub fn ok(check: Check, text: impl Into<String>) -> Self {
-        Self { level: Level::Ok, check, code: None, text: text.into(), remedy: None }
+        Self { level: Level::Ok, check, code: None, text: text.into(), remedy: None, relay: None }
     }
 
     pub fn warning(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self {
-            level: Level::Warning,
-            check,
-            code: None,
-            text: text.into(),
-            remedy: Some(remedy.into()),
-        }
+        Self { level: Level::Warning, remedy: Some(remedy.into()), ..Self::ok(check, text) }
     }
 
     pub fn problem(check: Check, text: impl Into<String>, remedy: impl Into<String>) -> Self {
-        Self {
-            level: Level::Problem,
-            check,
-            code: None,
-            text: text.into(),
-            remedy: Some(remedy.into()),
-        }
+        Self { level: Level::Problem, remedy: Some(remedy.into()), ..Self::ok(check, text) }
     }
 }

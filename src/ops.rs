@@ -4,6 +4,7 @@
 
 mod connections;
 mod durations;
+mod fault_advice;
 mod findings;
 mod inventory;
 mod line;
@@ -22,6 +23,7 @@ mod view;
 
 pub use connections::serve as serve_router;
 pub use durations::{Durations, SharedDurations};
+pub use fault_advice::FaultAdvice;
 pub use findings::{
     FindingGroup, Timeline, derive_findings, derive_readiness, group, group_for_chain,
     refusal_status,
@@ -31,6 +33,7 @@ pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_exit_message;
 pub use metrics::{CONTENT_TYPE as METRICS_CONTENT_TYPE, Metric, Sample, descriptions};
+pub use overview::headline;
 pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;

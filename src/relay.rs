@@ -25,8 +25,8 @@ use tokio::time::sleep_until;
 use tracing::{info, warn};
 
 use crate::ops::{VERSION, serve_router};
-use crate::validator::{NodeActivity, Response, pass_on};
-use accept::{Connection, ConnectionEvent};
+use crate::validator::{NodeActivity, RelayDescription, Response, pass_on};
+use accept::{Connection, ConnectionEvent, Greeter};
 use metrics::Metrics;
 
 pub use config::{Config, ConfigError, Settings};
@@ -66,7 +66,9 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
     info!(version = VERSION, %chain, %node, %address, "relay started");
 
     tokio::spawn(serve_router(ops, metrics.router(&chain), std::future::pending()));
-    tokio::spawn(accept::accept(listener, Arc::clone(&identity), signer, events, metrics.clone()));
+    let description = RelayDescription { chain: chain.to_string(), node: node.to_string() };
+    let greeter = Arc::new(Greeter { identity: Arc::clone(&identity), signer, description });
+    tokio::spawn(accept::accept(listener, greeter, events, metrics.clone()));
     let wants_node = watch::Sender::new(false);
     tokio::spawn(pass_on(chain, node, identity, wants_node.subscribe(), activity));
 

@@ -14,8 +14,9 @@ pub enum Check {
     Key,
     /// The listen addresses, before a start.
     Ports,
-    /// The node of a staged key, probed without displacing its signer (for `unix://`, only the
-    /// socket file).
+    /// The path to the node of a staged key, probed without displacing its signer. Only a verified
+    /// [relay](../relay.md) is `ok`, and has the field `relay`, with `chain_id`, `address` and
+    /// `node`. What cannot be verified is a warning that says `unverified`.
     SignerPort,
     /// The other cosigners' reachability and certificates.
     Members,

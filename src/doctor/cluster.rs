@@ -291,7 +291,15 @@ fn diagnosed(finding: ops::Finding) -> Finding {
 }
 
 const fn is_normal_before_going_live(code: &Code) -> bool {
-    matches!(code, Code::NoKey | Code::NoValidator | Code::ValidatorAway | Code::NotInSet)
+    matches!(
+        code,
+        Code::NoKey
+            | Code::NoValidator
+            | Code::ValidatorAway
+            | Code::RelayAway
+            | Code::RelayWithoutNode
+            | Code::NotInSet
+    )
 }
 
 #[cfg(test)]

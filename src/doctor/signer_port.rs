@@ -1,80 +1,141 @@
-//! Whether the signer port of a node can be reached from this machine, before a cutover.
+//! Checks the path to the nodes of staged keys, which the cosigners do not dial before the cutover.
 //!
-//! A node serves one signer and leaves further connections in the kernel's backlog. This check
-//! sends nothing and resets its connection immediately, so a running signer stays connected.
+//! Only a relay can be verified. A node talks to nobody but its current signer.
 
-use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
-use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
-use std::thread;
-use std::time::Duration;
-
-use rustix::net::sockopt::set_socket_linger;
+use futures_util::future::join_all;
+use serde::Serialize;
+use tokio::runtime::Builder;
 
 use super::{Check, Finding};
 use crate::config::ValidatorSettings;
-use crate::validator::Address;
+use crate::fs::shell_quote;
+use crate::ops::FaultAdvice;
+use crate::privval::noise::Identity;
+use crate::types::ChainId;
+use crate::validator::{Address, NodeFault, ProbeResult, RelayDescription, probe};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A node or relay of a staged key.
+pub struct StagedNode<'s> {
+    pub settings: &'s ValidatorSettings,
+    /// The IDs that the chain had before a rename. Its relay may still have one of them.
+    pub previous_ids: Vec<ChainId>,
+}
+
+/// A relay whose identities and chain are verified.
+#[derive(Clone, Debug, Serialize)]
+pub struct VerifiedRelay {
+    chain_id: ChainId,
+    address: String,
+    /// Where the relay will dial the node.
+    node: String,
+}
 
 /// Checks all nodes concurrently.
-pub fn reach_nodes<'n>(nodes: impl Iterator<Item = &'n ValidatorSettings>) -> Vec<Finding> {
-    thread::scope(|scope| {
-        let checks: Vec<_> = nodes.map(|node| scope.spawn(move || reach(node))).collect();
-        checks.into_iter().filter_map(|check| check.join().ok()).collect()
-    })
+pub fn reach_nodes(nodes: &[StagedNode<'_>], identity: Option<&Identity>) -> Vec<Finding> {
+    let runtime = match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            let text = format!("unverified: the nodes cannot be probed: {error}");
+            return vec![Finding::warning(Check::SignerPort, text, "run `cosigner doctor` again")];
+        }
+    };
+    let probes = nodes.iter().map(|node| probe(&node.settings.address, identity));
+    let results = runtime.block_on(join_all(probes));
+    // Do not wait for a name lookup that has timed out.
+    runtime.shutdown_background();
+
+    let signer = identity.map(|identity| identity.peer_id().to_string()).unwrap_or_default();
+    let findings = nodes.iter().zip(results).flat_map(|(node, result)| {
+        let name_chain = |finding: Finding| Finding {
+            text: format!("chain {}: {}", node.settings.chain, finding.text),
+            ..finding
+        };
+        grade(node, result, &signer).into_iter().map(name_chain)
+    });
+    findings.collect()
 }
 
-fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Finding {
-    let reached = match address {
-        Address::Tcp(at) | Address::Noise { at, .. } => connect_by_name(at.host(), at.port()),
-        // A Unix socket has no handshake, so the node would mistake a connection for its signer.
-        Address::Unix(path) => find_socket(path),
-    };
+fn unverified(text: String, remedy: impl Into<String>) -> Finding {
+    Finding::warning(Check::SignerPort, format!("unverified: {text}"), remedy)
+}
 
-    match reached {
-        Ok(()) => Finding::ok(
-            Check::SignerPort,
-            format!("chain {chain}: the node is listening at {address}"),
+fn grade(node: &StagedNode<'_>, result: ProbeResult, signer: &str) -> Vec<Finding> {
+    const CHECK_THE_NODE: &str = "check that this is the priv_validator_laddr of the chain's node";
+
+    let ValidatorSettings { chain, address } = node.settings;
+    let is_noise = matches!(address, Address::Noise { .. });
+    vec![match result {
+        ProbeResult::Relay(Some(description)) => return grade_relay(node, description),
+        ProbeResult::Relay(None) => unverified(
+            format!(
+                "the relay at {address} accepts this cosigner, but is too old to name its chain"
+            ),
+            "upgrade the relay now. That version can take the node from the old signer",
         ),
-        Err(error)
-            if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound) =>
+        ProbeResult::Node => unverified(
+            format!("the node at {address} accepts this cosigner, but its chain was not checked"),
+            CHECK_THE_NODE,
+        ),
+        ProbeResult::Listening if is_noise => unverified(
+            format!("no relay answers at {address}, although something is listening there"),
+            "if you use a relay, correct the port: this may be the node's own. A node without a \
+             relay stays silent while it has another signer",
+        ),
+        ProbeResult::Listening => unverified(
+            format!("something is listening at {address}, but a node answers only its signer"),
+            CHECK_THE_NODE,
+        ),
+        ProbeResult::Failed { fault: Some(fault), .. }
+            if is_noise && let Some(advice) = FaultAdvice::new(&fault, chain.as_str(), signer) =>
         {
-            Finding::warning(
-                Check::SignerPort,
-                format!(
-                    "chain {chain}: nothing is listening at {address}, or a firewall rejects the connection"
-                ),
-                "this is expected while the node is stopped or signs with its own key file. Otherwise check its priv_validator_laddr",
-            )
+            grade_fault(address, &fault, advice)
         }
-        Err(error) => Finding::warning(
-            Check::SignerPort,
-            format!("chain {chain}: {address} is unreachable: {error}"),
+        ProbeResult::Failed { fault: Some(NodeFault::NotListening), .. } => unverified(
+            format!("nothing is listening at {address}, or a firewall rejects the connection"),
+            "this is expected while the node is stopped or signs with its own key file. Otherwise \
+             check its priv_validator_laddr",
+        ),
+        ProbeResult::Failed { reason, .. } => unverified(
+            format!("{address} is unreachable: {reason}"),
             "check the address and the firewall before you stop the old signer",
         ),
-    }
+    }]
 }
 
-fn connect_by_name(host: &str, port: u16) -> io::Result<()> {
-    let mut result = Err(io::Error::other("the host name does not resolve to an address"));
-    for address in (host, port).to_socket_addrs()? {
-        result = result.or_else(|_| connect(address));
-    }
-    result
-}
+fn grade_fault(address: &Address, fault: &NodeFault, advice: FaultAdvice) -> Finding {
+    let FaultAdvice { code, cause, remedy } = advice;
+    let text = format!("the relay or node at {address} {cause}");
 
-fn connect(address: SocketAddr) -> io::Result<()> {
-    let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
-    // With a linger time of zero, closing the socket resets the connection.
-    Ok(set_socket_linger(&stream, Some(Duration::ZERO))?)
-}
-
-fn find_socket(path: &Path) -> io::Result<()> {
-    if path.metadata()?.file_type().is_socket() {
-        Ok(())
+    // The address may be that of a node, which listens only from the cutover on.
+    let finding = if *fault == NodeFault::NotListening {
+        let exception = "Without a relay, this is expected while the node uses its own key file";
+        Finding::warning(Check::SignerPort, text, format!("{remedy}. {exception}"))
     } else {
-        Err(io::Error::other("the path is not a socket"))
+        Finding::problem(Check::SignerPort, text, remedy)
+    };
+    Finding { code: Some(code), ..finding }
+}
+
+fn grade_relay(staged: &StagedNode<'_>, description: RelayDescription) -> Vec<Finding> {
+    let ValidatorSettings { chain, address } = staged.settings;
+    let RelayDescription { chain: theirs, node } = description;
+
+    if !staged.previous_ids.iter().chain([chain]).any(|id| id.as_str() == theirs) {
+        let text = format!("the relay at {address} is set up for chain {theirs:?}");
+        let remedy = format!(
+            "if it belongs to that chain, correct the address in cosigner.toml. Otherwise run \
+             `cosigner relay init --config FILE --chain-id {}` with the relay's file, and restart \
+             the relay",
+            shell_quote(chain.as_str())
+        );
+        return vec![Finding::problem(Check::SignerPort, text, remedy)];
     }
+
+    let node_side = unverified(
+        format!("the relay will dial the node at {node}, but not before the cutover"),
+        "check that this is the node's priv_validator_laddr, or will be after the cutover",
+    );
+    let text = format!("the relay at {address} accepts this cosigner, and is set up for the chain");
+    let relay = VerifiedRelay { chain_id: chain.clone(), address: address.to_string(), node };
+    vec![Finding { relay: Some(relay), ..Finding::ok(Check::SignerPort, text) }, node_side]
 }

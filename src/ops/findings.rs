@@ -16,6 +16,7 @@ mod chain_check;
 mod chains;
 mod groups;
 mod members;
+mod nodes;
 mod readiness;
 mod reasons;
 mod standing;
@@ -65,7 +66,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
         found.extend(standing::finding(view, &chain.id));
         // A stopped chain needs no node, and starting one could cause a double sign.
         if chain.stopped.is_none() {
-            found.extend(chains::node_findings(view, own, chain));
+            found.extend(nodes::findings(view, own, chain));
             found.extend(votes::findings(view, chain));
         }
         findings.extend(found.into_iter().map(|finding| finding.with_chain(&chain.id)));

@@ -132,7 +132,7 @@ fn messages(view: &View) -> BTreeMap<String, String> {
         "me": view.me.get(),
         "now": view.now.0,
         "level": findings.first().map_or(Level::Well, |worst| worst.level),
-        "headline": headline(view, &rows),
+        "headline": headline(findings, &rows),
         "concerns": group(findings),
         "overview": rows,
         "margin": view.own().and_then(Status::margin),

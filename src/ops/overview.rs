@@ -28,18 +28,23 @@ pub(super) fn overview(view: &View) -> Vec<ChainRow> {
     rows
 }
 
-/// The state of the cluster in a few words.
-pub(super) fn headline(view: &View, rows: &[ChainRow]) -> String {
+/// The state of the cluster in a few words, for the page and for `status`.
+pub fn headline(findings: &[Finding], rows: &[ChainRow]) -> String {
+    let all = rows.len();
     let failing = rows.iter().filter(|row| row.level == Level::Problem).count();
-    let is_running = view.own().is_some_and(|own| own.running_chains().next().is_some());
-    match view.findings.first().map_or(Level::Well, |worst| worst.level) {
-        Level::Well => "All is well".to_owned(),
-        Level::Warning if is_running => "Signing, with warnings".to_owned(),
-        Level::Warning => "No chain is active".to_owned(),
-        Level::Problem if (1..rows.len()).contains(&failing) => {
-            format!("Votes are not being signed on {failing} of {} chains", rows.len())
+    let stopped = rows.iter().filter(|row| row.is_stopped).count();
+    let signing = rows.iter().filter(|row| !row.is_stopped && row.node_connected).count();
+
+    match findings.first().map_or(Level::Well, |worst| worst.level) {
+        Level::Problem if (1..all).contains(&failing) => {
+            format!("Votes are not being signed on {failing} of {all} chains")
         }
         Level::Problem => "Votes are not being signed".to_owned(),
+        Level::Well if signing == all => "All is well".to_owned(),
+        _ if stopped == all => "No chain is active".to_owned(),
+        _ if signing == all => "Signing, with warnings".to_owned(),
+        _ if signing == 0 => "No node is connected".to_owned(),
+        _ => format!("Signing on only {signing} of {all} chains"),
     }
 }
 
@@ -77,6 +82,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         findings: distinct(findings.iter().map(|finding| finding.code.clone())),
         causes: distinct(findings.iter().map(cause)),
         state: chain.describe_state(),
+        is_stopped: chain.stopped.is_some(),
         height: heights.max(),
         able: chain.able.len(),
         threshold: chain.threshold,

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
 use crate::standing::Standing;
+use crate::validator::NodeFault;
 pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop};
 
 /// Instructions for a cosigner that has no key yet.
@@ -135,6 +136,9 @@ pub struct ChainRow {
     pub causes: Vec<String>,
     /// The state of the key on this cosigner, as display text.
     pub state: String,
+    /// Whether the cluster deliberately does not sign for the chain.
+    #[serde(default)]
+    pub is_stopped: bool,
     /// The height of the highest watermark.
     pub height: Option<i64>,
     /// How many cosigners can sign now.
@@ -473,6 +477,17 @@ pub struct ValidatorStatus {
     /// Whether the handshake is complete.
     pub connected: bool,
     pub state: NodeState,
+    /// How long the connection has been in that state.
+    #[serde(default)]
+    pub state_seconds: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<NodeFault>,
+    /// Whether the address is that of a relay. Absent until it has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub is_relay: Option<bool>,
+    /// The height of the last request, while the node is using this cosigner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub height: Option<i64>,
     /// When the connection was established, in seconds since the Unix epoch.
     pub since: Option<u64>,
     /// How many connections the node has accepted since this cosigner started.

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::status::{ChainStatus, Finding, Status};
+use super::status::{ChainStatus, Finding, NodeState, Status, ValidatorStatus};
 use crate::history::Vote;
 use crate::standing::Standing;
 use crate::types::{MemberId, UnixMillis};
+use crate::validator::NodeFault;
 
 /// The combined reports of all reachable cosigners.
 #[derive(Debug)]
@@ -42,6 +43,33 @@ impl View {
         id: &'v str,
     ) -> impl Iterator<Item = (u16, &'v ChainStatus)> + Clone {
         self.statuses().filter_map(move |status| Some((status.node_id, status.chain(id)?)))
+    }
+
+    /// Each cosigner's connections to the nodes of a chain.
+    pub fn nodes<'v>(
+        &'v self,
+        chain: &'v str,
+    ) -> impl Iterator<Item = (&'v Status, &'v ValidatorStatus)> + Clone {
+        let of_member =
+            |status: &'v Status| status.validators.iter().map(move |node| (status, node));
+        self.statuses().flat_map(of_member).filter(move |(_, node)| node.chain_id == chain)
+    }
+
+    /// The fault of a connection. A cosigner in the backlog cannot see that the right node has
+    /// replaced another chain's, but the peer that serves it can.
+    pub fn fault<'n>(&self, node: &'n ValidatorStatus) -> Option<&'n NodeFault> {
+        let is_served = || {
+            let mut all = self.nodes(&node.chain_id).map(|(_, other)| other);
+            all.any(|other| {
+                other.address == node.address && other.connected && other.fault.is_none()
+            })
+        };
+        node.fault.as_ref().filter(|fault| **fault != NodeFault::OtherChain || !is_served())
+    }
+
+    /// Whether the node is using this connection, or could.
+    pub fn reaches(&self, node: &ValidatorStatus) -> bool {
+        node.state != NodeState::Dialling && self.fault(node).is_none()
     }
 
     /// The validator's standing, from the cosigner with the lowest ID that reports one. That

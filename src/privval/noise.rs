@@ -77,8 +77,8 @@ pub enum NoiseError {
     Signature,
     /// The peer is not the pinned one.
     #[error(
-        "the peer is {found}, but its address pins {pinned}. Check the peer ID with \
-         `cometbft show-node-id --libp2p` on the node"
+        "the peer is {found}, but its address pins {pinned}. Check the peer ID with `cosigner relay \
+         init`, or `cometbft show-node-id --libp2p` on the node"
     )]
     OtherPeer {
         /// The ID in the address.

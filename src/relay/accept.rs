@@ -1,26 +1,29 @@
 //! Accepts cosigners, and carries the messages of their connections.
 //!
 //! Anyone who reaches the port can begin a handshake. Handshakes are therefore limited separately,
-//! and a connection reaches the dispatcher only after it has proved the pinned identity.
+//! and a connection reaches the dispatcher only after it has proved the pinned identity and
+//! answered a first ping. A probe by `doctor` ends there, so it cannot make the relay dial the node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::dispatcher::{Frame, LinkId};
 use super::metrics::Metrics;
 use crate::privval::noise::{self, Identity, NoiseError, NoiseReader, NoiseWriter, PeerId};
-use crate::privval::{MessageReader, write_message};
+use crate::privval::{MessageReader, delimited, write_message};
 use crate::types::{Line, LineLimit};
+use crate::validator::{PROBE_PONG, RelayDescription, RelaySignal};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// At this limit, a new connection closes the oldest handshake of the address that has the most.
@@ -69,14 +72,22 @@ enum HandshakeError {
     Timeout,
     #[error("its peer ID is {0}, which is not the one given to `cosigner relay init --signer`")]
     OtherSigner(PeerId),
+    #[error("it did not answer the first ping")]
+    NoPong,
 }
 
-type Channel = (NoiseReader<OwnedReadHalf>, NoiseWriter<OwnedWriteHalf>);
+type Channel = (MessageReader<NoiseReader<OwnedReadHalf>>, NoiseWriter<OwnedWriteHalf>);
+
+/// What the relay needs for a handshake.
+pub(super) struct Greeter {
+    pub(super) identity: Arc<Identity>,
+    pub(super) signer: PeerId,
+    pub(super) description: RelayDescription,
+}
 
 pub(super) async fn accept(
     listener: TcpListener,
-    identity: Arc<Identity>,
-    signer: PeerId,
+    greeter: Arc<Greeter>,
     events: mpsc::Sender<ConnectionEvent>,
     metrics: Metrics,
 ) {
@@ -89,7 +100,8 @@ pub(super) async fn accept(
         tokio::select! {
             biased;
             Some(finished) = handshakes.join_next() => match finished {
-                Ok((address, Ok(channel))) => {
+                Ok((address, Ok(None))) => info!(from = %address, "probed by `cosigner doctor`"),
+                Ok((address, Ok(Some(channel)))) => {
                     open_connection(next_id, address, channel, &events).await;
                     next_id = next_id.next();
                 }
@@ -108,8 +120,11 @@ pub(super) async fn accept(
                 };
 
                 make_room(&mut open);
-                let identity = Arc::clone(&identity);
-                let handshake = async move { (address, authenticate(stream, &identity, signer).await) };
+                let greeter = Arc::clone(&greeter);
+                let handshake = async move {
+                    let greeted = timeout(HANDSHAKE_TIMEOUT, greeter.greet(stream)).await;
+                    (address, greeted.unwrap_or(Err(HandshakeError::Timeout)))
+                };
                 open.push_back((address.ip(), handshakes.spawn(handshake)));
             }
         }
@@ -129,17 +144,28 @@ fn make_room(open: &mut VecDeque<(IpAddr, AbortHandle)>) {
     oldest.and_then(|index| open.remove(index)).into_iter().for_each(|(_, task)| task.abort());
 }
 
-async fn authenticate(
-    stream: TcpStream,
-    identity: &Identity,
-    signer: PeerId,
-) -> Result<Channel, HandshakeError> {
-    stream.set_nodelay(true).map_err(NoiseError::Io)?;
-    let (reader, writer) = stream.into_split();
+impl Greeter {
+    /// Returns the channel of a cosigner, or `None` after it has answered a probe.
+    async fn greet(&self, stream: TcpStream) -> Result<Option<Channel>, HandshakeError> {
+        stream.set_nodelay(true).map_err(NoiseError::Io)?;
+        let (reader, writer) = stream.into_split();
+        let (peer, reader, mut writer) = noise::accept(reader, writer, &self.identity).await?;
+        if peer != self.signer {
+            return Err(HandshakeError::OtherSigner(peer));
+        }
 
-    let handshake = timeout(HANDSHAKE_TIMEOUT, noise::accept(reader, writer, identity)).await;
-    let (peer, reader, writer) = handshake.map_err(|_| HandshakeError::Timeout)??;
-    if peer == signer { Ok((reader, writer)) } else { Err(HandshakeError::OtherSigner(peer)) }
+        // The first message tells the cosigner that this is a relay.
+        let ping = delimited(&RelaySignal::Standby.encode());
+        write_message(&mut writer, &ping).await.map_err(NoiseError::Io)?;
+        let mut reader = MessageReader::new(reader, MAX_REPLY_BYTES);
+        if reader.read().await.ok().flatten().ok_or(HandshakeError::NoPong)? != PROBE_PONG {
+            return Ok(Some((reader, writer)));
+        }
+
+        let description = self.description.encode_length_delimited_to_vec();
+        write_message(&mut writer, &description).await.map_err(NoiseError::Io)?;
+        Ok(None)
+    }
 }
 
 async fn open_connection(
@@ -182,10 +208,9 @@ async fn send_all(
 /// Returns why the connection has ended.
 async fn receive_all(
     id: LinkId,
-    reader: impl AsyncRead + Unpin,
+    mut reader: MessageReader<impl AsyncRead + Unpin>,
     events: &mpsc::Sender<ConnectionEvent>,
 ) -> String {
-    let mut reader = MessageReader::new(reader, MAX_REPLY_BYTES);
     // A cosigner resets the connection whenever it stops or cannot sign, so a read error would tell
     // the operator no more than the reason below.
     while let Ok(Some(message)) = reader.read().await

@@ -188,7 +188,6 @@ impl Dispatcher {
             return self.close(id, "too many cosigners are connected");
         }
         self.links.insert(id, Link::new(now));
-        // The first message tells the cosigner that this is a relay.
         self.ping(id, Some(self.standby_signal()), now);
     }
 

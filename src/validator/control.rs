@@ -7,8 +7,9 @@ use std::time::SystemTime;
 
 use tokio::sync::watch;
 
-use super::Address;
-use crate::types::{ChainId, UnixMillis};
+use super::fault::Stage;
+use super::{Address, NodeFault};
+use crate::types::{ChainId, Height, UnixMillis};
 
 /// A handle to all connections. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +37,11 @@ pub struct Connection {
     pub chain: ChainId,
     pub address: Address,
     pub state: ConnectionState,
+    pub fault: Option<NodeFault>,
+    /// `None` until the other end has sent a message.
+    pub is_relay: Option<bool>,
+    /// The height of the last request in this state.
+    pub height: Option<Height>,
     /// When this state began.
     pub since: UnixMillis,
     /// How often the node has accepted the connection since startup.
@@ -104,6 +110,9 @@ impl Control {
             chain: chain.clone(),
             address: address.clone(),
             state: ConnectionState::Dialling,
+            fault: None,
+            is_relay: None,
+            height: None,
             since: now(),
             connects: 0,
             losses: 0,
@@ -157,8 +166,20 @@ impl Entry {
                 connection.losses = connection.losses.saturating_add(1);
             }
             connection.state = state;
+            connection.height = None;
             connection.since = now();
         }
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Connection)) {
+        if let Some(row) = self.control.table().rows.get_mut(&self.number) {
+            change(&mut row.connection);
+        }
+    }
+
+    /// Clears a fault of this stage, or of an earlier one.
+    pub(super) fn passed(&self, stage: Stage) {
+        self.update(|connection| drop(connection.fault.take_if(|fault| fault.stage() <= stage)));
     }
 }
 

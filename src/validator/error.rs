@@ -30,10 +30,10 @@ pub(super) enum ConnectionError {
     Noise(#[from] NoiseError),
     /// The node closed the connection as soon as it learned this cosigner's identity.
     #[error(
-        "the node closed the connection right after the handshake without sending a request, so it \
-         probably pins another signer. This signer's peer ID is {ours}. To use it, set \
-         priv_validator_laddr = \"noise://{ours}@{at}\" in the node's config.toml. For \
-         a relay, pass it to `cosigner relay init --signer`"
+        "the relay or node closed the connection right after the handshake, so it probably pins \
+         another signer. This signer's peer ID is {ours}. Pass it to `cosigner relay init \
+         --signer`. Without a relay, set priv_validator_laddr = \"noise://{ours}@{at}\" in the \
+         node's config.toml"
     )]
     IdentityRejected { ours: PeerId, at: SocketAddr },
     #[error("a noise:// address requires an identity. See `cosigner peer-id --help`")]

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
+use super::fault::{NodeFault, Stage};
 use super::let_go::OTHER_CHAIN_DELAY;
 use super::serve::{Responder, Serve, first_request, first_request_after_noise, request_reader};
 use super::{Address, ConnectionState, Control, Sign};
@@ -62,6 +63,7 @@ pub(super) async fn maintain(
 
     loop {
         let Err(error) = link.connect_and_serve().await;
+        link.entry.update(|connection| connection.fault = NodeFault::from_error(&error));
         link.entry.set(ConnectionState::Dialling);
         link.responder.log().lost(&error);
         // A shutdown resets the connection, so it must not be reported as one that broke.
@@ -106,6 +108,7 @@ impl<S: Serve> Link<S> {
         };
 
         let (socket, distance) = dialled?;
+        self.entry.passed(Stage::Dial);
         self.responder.report(NodeEvent::Dialled { distance });
         // An earlier request to leave was meant for an earlier connection.
         self.commands.leave.mark_unchanged();
@@ -193,6 +196,7 @@ impl<S: Serve> Link<S> {
                 _ = leave.changed() => return Err(ConnectionError::Left),
                 () = &mut log_wait, if !logged => {
                     logged = true;
+                    self.entry.passed(Stage::Handshake);
                     self.responder.on_waiting();
                 }
             }

@@ -16,6 +16,7 @@ use tracing::trace;
 use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry, wait_for_shutdown};
 use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
+use super::fault::{NodeFault, Stage};
 use super::let_go::{NodeChain, Response};
 use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
 use crate::privval::noise::PeerId;
@@ -159,6 +160,7 @@ impl<S: Sign> Serve for Responder<S> {
             }
             // Free the message, which can have megabytes, before the request is signed.
             drop(message);
+            request.iter().for_each(|request| self.show_request(entry, request));
 
             // If this cosigner was asked to leave, close the connection only between heights. A
             // node notices the close at its next request, and retries that request 100 ms later.
@@ -244,6 +246,8 @@ impl<S: Sign> Responder<S> {
         };
         if let Some(state) = state.filter(|state| usage.state.replace(*state) != Some(*state)) {
             entry.set(state);
+            entry.passed(Stage::Handshake);
+            entry.update(|connection| connection.is_relay = Some(usage.is_relay));
             let is_in_use = state == ConnectionState::Connected;
             self.report(if usage.is_relay {
                 NodeEvent::Relayed { is_in_use }
@@ -254,12 +258,23 @@ impl<S: Sign> Responder<S> {
                 ConnectionState::Connected => self.connection_log.connected(),
                 ConnectionState::Waiting => self.on_waiting(),
                 ConnectionState::Dialling => {
+                    entry.update(|connection| connection.fault = Some(NodeFault::RelayWithoutNode));
                     self.connection_log.lost(&ConnectionError::RelayWithoutNode)
                 }
             }
         }
 
         (usage.is_relay && signal.is_none()).then(|| Relayed::new(is_second_opinion))
+    }
+
+    /// Shows in the status that the node belongs to this chain, and which height it has reached.
+    fn show_request(&self, entry: &Entry, request: &Request) {
+        if named_chain(request).is_some_and(|(_, chain)| chain == self.chain.as_str()) {
+            entry.passed(Stage::Request);
+            if let Request::Sign { request, .. } = request {
+                entry.update(|connection| connection.height = Some(request.fields.hrs().height));
+            }
+        }
     }
 
     /// Ends the connection if this cosigner's settings rule out a request that another signer may

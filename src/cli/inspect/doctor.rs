@@ -10,12 +10,17 @@ use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
-use crate::config::{ChainCheck, ChainSettings, NetworkWarning, Overrides, network_warnings};
+use crate::config::{
+    ChainCheck, ChainSettings, NetworkWarning, Overrides, Settings, network_warnings,
+};
 use crate::doctor::{
-    Check, Finding, Level, check_disk, check_machine, check_standing, check_status,
+    Check, Finding, Level, StagedNode, check_disk, check_machine, check_standing, check_status,
     compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
 };
-use crate::home::{Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load};
+use crate::home::{
+    Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
+    read_noise_identity,
+};
 use crate::node::changes_since_backup;
 use crate::ops::{Code, Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
@@ -31,8 +36,8 @@ use crate::watermark::{self, KeyState};
 ///
 /// Checks the home directory (like `cosigner config check`), the other cosigners and their
 /// certificates, clocks, versions, disk write latency, file system, free space, swap and core
-/// dumps. For a staged key, it checks the node's signer port. With an RPC, it compares the
-/// watermark with the chain.
+/// dumps. For a staged key, it checks the relay's identities and chain, and displaces no signer.
+/// With an RPC, it compares the watermark with the chain.
 ///
 /// It signs nothing, and writes only a small temporary file in state/.
 #[derive(Debug, clap::Args)]
@@ -131,10 +136,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             )
         }));
 
-        let staged = staged_chains(home);
-        report.findings.extend(reach_nodes(
-            settings.validators.iter().filter(|node| staged.contains(&node.chain)),
-        ));
+        // The check of the home directory has reported an unusable identity.
+        let identity = read_noise_identity(&settings.noise_identity, home.root()).ok();
+        report.findings.extend(reach_nodes(&staged_nodes(home, settings), identity.as_ref()));
 
         let chains = &settings.chains;
         let watermarks = home.watermarks();
@@ -151,14 +155,20 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     report.finish(args.json)
 }
 
-/// Returns the chains with a staged key. A cosigner does not dial their nodes, so nothing else
-/// would reveal a wrong address.
-fn staged_chains(home: &Home) -> Vec<ChainId> {
-    let stored = watermark::list(&home.watermarks()).into_iter().flatten().flatten();
-    stored
-        .filter(|stored| stored.record.state() == KeyState::Staged)
-        .map(|stored| stored.chain)
-        .collect()
+/// Returns the nodes of staged keys. A cosigner does not dial them, so nothing else would reveal a
+/// wrong address.
+fn staged_nodes<'s>(home: &Home, settings: &'s Settings) -> Vec<StagedNode<'s>> {
+    let stored: Vec<_> =
+        watermark::list(&home.watermarks()).into_iter().flatten().flatten().collect();
+    let is_removed = |id: &ChainId| settings.chains.iter().all(|chain| chain.id != *id);
+
+    let nodes = settings.validators.iter().filter_map(|node| {
+        let mut staged = stored.iter().filter(|it| it.record.state() == KeyState::Staged);
+        let key = staged.find(|it| it.chain == node.chain)?.key;
+        let same_key = stored.iter().filter(|it| it.key == key).map(|it| it.chain.clone());
+        Some(StagedNode { settings: node, previous_ids: same_key.filter(is_removed).collect() })
+    });
+    nodes.collect()
 }
 
 fn status(home: &Home, args: &RunningArgs) -> Result<Status, Failure> {

@@ -13,7 +13,7 @@ use crate::code::join;
 use crate::home::Home;
 use crate::ops::{
     ChainStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
-    ServiceStatus, Status, ValidatorStatus, group, group_for_chain,
+    ServiceStatus, Status, ValidatorStatus, group, group_for_chain, headline,
 };
 use crate::types::ChainId;
 
@@ -106,7 +106,7 @@ impl Screen<'_> {
             write!(out, "\n{level}  {cause} ({age})\n{}", group.symptom_lines())?;
         }
 
-        // The first line of the screen lists the codes of why the cosigner is not ready. Explain
+        // The second line of the screen lists the codes of why the cosigner is not ready. Explain
         // each one that has more text than its code, unless it was printed as a cause above.
         let lines = self.status.not_ready_lines.iter();
         let lines = lines.filter(|line| line.text != line.code.to_string());
@@ -123,6 +123,7 @@ impl Display for Screen<'_> {
             return status.findings.iter().try_for_each(|finding| writeln!(out, "{finding}"));
         }
 
+        writeln!(out, "{}", headline(&status.findings, &status.overview))?;
         let ready = if status.ready { "ready".to_owned() } else { join(&status.not_ready, " ") };
         let Status { version, node_id, role, .. } = status;
         if status.members.is_empty() {

@@ -96,6 +96,16 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         },
         Code::BelowThreshold => is_unreachable || disables_a_cosigner(&cause.code),
         Code::NoQuorum => is_unreachable || cause.code == Code::BelowThreshold,
+        // Following the remedy of the one refused cosigner would lock out all the others.
+        Code::HandshakeRefused => cause.code == Code::IdentityDiffers && symptom.member.is_some(),
+        // A relay lets go of another chain's node.
+        Code::RelayWithoutNode => cause.code == Code::ValidatorMismatch,
+        Code::NoValidator | Code::ValidatorAway => {
+            let is_shared = cause.member.is_none() || symptom.member.is_none();
+            hides_a_node(&cause.code) && (is_shared || is_same_member)
+        }
+        // A node falls behind while it waits for a signature.
+        Code::NodeBehind => cause.code != Code::NodeBehind && stops_votes(cause),
         Code::ChainUnchecked => cause.code == Code::RpcSilent,
         // The chain check needs the RPC to read a block, and a threshold to judge its vote.
         Code::ChainCheckBlind => {
@@ -104,6 +114,13 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         Code::VotesStopped | Code::VotesMissed => stops_votes(cause),
         _ => false,
     }
+}
+
+const fn hides_a_node(code: &Code) -> bool {
+    matches!(
+        code,
+        Code::ValidatorMismatch | Code::RelayAway | Code::HandshakeRefused | Code::RelayWithoutNode
+    )
 }
 
 const fn disables_a_cosigner(code: &Code) -> bool {
@@ -117,9 +134,9 @@ const fn disables_a_cosigner(code: &Code) -> bool {
     )
 }
 
-/// Whether a finding explains missing votes. A mismatch is only a warning, because another node of
-/// the chain may be voting. But if votes are missing, it still explains them.
+/// Whether a finding explains missing votes. A mismatch or a lag is only a warning, because another
+/// node of the chain may be voting. But if votes are missing, it still explains them.
 fn stops_votes(cause: &Finding) -> bool {
     let is_problem = cause.level == Level::Problem && cause.code != Code::VotesMissed;
-    is_problem || cause.code == Code::ValidatorMismatch
+    is_problem || matches!(cause.code, Code::ValidatorMismatch | Code::NodeBehind)
 }

@@ -2,6 +2,7 @@
 //! with the validator's key: what it has detected, and where it could miss such a vote.
 //! `node::chain_check` describes the check.
 
+use super::stops::{LikelySigner, unexplained_vote};
 use super::{Code, Finding};
 use crate::ops::status::{ChainStatus, CheckMode};
 use crate::ops::view::View;
@@ -88,19 +89,33 @@ fn foreign(view: &View, chain: &str) -> Option<Finding> {
 }
 
 fn unexplained(view: &View, chain: &str) -> Option<Finding> {
-    let height = highest(view, chain, |status| status.chain_check.unexplained_height)?;
+    let (height, signer) = unexplained_vote(view, chain)?;
     let text = format!(
         "block {height} contains a vote by this key, and too few cosigners have \
          answered whether they signed it"
     );
-    let remedy = "stop any other signer that uses this key before you start or reconnect the \
-                  missing cosigners. Signing continues if the vote is theirs, and the key is \
-                  suspended if it is not";
-    Some(
-        Finding::warning(Code::VoteUnexplained, text, remedy)
-            .with_summary("too few cosigners have answered whether they signed a vote")
-            .problem_if(true),
-    )
+    // Each remedy has its own summary, so that merging chains cannot hide the strictest one.
+    let (summary, remedy) = match signer {
+        LikelySigner::Cluster => (
+            "too few cosigners have confirmed a vote at a height that the cluster has signed",
+            "the cluster has signed up to that height, so this clears when the missing cosigners \
+             are back",
+        ),
+        LikelySigner::MissingPeers => (
+            "the missing cosigners have not answered whether they signed a vote",
+            "if the missing cosigners are running, the vote is probably theirs, so repair the \
+             network. If they were stopped before that block, find and stop the signer that made \
+             it before you start them",
+        ),
+        LikelySigner::Unknown => (
+            "too few cosigners have answered whether they signed a vote",
+            "stop any other signer that uses this key before you start or reconnect the missing \
+             cosigners. Signing continues if the vote is theirs, and the key is suspended if it \
+             is not",
+        ),
+    };
+    let finding = Finding::warning(Code::VoteUnexplained, text, remedy).with_summary(summary);
+    Some(finding.problem_if(signer != LikelySigner::Cluster))
 }
 
 fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {

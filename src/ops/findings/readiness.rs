@@ -12,8 +12,7 @@ use super::{Code, Stop};
 use crate::ops::inventory::Inventory;
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{
-    ChainStatus, MemberStatus, MissingStatus, NO_KEY_REMEDY, NodeState, ReadinessLine,
-    RecoveryStatus, Status,
+    ChainStatus, MemberStatus, MissingStatus, NO_KEY_REMEDY, ReadinessLine, RecoveryStatus, Status,
 };
 use crate::ops::view::View;
 
@@ -149,7 +148,7 @@ fn general_reasons(view: &View, status: &Status) -> Vec<(Code, Option<String>)> 
 
     let is_running = |id: &str| status.chain(id).is_none_or(|chain| chain.stopped.is_none());
     let mut nodes = status.validators.iter().filter(|node| is_running(&node.chain_id)).peekable();
-    if nodes.peek().is_some() && nodes.all(|node| node.state == NodeState::Dialling) {
+    if nodes.peek().is_some() && nodes.all(|node| !view.reaches(node)) {
         reasons.push((Code::NoValidator, None));
     }
 

@@ -11,6 +11,7 @@ use super::{Code, Finding, Stop};
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{ChainStatus, DenialCode, Status};
 use crate::ops::view::View;
+use crate::types::Round;
 use crate::watermark::KeyState;
 
 /// What the cosigners that responded know about one chain.
@@ -193,11 +194,41 @@ pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> Strin
     )
 }
 
+/// Who has probably made a vote that too few cosigners have answered for. This only chooses the
+/// advice. The cosigners withhold their shares until the vote is explained, whoever made it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum LikelySigner {
+    /// A cosigner has signed at that height, or above it.
+    Cluster,
+    /// The cosigners that do not respond are enough to sign, and may only be cut off.
+    MissingPeers,
+    Unknown,
+}
+
+/// The highest unexplained vote of a chain.
+pub(super) fn unexplained_vote(view: &View, id: &str) -> Option<(i64, LikelySigner)> {
+    let all = || view.chain_statuses(id).map(|(_, chain)| chain);
+    let height = all().filter_map(|chain| chain.chain_check.unexplained_height).max()?;
+
+    // A raised watermark says nothing about who has signed.
+    let marks = all().filter_map(|chain| chain.watermark);
+    let mut signed = marks.filter(|mark| mark.round != Round::MAX.get());
+    let signer = if signed.any(|mark| mark.height >= height) {
+        LikelySigner::Cluster
+    } else if ChainSurvey::new(view, id).can_sign_without(all().count()) {
+        LikelySigner::MissingPeers
+    } else {
+        LikelySigner::Unknown
+    };
+    Some((height, signer))
+}
+
 /// Whether the chain check suspects another signer.
 pub(super) fn is_contested(view: &View, id: &str) -> bool {
-    view.chain_statuses(id).any(|(_, ChainStatus { chain_check: check, .. })| {
-        check.foreign_height.or(check.evidence_height).or(check.unexplained_height).is_some()
-    })
+    let is_proven = view.chain_statuses(id).any(|(_, ChainStatus { chain_check: check, .. })| {
+        check.foreign_height.or(check.evidence_height).is_some()
+    });
+    is_proven || matches!(unexplained_vote(view, id), Some((_, LikelySigner::Unknown)))
 }
 
 /// Puts a precondition before advice to start a cosigner, if that cosigner could then sign while

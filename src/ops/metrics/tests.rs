@@ -76,6 +76,10 @@ fn status(chain: &str, validator: &str) -> Status {
             key_fault: None,
         }],
         validators: vec![ValidatorStatus {
+            state_seconds: 0,
+            fault: None,
+            is_relay: None,
+            height: None,
             misplaced: None,
             chain_id: chain.to_owned(),
             address: validator.to_owned(),

@@ -100,16 +100,25 @@ code_enum! {
         /// Finding: The validator is jailed or not bonded. The text and the remedy follow its
         /// [standing](../monitoring.md#the-validators-standing), if that is known.
         NotInSet,
+        /// Finding: Cosigners dial one `noise://` node with different identities.
+        IdentityDiffers,
+        /// Finding: A [relay](../relay.md) is stopped or unreachable.
+        RelayAway,
+        /// Finding: A relay or `noise://` node refuses the cosigner's identity, or is not the one
+        /// that its address names.
+        HandshakeRefused,
+        /// Finding: A relay is running, but its node is stopped or is using another signer.
+        RelayWithoutNode,
         /// Reason: No node of an active chain is reachable.
         NoValidator,
         /// Finding: One chain's node is unreachable or not configured.
         ValidatorAway,
+        /// Finding: A node is listening, but has accepted no cosigner for 30 s.
+        NodeOccupied,
         /// Finding: The latest request exceeded [the height limit](../nodes.md#the-height-limit).
         HeightJump,
         /// Finding: The latest request for [raw bytes](raw-bytes.md) was refused.
         RawBytesRefused,
-        /// Finding: Cosigners dial one `noise://` node with different identities.
-        IdentityDiffers,
 
         // The chain check.
         /// Finding: The RPC is failing or lagging.
@@ -157,6 +166,9 @@ code_enum! {
         Placement,
 
         // Symptoms of almost anything above.
+        /// Finding: A node's last request is more than ten blocks below the chain's height, as
+        /// `rpc` or another node shows it.
+        NodeBehind,
         /// Finding: No vote was requested for five block times (between 10 s and 2 minutes).
         VotesStopped,
         /// Finding: More than 5% of the last 100 votes were missed, and at least three. It is a

@@ -12,6 +12,7 @@ use crate::ops::overview::{headline, overview};
 use crate::ops::status::{ChainStatus, NodeState, Status, ValidatorStatus};
 use crate::ops::view::View;
 use crate::ops::view::tests::{view, vote};
+use crate::validator::NodeFault;
 
 const CHAINS: usize = 20;
 
@@ -110,7 +111,10 @@ fn fault_on_one_chain_explains_and_marks_no_other() {
         "Problem votes_missed",
     ];
     assert_eq!(outline(&view), expected);
-    assert_eq!(headline(&view, &overview(&view)), "Votes are not being signed on 2 of 20 chains");
+    assert_eq!(
+        headline(&view.findings, &overview(&view)),
+        "Votes are not being signed on 2 of 20 chains"
+    );
 }
 
 #[test]
@@ -228,7 +232,7 @@ fn advice_to_start_anything_has_a_precondition_if_another_signer_may_have_the_ke
     let plain: Vec<String> = advice(|_| {});
     assert!(plain.len() > 3 && !plain.iter().any(is_guarded), "{plain:#?}");
 
-    let contested: Change = |chain| chain.chain_check.unexplained_height = Some(51);
+    let contested: Change = |chain| chain.chain_check.foreign_height = Some(51);
     let stopped = stops().into_iter().filter(|(stop, _)| *stop != Stop::Staged);
     for change in stopped.map(|(_, change)| change).chain([contested]) {
         let texts = advice(change);
@@ -298,4 +302,94 @@ fn stale_cosigner_with_one_peer_does_not_blame_that_peer() {
         ["Problem member_away(3) < below_threshold", "Problem former_share(1)"]
     );
     assert_eq!(view.own().unwrap().not_ready, [Code::FormerShare]);
+}
+
+#[test]
+fn own_vote_in_an_outage_raises_no_suspicion_of_another_signer() {
+    let suspects = |responding: usize, height: i64, round: i32| {
+        let mut all = healthy();
+        all.truncate(responding);
+        for status in &mut all {
+            status.members[responding..].iter_mut().for_each(|peer| peer.connected = false);
+            status.chains[0].watermark = from(json!({ "height": 50, "round": round, "step": 3 }));
+        }
+        all[0].chains[0].chain_check.unexplained_height = Some(height);
+        diagnose(all, 0).findings.iter().filter(|it| it.remedy.contains("other signer")).count()
+    };
+
+    assert_eq!(suspects(2, 50, 0), 0, "the watermark covers the vote");
+    assert_eq!(suspects(1, 60, 0), 0, "this cosigner is cut off from two that can sign");
+    assert_eq!(suspects(2, 51, 0), 2, "the one missing cosigner cannot have signed alone");
+    assert_eq!(suspects(2, 50, i32::MAX), 2, "a raised watermark is no signature");
+}
+
+fn break_relays(all: &mut [Status], chains: usize, fault: &NodeFault) {
+    for node in all.iter_mut().flat_map(|status| &mut status.validators[..chains]) {
+        (node.state, node.connected) = (NodeState::Dialling, false);
+        (node.fault, node.is_relay) = (Some(fault.clone()), Some(true));
+    }
+}
+
+#[test]
+fn each_fault_of_a_relay_is_one_cause_with_its_own_remedy() {
+    for (fault, code, remedy) in [
+        (NodeFault::NotListening, "relay_away", "start the relay"),
+        (NodeFault::Unreachable, "relay_away", "check the firewall and the relay's machine"),
+        (NodeFault::OtherIdentity, "handshake_refused", "compare the address"),
+        (NodeFault::IdentityRefused, "handshake_refused", "--chain-id c-0 --signer p`"),
+        (NodeFault::RelayWithoutNode, "relay_without_node", "priv_validator_laddr"),
+        (NodeFault::OtherChain, "validator_mismatch", "correct the address"),
+    ] {
+        for (chains, symptom) in [(2, "validator_away"), (CHAINS, "no_validator")] {
+            let mut all = healthy();
+            break_relays(&mut all, chains, &fault);
+            let view = diagnose(all, chains);
+            assert_eq!(outline(&view), [format!("Problem {code} < {symptom}, votes_missed")]);
+            assert!(view.findings[0].remedy.contains(remedy), "{}", view.findings[0]);
+        }
+    }
+}
+
+#[test]
+fn firewall_before_one_cosigner_is_a_warning_that_names_it() {
+    let mut all = healthy();
+    break_relays(&mut all[2..], 1, &NodeFault::Unreachable);
+    assert_eq!(outline(&diagnose(all, 0)), ["Warning relay_away(3) < validator_away"]);
+}
+
+#[test]
+fn wrong_chain_is_forgotten_once_a_peer_serves_that_address() {
+    let mut all = healthy();
+    all[2].validators[0].fault = Some(NodeFault::OtherChain);
+    assert_eq!(outline(&diagnose(all, 0)), [""; 0]);
+}
+
+#[test]
+fn node_that_uses_no_cosigner_never_reads_as_healthy() {
+    let after = |seconds| {
+        let mut all = healthy();
+        for node in all.iter_mut().map(|status| &mut status.validators[0]) {
+            (node.state, node.connected, node.state_seconds) = (NodeState::Waiting, false, seconds);
+        }
+        diagnose(all, 0)
+    };
+
+    let view = after(1);
+    assert_eq!(headline(&view.findings, &overview(&view)), "Signing on only 19 of 20 chains");
+    assert_eq!(outline(&after(30)), ["Problem node_occupied"]);
+}
+
+#[test]
+fn lagging_node_is_named_as_the_cause_of_missed_votes() {
+    let at_height = |height, failing| {
+        let mut all = healthy();
+        all[0].validators[0].height = Some(50);
+        all[0].chains[0].compared_height = Some(height);
+        diagnose(all, failing)
+    };
+
+    assert_eq!(outline(&at_height(60, 0)), [""; 0]);
+    let view = at_height(90, 1);
+    assert_eq!(outline(&view), ["Problem node_behind < votes_missed"]);
+    assert!(view.findings[0].text.contains("the node at noise://c is 40 blocks behind"));
 }

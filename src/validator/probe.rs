@@ -1,0 +1,105 @@
+//! Tests a node's address without becoming its signer.
+//!
+//! A node leaves further connections in its backlog, so a probe displaces no signer. A relay
+//! completes the handshake at once, and learns from the reply to its first ping that this is a
+//! probe. It then describes itself, and does not count the connection as a cosigner.
+
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use prost::Message as _;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::dial::{DialError, DialledSocket, dial};
+use super::error::ConnectionError;
+use super::serve::{first_request_after_noise, request_reader, write};
+use super::{Address, NodeFault, RelaySignal};
+use crate::privval::delimited;
+use crate::privval::noise::{Identity, PeerId, greet};
+
+/// Enough for three round trips, and for the second ping of a relay that ignores [`PROBE_PONG`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Encodes `Message { ping_response: { 1000: 1 } }`, without a length prefix.
+pub const PROBE_PONG: [u8; 5] = [0x42, 3, 0xc0, 0x3e, 1];
+
+/// A relay's answer to [`PROBE_PONG`]. No privval message has these tags.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct RelayDescription {
+    #[prost(string, tag = "1000")]
+    pub chain: String,
+    /// The address at which the relay dials its node.
+    #[prost(string, tag = "1001")]
+    pub node: String,
+}
+
+#[derive(Debug)]
+pub enum ProbeResult {
+    /// Both identities are verified. A relay of version 0.3.0 gives no description.
+    Relay(Option<RelayDescription>),
+    /// Both identities are verified, by a node that has no signer.
+    Node,
+    /// Something is listening, but there was no handshake.
+    Listening,
+    Failed {
+        fault: Option<NodeFault>,
+        reason: String,
+    },
+}
+
+pub async fn probe(address: &Address, identity: Option<&Identity>) -> ProbeResult {
+    try_probe(address, identity).await.unwrap_or_else(|error| ProbeResult::Failed {
+        fault: NodeFault::from_error(&error),
+        reason: error.to_string(),
+    })
+}
+
+async fn try_probe(
+    address: &Address,
+    identity: Option<&Identity>,
+) -> Result<ProbeResult, ConnectionError> {
+    // A Unix socket has no handshake, so the node would mistake a connection for its signer.
+    if let Address::Unix(path) = address {
+        find_socket(path).map_err(DialError::from)?;
+        return Ok(ProbeResult::Listening);
+    }
+
+    let (DialledSocket::Noise(stream, peer), _) = dial(address).await? else {
+        return Ok(ProbeResult::Listening);
+    };
+    let identity = identity.ok_or(ConnectionError::NoIdentity)?;
+    let result = timeout(PROBE_TIMEOUT, shake_hands(stream, &peer, identity)).await;
+    result.unwrap_or(Ok(ProbeResult::Listening))
+}
+
+async fn shake_hands(
+    stream: TcpStream,
+    peer: &PeerId,
+    identity: &Identity,
+) -> Result<ProbeResult, ConnectionError> {
+    let at = stream.peer_addr().map_err(DialError::from)?;
+    let (reader, writer) = tokio::io::split(stream);
+    let (reader, mut writer) = greet(reader, writer).await?.authenticate(identity, peer).await?;
+
+    let mut reader = request_reader(reader);
+    let first = first_request_after_noise(&mut reader, *identity.peer_id(), at).await?;
+    if RelaySignal::parse(&first).is_none() {
+        return Ok(ProbeResult::Node);
+    }
+
+    write(&mut writer, &delimited(&PROBE_PONG)).await?;
+    let answer = reader.read().await?.ok_or(ConnectionError::Closed)?;
+    let description = RelayDescription::decode(answer.as_slice()).ok();
+    Ok(ProbeResult::Relay(description.filter(|description| !description.chain.is_empty())))
+}
+
+fn find_socket(path: &Path) -> io::Result<()> {
+    if path.metadata()?.file_type().is_socket() {
+        Ok(())
+    } else {
+        Err(io::Error::other("the path is not a socket"))
+    }
+}

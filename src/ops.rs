@@ -15,6 +15,7 @@ mod log_targets;
 mod metrics;
 mod overview;
 mod page;
+mod redundancy;
 mod request_stats;
 mod server;
 mod source;

@@ -293,6 +293,12 @@ pub struct ChainStatus {
     /// The holders that can sign now, as far as this cosigner knows.
     #[serde(default)]
     pub able: Vec<u16>,
+    /// The online cosigners that reach a node of the chain.
+    #[serde(default)]
+    pub reaching_node: Vec<u16>,
+    /// The online cosigners that can use the whole key. Absent for a split key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reaching_key: Option<Vec<u16>>,
     /// The cosigner that coordinates the chain's votes: the leader, or the one that it has assigned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<u16>,

@@ -21,8 +21,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// transfers leadership, finishes the requests in progress, and disconnects from its nodes, which
 /// switch to another cosigner. It exits with code 0, and systemd does not restart it.
 ///
-/// If the other cosigners cannot sign without it, the command fails and the cosigner keeps running.
-/// `systemctl stop` performs the same shutdown without that check.
+/// If the other cosigners cannot sign without it, or cannot reach a chain's node, the command fails
+/// and the cosigner keeps running. `systemctl stop` performs the same shutdown without that check.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

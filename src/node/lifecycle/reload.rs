@@ -28,9 +28,8 @@ use tracing::{info, warn};
 use crate::call::CallError;
 use crate::config::Overrides;
 use crate::node::control::{Changed, Reload, ReloadProgress};
-use crate::node::lifecycle::drain::ClusterHealth;
 use crate::node::runtime::turn::Turn;
-use crate::ops::{PendingAction, Status};
+use crate::ops::{PendingAction, Source, Status};
 use crate::types::ChainId;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
@@ -184,7 +183,7 @@ impl Reloader {
     /// Waits until this process should restart, and returns the settings for the next one.
     pub(in crate::node) async fn wait_until_restart_is_due(
         &self,
-        source: &impl ClusterHealth,
+        source: &impl Source,
     ) -> SettingsText {
         let mut states = self.state.subscribe();
         let mut silent_peers = SilentPeers::default();

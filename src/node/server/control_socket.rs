@@ -33,7 +33,7 @@ use crate::node::control::{
     TAG_GROUPS, TransferLeadership, WatchCutover, Withdraw,
 };
 use crate::node::keepers::Keepers;
-use crate::node::lifecycle::drain::{ClusterHealth, drain_obstacle, give_up_leadership};
+use crate::node::lifecycle::drain::{give_up_leadership, lasting_obstacle};
 use crate::node::runtime::event::EngineEvent;
 use crate::node::shares::requests::ShareRequest;
 use crate::node::status::source::StatusSource;
@@ -340,10 +340,7 @@ impl ControlHandler {
         } else {
             let reason = match node.cluster {
                 None => Some(STANDALONE_DRAIN_REFUSAL.to_owned()),
-                Some(_) => node
-                    .snapshot_with_findings()
-                    .await
-                    .and_then(|snapshot| drain_obstacle(&node.chains, &snapshot)),
+                Some(_) => lasting_obstacle(node).await,
             };
             if let Some(reason) = reason {
                 return Err(CallError::Failed(reason));

@@ -17,7 +17,6 @@ use crate::history::{Explanation, MissedVotes, Vote};
 use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
 use crate::node::keepers::Keepers;
-use crate::node::lifecycle::drain::{ClusterHealth, with_findings};
 use crate::node::runtime::event::{EngineEvent, EngineStatus};
 use crate::node::service::ServiceView;
 use crate::node::status::backups::HomeFacts;
@@ -97,18 +96,6 @@ impl Source for StatusSource {
 
     async fn view(&self) -> View {
         self.view_of(timeout(ENGINE_TIMEOUT, self.engine_status()).await.ok().flatten().as_ref())
-    }
-}
-
-impl ClusterHealth for StatusSource {
-    fn keys(&self) -> &BTreeMap<ChainId, KeyFacts> {
-        &self.chains
-    }
-
-    async fn snapshot_with_findings(&self) -> Option<Snapshot> {
-        let engine = self.engine_status().await?;
-        let findings = self.view_of(Some(&engine)).findings;
-        Some(with_findings(engine.snapshot, &findings))
     }
 }
 
@@ -350,6 +337,8 @@ impl StatusSource {
         ChainStatus {
             holders: holders.iter().map(|member| member.get()).collect(),
             able: Vec::new(),
+            reaching_node: Vec::new(),
+            reaching_key: facts.is_whole.then(|| self.reaching_key(chain, &engine.snapshot)),
             stopped: None,
             coordinator: coordinator.map(MemberId::get),
             state_failed: stopped,
@@ -391,6 +380,14 @@ impl StatusSource {
             nonces_ready: (!facts.is_whole && facts.public_key.algorithm() == Algorithm::Ed25519)
                 .then_some(nonces_ready),
         }
+    }
+
+    /// The online cosigners that report no fault of a chain's whole key.
+    fn reaching_key(&self, chain: &ChainId, snapshot: &Snapshot) -> Vec<u16> {
+        let own = snapshot.chains.get(chain).filter(|own| own.key_fault.is_none()).map(|_| self.me);
+        let peers = snapshot.reachable.iter();
+        let peers = peers.filter(|(_, peer)| peer.key_ready.get(chain) != Some(&false));
+        own.into_iter().chain(peers.map(|(id, _)| *id)).map(MemberId::get).collect()
     }
 
     fn validators(&self, snapshot: &Snapshot) -> Vec<ValidatorStatus> {

@@ -4,7 +4,7 @@
 //! A chain that the cluster has stopped on purpose does not make a cosigner unready. Neither does
 //! being a Raft follower, or a failing key of the gRPC service, which nodes do not need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::stops::{ChainSurvey, all_chains, before_starting_a_cosigner};
 use super::votes::members_ahead;
@@ -37,8 +37,8 @@ impl Reason<'_> {
 pub fn derive_readiness(view: &mut View) {
     attribute_stale_shares(view);
 
-    // For each chain: why the cluster has stopped it, and the cosigners that do not sign because
-    // their watermark is ahead of the chain or because only they have stopped.
+    // For each chain: why the cluster has stopped it, the cosigners that do not sign because their
+    // watermark is ahead of the chain or because only they have stopped, and who reaches a node.
     let chain_facts = |id: &str| {
         let reports = ChainSurvey::new(view, id);
         let stop = reports.stop();
@@ -48,16 +48,22 @@ pub fn derive_readiness(view: &mut View) {
                 view.chain_statuses(id).filter(|(_, it)| reports.local_stop(it).is_some());
             idle.extend(stopped.map(|(member, _)| member));
         }
-        (id.to_owned(), (stop, idle))
+        let nodes = view.nodes(id).filter(|(_, node)| view.reaches(node));
+        let reaching_node: BTreeSet<u16> = nodes.map(|(status, _)| status.node_id).collect();
+        (id.to_owned(), (stop, idle, reaching_node))
     };
     let facts: BTreeMap<String, _> = all_chains(view).into_iter().map(chain_facts).collect();
 
     for Status { node_id, members, chains, .. } in view.members.values_mut().flatten() {
         for chain in chains {
-            let Some((stop, idle)) = facts.get(&chain.id) else { continue };
+            let Some((stop, idle, reaching_node)) = facts.get(&chain.id) else { continue };
             chain.stopped.clone_from(stop);
             chain.able = able_holders(*node_id, members, chain);
             chain.able.retain(|member| !idle.contains(member));
+
+            // A peer's last report outlives its connection.
+            let is_online = |id: &u16| members.iter().all(|it| it.id != *id || it.connected);
+            chain.reaching_node = reaching_node.iter().copied().filter(is_online).collect();
         }
     }
 

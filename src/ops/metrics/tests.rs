@@ -46,6 +46,8 @@ fn status(chain: &str, validator: &str) -> Status {
             threshold: 1,
             members: 1,
             holders: vec![1],
+            reaching_node: vec![],
+            reaching_key: None,
             able: vec![1],
             state_failed: false,
             settings: BTreeMap::new(),

@@ -1,6 +1,6 @@
 //! Facts that follow from a single status.
 
-use super::{ChainStatus, CheckMode, Code, KeyStateCode, Status, Stop};
+use super::{ChainStatus, CheckMode, KeyStateCode, Status, Stop};
 use crate::types::Height;
 use crate::watermark::KeyState;
 
@@ -69,25 +69,5 @@ impl Status {
     /// The chains that are not stopped on purpose.
     pub fn running_chains(&self) -> impl Iterator<Item = &ChainStatus> {
         self.chains.iter().filter(|chain| chain.stopped.is_none())
-    }
-
-    /// How many more cosigners the cluster can lose, on the running chain with the least redundancy.
-    /// `None` if there is no such chain, if one cannot be signed for, or if one is missing here.
-    pub fn spare_cosigners(&self) -> Option<usize> {
-        let spare = |chain: &ChainStatus| chain.able.len().checked_sub(chain.threshold.into());
-        let least = self.running_chains().map(spare).min().flatten();
-        least.filter(|_| !self.not_ready.contains(&Code::ShareMissing))
-    }
-
-    /// Describes [`Self::spare_cosigners`] for operators.
-    pub fn margin(&self) -> Option<String> {
-        Some(match self.spare_cosigners()? {
-            _ if self.members.is_empty() => {
-                "this is a standalone signer, with no failover".to_owned()
-            }
-            0 => "no redundancy left".to_owned(),
-            1 => "the cluster can lose 1 cosigner".to_owned(),
-            spare => format!("the cluster can lose {spare} cosigners"),
-        })
     }
 }

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use super::{POLL_INTERVAL, Reload, Reloader};
 use crate::call::CallError;
 use crate::node::control::ReloadProgress;
-use crate::node::lifecycle::drain::{ClusterHealth, restart_obstacle};
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
+use crate::ops::Source;
 use crate::types::{ChainId, Cluster, MemberId};
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -140,7 +140,7 @@ impl Reloader {
     /// holds the turn until its process ends.
     pub(super) async fn restart_obstacle(
         &self,
-        source: &impl ClusterHealth,
+        source: &impl Source,
         chains: &BTreeSet<ChainId>,
         silent_peers: &mut SilentPeers,
     ) -> Option<String> {
@@ -170,14 +170,14 @@ impl Reloader {
 
 /// Explains why `chains` could not be signed without this cosigner and the `stopping` peers.
 async fn quorum_obstacle(
-    source: &impl ClusterHealth,
+    source: &impl Source,
     chains: &BTreeSet<ChainId>,
     stopping: &BTreeSet<MemberId>,
 ) -> Option<String> {
-    let served_after_reload = source.keys().iter().filter(|(chain, _)| chains.contains(*chain));
+    let chains: Vec<&str> = chains.iter().map(ChainId::as_str).collect();
+    let stopping: Vec<u16> = stopping.iter().map(|member| member.get()).collect();
     // A stopped engine signs nothing, so a restart then costs nothing.
-    let snapshot = source.snapshot_with_findings().await?;
-    restart_obstacle(served_after_reload, snapshot, stopping)
+    source.status().await?.reload_obstacle(&chains, &stopping)
 }
 
 #[cfg(test)]

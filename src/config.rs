@@ -45,6 +45,6 @@ pub use settings::{
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,
 };
 pub use shared_settings::{shared_settings, with_shared_settings};
-pub use text::nearest;
+pub use text::{nearest, quoted};
 
 pub use crate::types::{HostPort, ValueError};

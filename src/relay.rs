@@ -37,8 +37,10 @@ const MAX_QUEUED_EVENTS: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum RelayError {
-    #[error("cannot listen on {1} ({0}): {2}")]
-    Listen(&'static str, SocketAddr, io::Error),
+    #[error("the relay accepts no cosigner yet. Repeat `cosigner relay init` with --signer")]
+    NoSigner,
+    #[error("cannot listen on {0} (--listen): {1}")]
+    Listen(SocketAddr, io::Error),
     #[error("cannot start the relay: {0}")]
     System(#[from] io::Error),
 }
@@ -50,13 +52,11 @@ pub fn run(config: Config) -> Result<(), RelayError> {
 
 async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> {
     let Settings { chain, node, listen, signer, ops_listen } = settings;
+    let signer = signer.ok_or(RelayError::NoSigner)?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let bind = async |flag, at| {
-        TcpListener::bind(at).await.map_err(|error| RelayError::Listen(flag, at, error))
-    };
-    let (listener, ops) =
-        (bind("--listen", listen).await?, bind("--ops-listen", ops_listen).await?);
+    let listener =
+        TcpListener::bind(listen).await.map_err(|error| RelayError::Listen(listen, error))?;
 
     let identity = Arc::new(identity);
     let metrics = Metrics::default();
@@ -65,7 +65,7 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
     let address = format!("noise://{}@{listen}", identity.peer_id());
     info!(version = VERSION, %chain, %node, %address, "relay started");
 
-    tokio::spawn(serve_router(ops, metrics.router(&chain), std::future::pending()));
+    tokio::spawn(serve_ops(ops_listen, metrics.router(&chain)));
     let description = RelayDescription { chain: chain.to_string(), node: node.to_string() };
     let greeter = Arc::new(Greeter { identity: Arc::clone(&identity), signer, description });
     tokio::spawn(accept::accept(listener, greeter, events, metrics.clone()));
@@ -88,6 +88,16 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
         _ = interrupt.recv() => info!("SIGINT: stopping"),
     }
     Ok(())
+}
+
+/// Serves the health checks and metrics if their port is free. Signing does not need them.
+async fn serve_ops(address: SocketAddr, router: axum::Router) {
+    match TcpListener::bind(address).await {
+        Ok(listener) => serve_router(listener, router, std::future::pending()).await,
+        Err(error) => warn!(%address, why = %error,
+            "running without health checks and metrics. Repeat `cosigner relay init` with another \
+             --ops-listen"),
+    }
 }
 
 struct Relay {

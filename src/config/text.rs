@@ -32,7 +32,7 @@ impl<'f> Lines<'f> {
 }
 
 /// Formats the text as a TOML string.
-pub(super) fn quoted(text: impl ToString) -> String {
+pub fn quoted(text: impl ToString) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
 

@@ -35,14 +35,14 @@ pub enum ConfigError {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Labels the log and the metrics. The cosigners check the chain of each request.
+    /// For the log, the metrics and `doctor`. The cosigners check the chain of each request.
     pub chain: ChainId,
     /// The node's `priv_validator_laddr`.
     pub node: Address,
     /// Where the cosigners connect.
     pub listen: SocketAddr,
-    /// The identity that all cosigners share.
-    pub signer: PeerId,
+    /// The identity that all cosigners share. `None` if they have not been created yet.
+    pub signer: Option<PeerId>,
     pub ops_listen: SocketAddr,
 }
 
@@ -58,7 +58,7 @@ struct File {
     chain_id: String,
     node: String,
     listen: String,
-    signer: String,
+    signer: Option<String>,
     ops_listen: String,
     /// In the format of `identity.json`.
     identity: String,
@@ -68,30 +68,42 @@ fn parse<T: FromStr<Err: std::fmt::Display>>(name: &str, value: &str) -> Result<
     value.parse().map_err(|error| format!("{name}: {error}"))
 }
 
+/// Whether two listeners would compete for a port.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() == other.port() && (is_any || one.ip() == other.ip())
+}
+
 impl Settings {
+    /// The node's IP address and port, if they are known without a name lookup.
+    fn node_socket(&self) -> Option<SocketAddr> {
+        let (Address::Tcp(at) | Address::Noise { at, .. }) = &self.node else { return None };
+        let ip = at.loopback().or_else(|| at.host().parse::<IpAddr>().ok())?;
+        Some(SocketAddr::new(ip, at.port()))
+    }
+
+    pub fn shares_node_with(&self, other: &Self) -> bool {
+        let sockets = self.node_socket().zip(other.node_socket());
+        self.node == other.node || sockets.is_some_and(|(one, other)| overlap(one, other))
+    }
+
+    /// Whether this relay listens on the port of `address`.
+    pub fn occupies(&self, address: SocketAddr) -> bool {
+        overlap(self.listen, address) || overlap(self.ops_listen, address)
+    }
+
     /// Refuses addresses that cannot work together.
     fn check(&self) -> Result<(), String> {
-        let overlap = |one: SocketAddr, other: SocketAddr| {
-            let is_any = one.ip().is_unspecified() || other.ip().is_unspecified();
-            one.port() == other.port() && (is_any || one.ip() == other.ip())
-        };
-        let node = match &self.node {
-            Address::Tcp(at) | Address::Noise { at, .. } => {
-                let host = if at.host() == "localhost" { "127.0.0.1" } else { at.host() };
-                host.parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, at.port()))
-            }
-            Address::Unix(path) if path.is_relative() => {
-                return Err("the node's socket needs an absolute path".to_owned());
-            }
-            Address::Unix(_) => None,
-        };
+        if matches!(&self.node, Address::Unix(path) if path.is_relative()) {
+            return Err("the node's socket needs an absolute path".to_owned());
+        }
 
         let Self { listen, ops_listen, .. } = *self;
         if listen.port() == 0 {
             Err("the cosigners need a fixed port, but --listen has port 0".to_owned())
         } else if overlap(listen, ops_listen) {
             Err(format!("--listen {listen} and --ops-listen {ops_listen} need different ports"))
-        } else if node.is_some_and(|node| overlap(node, listen) || overlap(node, ops_listen)) {
+        } else if self.node_socket().is_some_and(|node| self.occupies(node)) {
             Err(format!(
                 "the node and the relay cannot both listen on {}. Give --listen another IP address \
                  or port",
@@ -125,7 +137,7 @@ impl Config {
             chain: ChainId::new(file.chain_id).map_err(|error| format!("chain_id: {error}"))?,
             node: parse("node", &file.node)?,
             listen: parse("listen", &file.listen)?,
-            signer: parse("signer", &file.signer)?,
+            signer: file.signer.map(|signer| parse("signer", &signer)).transpose()?,
             ops_listen: parse("ops_listen", &file.ops_listen)?,
         };
         settings.check()?;
@@ -148,7 +160,7 @@ impl Config {
             chain_id: settings.chain.to_string(),
             node: settings.node.to_string(),
             listen: settings.listen.to_string(),
-            signer: settings.signer.to_string(),
+            signer: settings.signer.map(|signer| signer.to_string()),
             ops_listen: settings.ops_listen.to_string(),
             identity: identity.render().trim_end().to_owned(),
         };

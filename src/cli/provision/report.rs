@@ -10,6 +10,7 @@ use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
 use crate::cli::common::network::{key_file_at_cutover, required_setting_lines};
 use crate::cli::common::values::STAGED_HINT;
+use crate::fs::shell_quote;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
@@ -43,7 +44,9 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
 /// Returns a line with the signer's peer ID if a `noise://` node needs it, or else an empty string.
 pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
     if key.args.options.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
-        return format!("peer id     {signer}: identifies this signer to noise:// nodes\n");
+        return format!(
+            "peer id     {signer}: identifies this signer to relays and noise:// nodes\n"
+        );
     }
     String::new()
 }
@@ -100,11 +103,22 @@ pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
 pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
     let begin = begin_step(key);
     let key_file = key_file_at_cutover(&[&key.args.chain_id]);
+    let address = listen_address(key, "0.0.0.0", signer);
+    if let Some(Address::Noise { .. }) = key.args.options.validators.first() {
+        return format!(
+            "If --validator is a relay, run this on its machine, and follow what it prints:\n  \
+             cosigner relay init --chain-id {} --signer {signer}\n\
+             {begin}{key_file}Only without a relay, set this in the node's config.toml:\n  \
+             priv_validator_laddr = \"{address}\"\n\
+             Then start the node.",
+            shell_quote(key.args.chain_id.as_str())
+        );
+    }
+
     format!(
         "{begin}{key_file}Set this in the node's config.toml:\n  \
-         priv_validator_laddr = \"{}\"\n\
-         Allow only {who} to reach that address, then start the node.",
-        listen_address(key, "0.0.0.0", signer)
+         priv_validator_laddr = \"{address}\"\n\
+         Allow only {who} to reach that address, then start the node."
     )
 }
 

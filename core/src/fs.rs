@@ -13,6 +13,7 @@ use std::path::Path;
 use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
+pub use crate::types::shell_quote;
 use crate::types::text_of;
 
 /// The maximum size of a text file that an operator writes or copies, enough for some ten thousand
@@ -185,15 +186,6 @@ pub fn read_text_of(file: File) -> io::Result<Zeroizing<String>> {
 
     let text = text_of(&content).map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
     Ok(Zeroizing::new(text.to_owned()))
-}
-
-/// Quotes a word for a POSIX shell, if necessary.
-pub fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 #[cfg(test)]

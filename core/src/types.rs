@@ -44,8 +44,8 @@ pub use reader::Reader;
 pub use refusal::Refusal;
 #[doc(hidden)]
 pub use text::{
-    TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, strip_bom, text_of,
-    without_space,
+    TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, shell_quote,
+    strip_bom, text_of, without_space,
 };
 pub use timestamp::{Timestamp, TimestampError, UnixMillis};
 pub use verify::{InvalidKey, Verifier};

@@ -2,6 +2,7 @@
 
 use crate::cli::Failure;
 use crate::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
+use crate::fs::shell_quote;
 use crate::home::{Home, consensus_keys};
 use crate::privval::Version;
 use crate::types::{ChainId, PublicKey};
@@ -181,9 +182,10 @@ pub(in crate::cli) fn unknown_chain<'c>(
 ) -> Failure {
     match names(known) {
         known if known.is_empty() => no_chain(),
-        known => {
-            Failure::usage(format!("--chain-id {chain}: unknown chain. This cosigner has: {known}"))
-        }
+        known => Failure::usage(format!(
+            "--chain-id {chain}: unknown chain. This cosigner has: {known}",
+            chain = shell_quote(&chain)
+        )),
     }
 }
 

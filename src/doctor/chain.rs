@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use super::machine::{clock_differs, clock_offset};
 use super::{Check, Finding};
 use crate::config::ChainSettings;
+use crate::fs::shell_quote;
 use crate::rpc::{RpcClient, RpcUrl, block_on};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::{Record, list};
@@ -124,7 +125,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             ),
             format!(
                 "stop the other signer permanently, then run `cosigner resume --chain-id \
-                     {id}`"
+                     {id}`",
+                id = shell_quote(&id)
             ),
         );
     }
@@ -139,7 +141,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             format!(
                 "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
                      stop the other signer permanently and pass its final state to `cosigner \
-                     begin`"
+                     begin`",
+                id = shell_quote(&id)
             ),
         );
     }
@@ -155,7 +158,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             format!(
                 "this is expected while the chain is paused or migrating. Run `cosigner chain \
                  resume --chain-id {id}` only if no other signer has taken over or has been set up to \
-                     take over"
+                     take over",
+                id = shell_quote(&id)
             ),
         );
     }
@@ -188,7 +192,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             format!(
                 "if height {height} is correct, stop each cosigner and run `cosigner state raise \
                  --chain-id {id} --height H` on it, where H is a height that the chain has not \
-                 reached yet"
+                 reached yet",
+                id = shell_quote(&id)
             ),
         );
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::load::{apply_address_overrides, load_certificates};
 use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
 use crate::config::{NodeSettings, Overrides, render_cluster};
-use crate::fs::replace;
+use crate::fs::{replace, shell_quote};
 use crate::keystore::Keystore;
 use crate::protocol::Certificates;
 use crate::store::Store;
@@ -169,8 +169,9 @@ pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<C
     if !has_ended(home, key) {
         return Err(format!(
             "chain {chain} has not been removed from this cosigner. Run `cosigner chain remove \
-             --chain-id {chain}` first, with all cosigners online. Alternatively, remove the chain \
-             from cosigner.toml and start this cosigner once without it"
+             --chain-id {quoted_chain}` first, with all cosigners online. Alternatively, remove the chain \
+             from cosigner.toml and start this cosigner once without it",
+            quoted_chain = shell_quote(&chain)
         ));
     }
 

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fs::shell_quote;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory {
     /// The fingerprint of each member's current certificate. Empty for a standalone signer.
@@ -82,7 +84,11 @@ impl InventoryChanges {
         let has_only_additions = !self.members && !self.certificates && self.reshared.is_empty();
         if has_only_additions && self.renamed.len() == self.added.len() {
             let command = |(from, to): &(String, String)| {
-                format!("`cosigner chain rename --chain-id {from} --to {to}`")
+                format!(
+                    "`cosigner chain rename --chain-id {from} --to {to}`",
+                    from = shell_quote(&from),
+                    to = shell_quote(&to)
+                )
             };
             let commands: Vec<String> = self.renamed.iter().map(command).collect();
             return format!(

@@ -97,7 +97,8 @@ impl fmt::Display for StaleWatermarks {
             let chain = shell_quote(chain.as_str());
             write!(
                 f,
-                "\n  cosigner state {verb} --home {home} --chain-id {chain} --height H   ({reason})"
+                "\n  cosigner state {verb} --home {home} --chain-id {chain} --height H   ({reason})",
+                chain = shell_quote(&chain)
             )?;
         }
 

@@ -2,6 +2,7 @@
 //! undone asks for confirmation first.
 
 use super::{Standing, StandingState, format_time};
+use crate::fs::shell_quote;
 
 /// The share of the allowed misses from which a warning appears.
 const JAIL_WARNING_PERCENT: u64 = 50;
@@ -41,7 +42,8 @@ impl Standing {
                 "no validator has this key, so it is not registered yet or was rotated away",
                 format!(
                     "if the validator is new, register it as docs/validator.md describes. If it \
-                     exists, compare its key on the chain with `cosigner address --chain-id {chain}`"
+                     exists, compare its key on the chain with `cosigner address --chain-id {chain}`",
+                    chain = shell_quote(&chain)
                 ),
             ),
             StandingState::Rotated => Advice::new(
@@ -87,7 +89,8 @@ impl Standing {
             ),
             remedy: format!(
                 "postpone maintenance until the count has fallen. If it is rising, run `cosigner \
-                 explain --missed --chain-id {chain}` and fix the cause"
+                 explain --missed --chain-id {chain}` and fix the cause",
+                chain = shell_quote(&chain)
             ),
         })
     }

@@ -141,7 +141,8 @@ pub enum ClusterError {
         "chain {0} uses a whole key, so cosigners cannot be added or removed. Create a new cluster \
          for the key with `cosigner init`. If the chain has ended, remove it from cosigner.toml \
          and reload instead. Then, unless you are adding a cosigner, run \
-         `cosigner member drop-key {0}` on each cosigner"
+         `cosigner member drop-key {quoted}` on each cosigner",
+        quoted = super::shell_quote(.0)
     )]
     WholeKey(ChainId),
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use crate::cli::Failure;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::code::in_words;
+use crate::fs::shell_quote;
 use crate::history::{
     EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes, VoteVerdict,
 };
@@ -67,7 +68,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 /// Queries the running cosigner about `chain`, or about its only chain, and formats the reply.
 fn report(running: &StatusClient, args: &Args, chain: Option<&str>) -> Result<String, Failure> {
-    let flag = chain.map(|chain| format!(" --chain-id {chain}")).unwrap_or_default();
+    let flag = chain
+        .map(|chain| format!(" --chain-id {chain}", chain = shell_quote(&chain)))
+        .unwrap_or_default();
     let chain = chain.map(|chain| format!("&chain_id={chain}")).unwrap_or_default();
     Ok(match args.place {
         Some(HeightRound(height, round)) => {

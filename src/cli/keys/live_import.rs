@@ -19,6 +19,7 @@ use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, note};
 use crate::config::Overrides;
 use crate::custody::{ImportExtras, LastSigned, SigningHistory};
+use crate::fs::shell_quote;
 use crate::home::{Home, HomeError, KnownMembers, known_members, settings_with_chain};
 use crate::node::Shard;
 use crate::node::control::{CreatedShares, ImportShards};
@@ -165,9 +166,10 @@ impl<'h> RunningMember<'h> {
         if cluster_key.public_key != *key.public_key {
             return Err(Failure::refused(format!(
                 "the member list has a different key for chain {chain}. If the validator has a new \
-                 key, first remove the chain with `cosigner chain remove --chain-id {chain}`. \
+                 key, first remove the chain with `cosigner chain remove --chain-id {quoted_chain}`. \
                  Then, one cosigner at a time, stop the cosigner, run `cosigner member drop-key \
-                 {chain}`, and start it again"
+                 {quoted_chain}`, and start it again",
+                quoted_chain = shell_quote(&chain)
             )));
         }
 
@@ -206,11 +208,12 @@ impl<'h> RunningMember<'h> {
             "this cluster already has the key of chain {chain}, and another signer may have used \
              it since (provided: {}; recorded: {}). Nothing was changed. Stop the other signer \
              permanently and stop all cosigners. On each cosigner, run `cosigner state import \
-             --chain-id {chain}` with the other signer's state files, or `cosigner state raise` \
+             --chain-id {quoted_chain}` with the other signer's state files, or `cosigner state raise` \
              with a height that the chain has not reached. Put the [[chain]] and [[validator]] \
              tables back into cosigner.toml if they are missing. Then start the cosigners",
             describe_hrs(key.first.and_then(Record::hrs)),
             describe_hrs(stored_record.hrs()),
+            quoted_chain = shell_quote(&chain)
         )))
     }
 }

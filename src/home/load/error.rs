@@ -91,6 +91,7 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     };
 
     format!(
-        "{others}. Full command: cosigner state {verb} --home {home} --chain-id {chain} --height H"
+        "{others}. Full command: cosigner state {verb} --home {home} --chain-id {chain} --height H",
+        chain = shell_quote(&chain)
     )
 }

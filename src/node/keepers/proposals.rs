@@ -4,6 +4,7 @@
 
 use crate::call::CallError;
 use crate::custody::{Action, Pending};
+use crate::fs::shell_quote;
 use crate::node::control::{Caller, Withdrawal};
 use crate::node::keepers::Keepers;
 use crate::ops::PendingAction;
@@ -63,7 +64,7 @@ impl Keepers {
                 Action::Membership(_) => return None,
                 Action::Reshare(_) => "the same command".to_owned(),
                 Action::Activate(..) | Action::Chain(_) | Action::Rename(_) => {
-                    format!("`cosigner approve --chain-id {}`", action.chain()?)
+                    format!("`cosigner approve --chain-id {}`", shell_quote(action.chain()?))
                 }
             };
             Some(PendingAction {

@@ -15,6 +15,7 @@ use crate::call::{Call, CallError};
 use crate::config::rpc_line;
 use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
+use crate::fs::shell_quote;
 use crate::node::control::{CreatedShares, GenerateKey, ImportShards, Reshare, ShareProgress};
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
@@ -265,7 +266,8 @@ impl ShareRequest for Reshare {
                 {
                     report_step(format!(
                         "skipped chain {chain}: {error}. If the chain has ended, run `cosigner member \
-                     drop-key {chain}` on each cosigner"
+                     drop-key {quoted_chain}` on each cosigner",
+                        quoted_chain = shell_quote(&chain)
                     ))
                 }
                 Err(error) => {

@@ -4,6 +4,7 @@
 
 use super::stops::{LikelySigner, unexplained_vote};
 use super::{Code, Finding};
+use crate::fs::shell_quote;
 use crate::ops::status::{ChainStatus, CheckMode};
 use crate::ops::view::View;
 use crate::types::{MemberId, name_members};
@@ -58,7 +59,10 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
 
     // The evidence survives a restart, whereas the standing needs a working RPC.
     let remedy = match highest(view, chain, |status| status.chain_check.evidence_height) {
-        None => format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`"),
+        None => format!(
+            "{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`",
+            chain = shell_quote(&chain)
+        ),
         Some(_) => format!(
             "{FIND_THE_SIGNER}. The double sign has probably tombstoned the validator. Only if it \
              has not, continue with docs/chain-check.md#when-a-key-is-suspended"

@@ -1,6 +1,7 @@
 //! Findings about a chain's settings on each cosigner.
 
 use super::{Code, Finding};
+use crate::fs::shell_quote;
 use crate::ops::status::{ChainStatus, RawRefusal};
 use crate::ops::view::View;
 
@@ -23,7 +24,7 @@ pub(super) fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> 
             "the key is {} on that cosigner, so it signs nothing. Run `cosigner status \
              --chain-id {}` to see how to activate it",
             status.state(),
-            status.id
+            shell_quote(&status.id)
         )
     } else if status.settings.get("raw_bytes") == Some(&format!("\"{form}\"")) {
         format!(
@@ -53,7 +54,8 @@ fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findin
     let id = &own.id;
     let remedy = format!(
         "to set it on all cosigners, run `cosigner chain pause --chain-id {id} --at-height \
-         {lowest}`. To remove it from all, see `cosigner resume --help`"
+         {lowest}`. To remove it from all, see `cosigner resume --help`",
+        id = shell_quote(&id)
     );
 
     (own.ceiling != other.ceiling && own.state().is_active() && other.state().is_active())

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::readiness::{Reason, reasons, shortfall};
 use super::stops::{node_advice, resume_advice};
 use super::{Code, Finding, Stop};
+use crate::fs::shell_quote;
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
 use crate::wire_text;
@@ -107,7 +108,7 @@ fn finding(view: &View, status: &Status, reason: &Reason<'_>, reporter: Option<u
         }
         (_, Code::CeilingReached, Some(chain)) if chain.state().is_active() => format!(
             "run `cosigner chain pause --chain-id {}` to pause all cosigners. Or, {}",
-            chain.id,
+            shell_quote(&chain.id),
             resume_advice(&chain.id, chain.rpc.is_some(), ", and approve it on another cosigner")
         ),
         _ => "check the log".to_owned(),

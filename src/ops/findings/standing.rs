@@ -2,6 +2,7 @@
 //! outside the validator set.
 
 use super::{Code, Finding};
+use crate::fs::shell_quote;
 use crate::history::{Vote, VoteVerdict};
 use crate::ops::view::View;
 use crate::standing::{Advice, Standing};
@@ -27,7 +28,8 @@ pub(super) fn not_in_set(view: &View, chain: &str, votes: &[Vote]) -> Option<Fin
             text: fact,
             remedy: format!(
                 "check on the chain whether it is jailed, tombstoned or short of stake. If it should \
-                 be in the set, compare its key there with `cosigner address --chain-id {chain}`"
+                 be in the set, compare its key there with `cosigner address --chain-id {chain}`",
+                chain = shell_quote(&chain)
             ),
         },
     };

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::votes::is_recent;
 use super::{Code, Finding, Stop};
+use crate::fs::shell_quote;
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{ChainStatus, DenialCode, Status};
 use crate::ops::view::View;
@@ -120,7 +121,8 @@ fn leftover(chain: &str, member: u16) -> Finding {
     let text = format!("cosigner {member} has this chain in its settings, but the others do not");
     let remedy = format!(
         "if the chain was removed, run `cosigner chain remove --chain-id {chain}` on cosigner \
-         {member}. If you are adding it, continue on the other cosigners"
+         {member}. If you are adding it, continue on the other cosigners",
+        chain = shell_quote(&chain)
     );
     Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member)
 }
@@ -131,7 +133,10 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     let all = || view.chain_statuses(id).map(|(_, chain)| chain);
     let approval = match view.members.len() {
         1 => String::new(),
-        _ => format!(", and `cosigner approve --chain-id {id}` on the other cosigners"),
+        _ => format!(
+            ", and `cosigner approve --chain-id {id}` on the other cosigners",
+            id = shell_quote(&id)
+        ),
     };
     let has_rpc = all().all(|chain| chain.rpc.is_some());
 
@@ -143,7 +148,8 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             format!(
                 "when the old chain has halted, remove its ID with `cosigner chain remove`. If no \
                  other signer has used the key on the new chain, run `cosigner begin --chain-id \
-                 {id} --state-height 0`{approval}"
+                 {id} --state-height 0`{approval}",
+                id = shell_quote(&id)
             ),
         ),
         Stop::Staged => Finding::warning(
@@ -151,7 +157,8 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             "the key is staged and signs nothing until `cosigner begin` activates it",
             format!(
                 "stop the old signer permanently, and copy its final state to FILE. Then run \
-                 `cosigner begin --chain-id {id} --state-file FILE`{approval}"
+                 `cosigner begin --chain-id {id} --state-file FILE`{approval}",
+                id = shell_quote(&id)
             ),
         ),
         Stop::Paused => {
@@ -170,7 +177,8 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let remedy = format!(
                 "to sign here again, permanently stop any other signer of the key. Then run \
                  `cosigner begin --chain-id {id} {state}` on each cosigner{note}. If the key has \
-                 moved permanently, run `cosigner chain remove --chain-id {id}`"
+                 moved permanently, run `cosigner chain remove --chain-id {id}`",
+                id = shell_quote(&id)
             );
             // Votes are being lost if a node is still sending its requests here.
             let mut denials = all().filter_map(|chain| chain.last_denied.as_ref());
@@ -185,12 +193,14 @@ pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> Strin
     if has_rpc {
         return format!(
             "to resume, first stop every other signer of the key. Then run `cosigner resume \
-             --chain-id {chain}`{approval}"
+             --chain-id {chain}`{approval}",
+            chain = shell_quote(&chain)
         );
     }
     format!(
         "to resume, make sure that no other signer has used the key since the pause, or is set up \
-         to. Then run `cosigner resume --chain-id {chain} --no-other-signer`{approval}"
+         to. Then run `cosigner resume --chain-id {chain} --no-other-signer`{approval}",
+        chain = shell_quote(&chain)
     )
 }
 

@@ -2,6 +2,7 @@
 
 use super::standing::not_in_set;
 use super::{Code, Finding};
+use crate::fs::shell_quote;
 use crate::history::Vote;
 use crate::ops::status::{ChainStatus, DenialCode};
 use crate::ops::view::View;
@@ -113,7 +114,8 @@ fn missed(view: &View, chain: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
     let summary = if is_ongoing { "votes are being missed" } else { "votes were missed" };
     let remedy = format!(
         "run `cosigner explain {} --chain-id {}` to see why the most recent one was missed",
-        last.height, chain.id
+        last.height,
+        shell_quote(&chain.id)
     );
     let finding = Finding::warning(Code::VotesMissed, text, remedy).with_summary(summary);
     (is_ongoing || is_frequent).then(|| finding.problem_if(is_ongoing))
@@ -132,7 +134,8 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
     let remedy = format!(
         "check the clocks. If the chain really is at that height, stop each cosigner and run \
          `cosigner state raise --chain-id {chain} --height H` on it, where H is a height that the \
-         chain has not reached yet"
+         chain has not reached yet",
+        chain = shell_quote(&chain)
     );
     let finding = Finding::warning(Code::HeightJump, text, remedy).problem_if(true);
     Some(finding.with_summary("a height was denied because it is too far ahead"))

@@ -10,6 +10,7 @@ use super::io::{Cause, Effect, PeerSnapshot, Replica};
 use super::quorum_shortfall::QuorumShortfall;
 use super::reports::SettingsMismatches;
 use crate::backend::KeyFault;
+use crate::fs::shell_quote;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
@@ -36,14 +37,16 @@ fn inactive_only_here(chain: &ChainId, state: KeyState) -> String {
     if matches!(state, KeyState::Suspended(_)) {
         return format!(
             "its key is suspended while other cosigners are active: make sure that no other signer \
-             uses the key, then run `cosigner resume --chain-id {chain}`"
+             uses the key, then run `cosigner resume --chain-id {chain}`",
+            chain = shell_quote(&chain)
         );
     }
     format!(
         "its key is {state} while other cosigners are active: if you are handing the chain over, \
          stop those cosigners too. If the other signer is permanently stopped, run `cosigner \
          approve --chain-id {chain}` on the affected cosigner, or `cosigner begin --chain-id \
-         {chain} --state-height H` with a height that the chain has not reached"
+         {chain} --state-height H` with a height that the chain has not reached",
+        chain = shell_quote(&chain)
     )
 }
 

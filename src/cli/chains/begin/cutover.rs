@@ -14,6 +14,7 @@ use crate::cli::common::script::wait_for;
 use crate::cli::{Failure, Outcome, note, print};
 use crate::config::Overrides;
 use crate::custody::{Action, HolderReport, HolderReports, LastSigned};
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::node::control::{
     Activation, ActivationProgress, ApproveActivation, CutoverRpc, ListProposals, ReportChain,
@@ -231,7 +232,8 @@ pub(in crate::cli) fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &Public
     if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
         note(format_args!(
             "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
-             denied. To remove it, run `cosigner resume --chain-id {chain}` once the key is active"
+             denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the key is active",
+            quoted_chain = shell_quote(&chain)
         ));
     }
 }

@@ -20,6 +20,7 @@ use crate::cli::common::values::{is_valid_signature, now};
 use crate::cli::state::{describe_hrs, has_state};
 use crate::cli::{Failure, note};
 use crate::custody::{ChainAction, ExportError, HolderReport, HolderReports, HolderState};
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::privval::VoteEncoding;
 use crate::types::{ChainId, Hrs, PublicKey};
@@ -118,7 +119,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         note(format_args!(
             "The next signer may start now, with this state file. If it is a remote signer, first \
              run `cosigner chain remove --chain-id {chain}`. Until then, these cosigners compete \
-             with it for the connection to the node."
+             with it for the connection to the node.",
+            chain = shell_quote(&chain)
         ));
     }
     Ok(Outcome::Changed)

@@ -7,6 +7,7 @@ use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::common::values::parse_height;
 use crate::custody::{ChainAction, HolderReport, HolderReports};
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::types::{ChainId, Height, name_members};
 
@@ -60,7 +61,8 @@ fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result
     if let Some(ceiling) = lowest.filter(|ceiling| *ceiling < height) {
         return Err(Failure::refused(format!(
             "chain {chain} already has a ceiling of {ceiling}. To pause at a later height, first \
-             run `cosigner resume --chain-id {chain}`"
+             run `cosigner resume --chain-id {quoted_chain}`",
+            quoted_chain = shell_quote(&chain)
         )));
     }
 
@@ -88,7 +90,8 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<Strin
         return Err(Failure::refused(format!(
             "chain {chain} is paused, but the cosigners have signed up to height {signed}, above \
              the ceiling of {ceiling}. Do not start another signer from the ceiling. Get the final \
-             state with `cosigner chain export --chain-id {chain}`"
+             state with `cosigner chain export --chain-id {quoted_chain}`",
+            quoted_chain = shell_quote(&chain)
         )));
     }
 
@@ -98,8 +101,9 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<Strin
         return Err(Failure::failed(format!(
             "the ceiling of {ceiling} for chain {chain} is not confirmed on {}. Do not start \
              another signer. When all cosigners are online, run `cosigner chain pause --chain-id \
-             {chain} --at-height {ceiling}`",
-            name_members(&missing)
+             {quoted_chain} --at-height {ceiling}`",
+            name_members(&missing),
+            quoted_chain = shell_quote(&chain)
         )));
     }
 

@@ -12,6 +12,7 @@ use crate::custody::{
     APPROVAL_TIMEOUT, Action, HolderReport, HolderState, Rename, RenameProgress, RenameReply,
     RenameStage,
 };
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::node::control::{AdvanceRename, ApproveRename};
 use crate::types::{ChainId, Height};
@@ -80,9 +81,11 @@ pub(in crate::cli) fn approve(home: &Home, rename: &Rename, yes: bool) -> Result
     };
     let next = if reports(home, to).is_ok_and(|(holders, _)| holders.reports().all(is_unused)) {
         format!(
-            "  2. When {from} has halted: cosigner chain remove --chain-id {from}\n  \
+            "  2. When {from} has halted: cosigner chain remove --chain-id {quoted_from}\n  \
              3. Before you start the node, and only if no other signer has used the key on {to}:\n     \
-             cosigner begin --chain-id {to} --state-height 0\n"
+             cosigner begin --chain-id {quoted_to} --state-height 0\n",
+            quoted_from = shell_quote(&from),
+            quoted_to = shell_quote(&to)
         )
     } else {
         format!("  2. Check in `cosigner status` whether {to} is active, and how to continue.\n")
@@ -180,7 +183,7 @@ fn waiting_message(rename: &Rename, progress: &RenameProgress) -> Result<String,
          minutes\n",
         progress.supporters(),
         progress.threshold,
-        rename.from,
+        shell_quote(&rename.from),
         APPROVAL_TIMEOUT.as_secs() / 60
     ))
 }

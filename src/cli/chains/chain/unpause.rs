@@ -19,6 +19,7 @@ use crate::cli::common::script::{is_interactive, keeps_waiting};
 use crate::cli::common::values::now;
 use crate::cli::{Failure, note};
 use crate::custody::{ChainAction, ChainProposal, HolderReport, HolderReports, is_spent};
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::rpc::most_current;
 use crate::types::{ChainId, Height, name_members};
@@ -143,7 +144,8 @@ fn confirm_wait(chain: &ChainId, rpc: &ChainRpc, ceiling: i64) -> Result<(), Fai
     if latest.saturating_add(1) < ceiling {
         return Err(Failure::usage(format!(
             "the node is at height {latest}, below the ceiling of {ceiling}. If the node is not \
-             lagging, cancel the pause with `cosigner resume --chain-id {chain} --no-other-signer`"
+             lagging, cancel the pause with `cosigner resume --chain-id {chain} --no-other-signer`",
+            chain = shell_quote(&chain)
         )));
     }
 
@@ -199,7 +201,8 @@ pub(super) fn check_unused(
         Some(vote) => Err(Failure::refused(format!(
             "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \
              approved. Stop and disable that signer. Run `cosigner approve --withdraw` on each \
-             cosigner that has approved the resume, then run `cosigner resume --chain-id {chain}`"
+             cosigner that has approved the resume, then run `cosigner resume --chain-id {quoted_chain}`",
+            quoted_chain = shell_quote(&chain)
         ))),
     }
 }

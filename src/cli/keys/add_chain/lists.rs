@@ -7,6 +7,7 @@ use std::path::Path;
 use super::{LockedHome, already_added};
 use crate::backend::ConsensusKeys;
 use crate::cli::Failure;
+use crate::fs::shell_quote;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey, members_and_verb};
 
 /// Returns the next version of `list`, with `key` added or replacing the chain's current key.
@@ -61,9 +62,11 @@ pub(in crate::cli) fn check_unused(
         Some(known) => Err(Failure::refused(format!(
             "{}: this cosigner already uses this key for chain {known}. Each chain needs its own \
              key, or one chain's signer could be used against the other chain. If {known} \
-             continues under a new chain ID, run `cosigner chain rename --chain-id {known} --to \
+             continues under a new chain ID, run `cosigner chain rename --chain-id {quoted_known} --to \
              {chain}` instead",
-            home.display()
+            home.display(),
+            quoted_known = shell_quote(&known),
+            chain = shell_quote(&chain)
         ))),
         None => Ok(()),
     }
@@ -72,10 +75,11 @@ pub(in crate::cli) fn check_unused(
 fn different_key_failure(home: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "{} already serves chain {chain} with a different key or threshold. If the validator has a \
-         new key, first run `cosigner chain remove --chain-id {chain}`. If the cosigners are \
+         new key, first run `cosigner chain remove --chain-id {quoted_chain}`. If the cosigners are \
          stopped, remove its [[chain]] and [[validator]] tables from every cosigner.toml instead. \
          The shares of the old key are kept",
-        home.display()
+        home.display(),
+        quoted_chain = shell_quote(&chain)
     ))
 }
 

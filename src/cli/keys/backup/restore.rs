@@ -27,7 +27,7 @@ use crate::cli::provision::{
 use crate::cli::state::confirm;
 use crate::cli::{Failure, note};
 use crate::config::{NodeSettings, Overrides};
-use crate::fs::read_up_to;
+use crate::fs::{read_up_to, shell_quote};
 use crate::home::{Home, known_members, open_keys, read_certificate_key};
 use crate::keystore::{
     BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
@@ -188,7 +188,8 @@ fn initial_watermarks(
                 return Err(Failure::usage(format!(
                     "a backup contains no signing state. Add --state-height {chain}=H with a \
                      height that the chain has not reached, or add --state-later. Nothing was \
-                     written"
+                     written",
+                    chain = shell_quote(&chain)
                 )));
             }
         };
@@ -245,7 +246,8 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
             format!("chain {chain}: heights above {} will be signed\n", hrs.height)
         }
         _ => format!(
-            "chain {chain}: staged; activate it with `cosigner begin --chain-id {chain} --from-chain`\n"
+            "chain {chain}: staged; activate it with `cosigner begin --chain-id {quoted_chain} --from-chain`\n",
+            quoted_chain = shell_quote(&chain)
         ),
     };
 
@@ -270,7 +272,8 @@ fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) 
             chains.iter().fold(format!("Cosigner {me} is restored. {START}\n"), |text, chain| {
                 format!(
                     "{text}The other cosigners no longer serve chain {chain}. After the start, run \
-                     `cosigner chain remove --chain-id {chain}` here.\n"
+                     `cosigner chain remove --chain-id {quoted_chain}` here.\n",
+                    quoted_chain = shell_quote(&chain)
                 )
             })
         }

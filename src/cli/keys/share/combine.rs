@@ -142,10 +142,11 @@ fn write_key(
         "Wrote the key of chain {chain} to {out}.\n\
          To sign with it, create a home directory. H is a height that the chain has not \
          reached:\n    \
-         cosigner init --chain-id {chain} --backend file --path {out} \\\n        \
+         cosigner init --chain-id {quoted_chain} --backend file --path {out} \\\n        \
          --public-key {} --state-height H\n\
          {tmkms}\n",
-        public_key.base64()
+        public_key.base64(),
+        quoted_chain = shell_quote(&chain)
     ))
 }
 

@@ -17,6 +17,7 @@ use crate::cli::provision::{COMPARE_ADDRESS_STEP, ChainOptions, next_steps};
 use crate::cli::state::{read_state_file, stale_export_warning};
 use crate::cli::{Failure, common::network};
 use crate::custody::SigningHistory;
+use crate::fs::shell_quote;
 use crate::home::Home;
 use crate::key_share::KeyShare;
 use crate::keystore::{HeldShare, MAX_SHARES_PER_FILE};
@@ -260,11 +261,12 @@ pub(super) fn export_report(
          1. Stop and disable all cosigners. They do not know what Horcrux signs, so running both \
          causes a double sign.\n\
          2. Set the state of every Horcrux instance to the highest height that any cosigner's \
-         export reports. This cosigner reports {next_height}:\n    horcrux state set {chain} {next_height}\n\
+         export reports. This cosigner reports {next_height}:\n    horcrux state set {quoted_chain} {next_height}\n\
          {warning}",
         warning = stale_export_warning(record),
         out = out.display(),
         t = held.threshold.t(),
         generation = held.generation,
+        quoted_chain = shell_quote(&chain)
     )
 }

@@ -19,7 +19,7 @@ use crate::cli::provision::{
     NewKey, StagedOutput, begin_step, check_absent, key_heading, next_steps, stop_step, write_file,
 };
 use crate::config::{ConfigError, parse_cluster, render_cluster};
-use crate::fs::read_up_to;
+use crate::fs::{read_up_to, shell_quote};
 use crate::home::read_cluster;
 use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share};
 use crate::types::{ChainId, Cluster, MemberId, PublicKey, Threshold};
@@ -163,7 +163,8 @@ fn conflict_warning(list: &Cluster, chain: &ChainId, key: &PublicKey) -> Option<
 
     Some(format!(
         "{reason}. Before you import the share files, remove chain {conflicting} from all cosigners with \
-         `cosigner chain remove --chain-id {conflicting}`"
+         `cosigner chain remove --chain-id {quoted_conflicting}`",
+        quoted_conflicting = shell_quote(&conflicting)
     ))
 }
 

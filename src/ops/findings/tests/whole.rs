@@ -393,3 +393,14 @@ fn lagging_node_is_named_as_the_cause_of_missed_votes() {
     assert_eq!(outline(&view), ["Problem node_behind < votes_missed"]);
     assert!(view.findings[0].text.contains("the node at noise://c is 40 blocks behind"));
 }
+
+#[test]
+fn printed_commands_quote_the_chain_id() {
+    for (_, change) in stops() {
+        let mut all = healthy();
+        on_first_chain(&mut all, change);
+        on_first_chain(&mut all, |chain| chain.id = "a $b".into());
+        let remedy = &diagnose(all, 0).findings[0].remedy;
+        assert!(remedy.contains("--chain-id 'a $b'") && !remedy.contains("-id a"), "{remedy}");
+    }
+}

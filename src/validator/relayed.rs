@@ -25,7 +25,7 @@ impl RelaySignal {
         [0x3a, 3, 0xc0, 0x3e, self as u8]
     }
 
-    pub(super) fn parse(message: &[u8]) -> Option<Self> {
+    pub fn parse(message: &[u8]) -> Option<Self> {
         let all = [Self::Standby, Self::NoNode, Self::SecondOpinion];
         all.into_iter().find(|signal| signal.encode() == message)
     }

@@ -2,12 +2,13 @@
 //! needs votes while faults persist. The phase is a series of stages, each with its own faults.
 //!
 //! The node must get a vote signed within [`World::vote_bound`] if t cosigners that can sign reach
-//! each other in both directions, and one of them reaches the node.
+//! each other in both directions, and one of them reaches the node or its relay.
 
 use super::keys::chain;
 use super::node::{HANDSHAKE_ROUND_TRIPS, MAX_TRIES, READ_TIMEOUT, RETRY_DELAY, Tries};
-use super::node_plan::{MAX_ROUND_TRIP, NodePlan};
+use super::node_plan::{MAX_ROUND_TRIP, NodePlan, Route};
 use super::plan::{MS, Micros, SECOND};
+use super::relay::RELAY_PID;
 use super::world::{Pid, Process, World};
 
 /// The time that cosigners may need to notice a change: 3 s until a link times out, 2.5 s until
@@ -63,7 +64,7 @@ impl World {
         self.availability.stages_left = plan.stages;
 
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
-            self.dial_node(pid);
+            self.start_dialling(pid);
         }
         // Requests of the earlier nodes may still be open, a few heights ahead of the watermarks.
         self.start_node(self.highest_height() + 10);
@@ -91,8 +92,9 @@ impl World {
     /// others therefore gets at most one turn before a member of the quorum gets its own. Each dead
     /// entry adds a timeout, and the node may be between two blocks.
     fn vote_bound(&self) -> Micros {
+        let relays = u64::from(self.node_plan().route == Route::Both);
         DETECTION_TIME
-            + u64::from(self.plan.key_setup.n()) * TURN
+            + (u64::from(self.plan.key_setup.n()) + relays) * TURN
             + self.availability.dead_entries * READ_TIMEOUT
             + self.node_plan().block_interval
     }
@@ -126,6 +128,7 @@ impl World {
     fn report_stall(&mut self) {
         let holder = self.node.connection().map(|socket| self.node.sockets[socket].pid);
         let holder = match holder.and_then(|pid| self.processes.get(&pid)) {
+            None if holder == Some(RELAY_PID) => "it is connected to the relay".to_owned(),
             None => "it has no connection".to_owned(),
             Some(process) => format!(
                 "it is connected to member {}, which reaches {} peers and {} sign",
@@ -142,8 +145,13 @@ impl World {
     fn node_has_quorum(&self) -> bool {
         let able: Vec<&Process> =
             self.processes.values().filter(|process| can_sign(process)).collect();
-        let reaches_node =
-            |process: &&Process| !self.node.unreachable.contains(&self.seats[process.seat].machine);
+        let reaches_node = |process: &&Process| {
+            let machine = self.seats[process.seat].machine;
+            match self.node_plan().route {
+                Route::Relay => self.reaches_relay(machine),
+                Route::Direct | Route::Both => !self.node.unreachable.contains(&machine),
+            }
+        };
         // `set` is a bit mask over `able`.
         let is_quorum = |set: u32| {
             let members = able.iter().enumerate().filter(|(index, _)| set >> index & 1 == 1);

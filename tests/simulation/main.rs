@@ -43,6 +43,8 @@ mod plan;
 mod processes;
 mod provenance;
 mod random;
+mod relay;
+mod relay_link;
 mod run;
 mod share_maker;
 mod start;

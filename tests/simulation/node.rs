@@ -26,12 +26,18 @@ pub const HANDSHAKE_ROUND_TRIPS: u64 = 2;
 /// An index into `Node::sockets`.
 pub type SocketId = usize;
 
-/// A TCP connection from a cosigner to the node.
+/// A TCP connection from a cosigner or the relay to the node.
 pub struct Socket {
     pub pid: Pid,
     pub machine: usize,
     pub is_closed_by_cosigner: bool,
     pub is_closed_by_node: bool,
+}
+
+impl Socket {
+    pub fn new(pid: Pid, machine: usize) -> Self {
+        Self { pid, machine, is_closed_by_cosigner: false, is_closed_by_node: false }
+    }
 }
 
 /// The node's requests at each height, in order.
@@ -49,6 +55,8 @@ pub enum Reply {
     Success,
     /// The node does not retry after an error, so the vote is lost.
     Error,
+    /// The node retries on the same connection.
+    Empty,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -229,8 +237,10 @@ impl World {
     }
 
     pub fn receive_reply(&mut self, socket: SocketId, reply: Reply) {
-        if self.node.is_awaiting_reply_on(socket) {
-            self.finish_request(reply == Reply::Success);
+        match reply {
+            _ if !self.node.is_awaiting_reply_on(socket) => {}
+            Reply::Empty => self.retry("an empty reply"),
+            _ => self.finish_request(reply == Reply::Success),
         }
     }
 

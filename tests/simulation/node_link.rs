@@ -8,15 +8,15 @@ use cosigner::signing::{Input, NodeEvent, SignVerdict};
 
 use super::keys::chain;
 use super::node::{Reply, Request, Socket, SocketId};
-use super::node_plan::one_way;
+use super::node_plan::{Route, one_way};
 use super::plan::{MS, Micros, SECOND};
 use super::validators::Purpose;
 use super::world::{Pid, World};
 
 const ADDRESS: &str = "tcp://node:26659";
 
-const CONNECT_TIMEOUT: Micros = 2 * SECOND;
-const ANSWER_TIMEOUT: Micros = 4500 * MS;
+pub const CONNECT_TIMEOUT: Micros = 2 * SECOND;
+pub const ANSWER_TIMEOUT: Micros = 4500 * MS;
 /// When TCP keepalive ends a connection that has lost its route.
 pub const KEEPALIVE_TIMEOUT: Micros = 11 * SECOND;
 
@@ -34,8 +34,17 @@ pub struct NodeLink {
 }
 
 impl World {
+    pub fn start_dialling(&mut self, pid: Pid) {
+        if self.node_plan().route != Route::Relay {
+            self.dial_node(pid);
+        }
+        if self.node_plan().route != Route::Direct {
+            self.dial_relay(pid);
+        }
+    }
+
     /// Dials the node after the redial delay.
-    pub fn dial_node(&mut self, pid: Pid) {
+    fn dial_node(&mut self, pid: Pid) {
         let Some(process) = self.processes.get(&pid) else { return };
         let machine = self.seats[process.seat].machine;
         let round_trip = self.node_plan().round_trip_to_node(machine);
@@ -52,12 +61,7 @@ impl World {
         }
 
         let socket = self.node.sockets.len();
-        self.node.sockets.push(Socket {
-            pid,
-            machine,
-            is_closed_by_cosigner: false,
-            is_closed_by_node: false,
-        });
+        self.node.sockets.push(Socket::new(pid, machine));
         process.node_link = Some(NodeLink {
             socket,
             is_connected: false,
@@ -81,6 +85,10 @@ impl World {
     }
 
     pub fn serve_request(&mut self, socket: SocketId, request: Request) {
+        if self.is_relay_socket(socket) {
+            return self.pass_on_request(request);
+        }
+
         let pid = self.node.sockets[socket].pid;
         let Some(link) = self.link_on(socket) else {
             return self.carry(socket, move |world| world.receive_reset(socket));
@@ -132,7 +140,7 @@ impl World {
         }
     }
 
-    fn send_reply(&mut self, socket: SocketId, reply: Reply) {
+    pub fn send_reply(&mut self, socket: SocketId, reply: Reply) {
         self.carry(socket, move |world| world.receive_reply(socket, reply));
     }
 
@@ -142,6 +150,9 @@ impl World {
             return;
         }
         self.carry(socket, move |world| world.receive_reset(socket));
+        if self.is_relay_socket(socket) {
+            return self.relay_loses_node();
+        }
 
         let pid = self.node.sockets[socket].pid;
         let link = self.processes.get_mut(&pid).and_then(|process| process.node_link.take());
@@ -161,6 +172,7 @@ impl World {
     /// Closes the sockets of a process that has ended.
     pub fn close_sockets_of(&mut self, pid: Pid) {
         self.placement.exits.insert(pid, self.now);
+        self.close_relay_link_of(pid);
         for socket in 0..self.node.sockets.len() {
             if self.node.sockets[socket].pid == pid {
                 self.close_socket(socket);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::random::Rng;
+use super::relay::NODE_MACHINE;
 
 /// The longest round trip between two machines.
 pub const MAX_ROUND_TRIP: Micros = 400 * MS;
@@ -14,8 +15,18 @@ const LOCAL_ROUND_TRIP: Micros = 400;
 /// A location on a map whose unit is round-trip time.
 type Site = [Micros; 2];
 
+/// What the cosigners dial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    Direct,
+    Relay,
+    /// The node and its relay, as while a relay is being added.
+    Both,
+}
+
 #[derive(Clone, Debug)]
 pub struct NodePlan {
+    pub route: Route,
     /// The cosigners' setting, for the whole schedule.
     pub give_up_after: Option<Duration>,
     /// The duration of one height, without the time that the node waits for its signer.
@@ -59,6 +70,7 @@ impl NodePlan {
             stages: rng.between(3, 8),
             node_site: if rng.per_mille(700) { rng.pick(&sites) } else { own_site },
             ends_steady: rng.per_mille(400),
+            route: rng.pick(&[Route::Direct, Route::Direct, Route::Relay, Route::Both]),
             sites,
         })
     }
@@ -68,7 +80,8 @@ impl NodePlan {
     }
 
     pub fn round_trip_to_node(&self, machine: usize) -> Micros {
-        round_trip(self.sites[machine], self.node_site)
+        let site = if machine == NODE_MACHINE { self.node_site } else { self.sites[machine] };
+        round_trip(site, self.node_site)
     }
 }
 

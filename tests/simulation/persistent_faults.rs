@@ -6,6 +6,7 @@ use cosigner::watermark;
 
 use super::home::Home;
 use super::node_link::KEEPALIVE_TIMEOUT;
+use super::node_plan::Route;
 use super::plan::{MS, Micros, SECOND};
 use super::world::{QueuedEvent, World};
 
@@ -19,6 +20,9 @@ enum PersistentFault {
     /// A machine loses its routes to its peers and to the node.
     Vanish,
     CutFromNode,
+    /// A firewall closes the relay's port to all machines, or to all but one.
+    Firewall,
+    RelayRestart,
     Restart,
     /// A machine loses power, so its cosigner cannot sign until it has recovered its state.
     Reboot,
@@ -36,6 +40,11 @@ impl World {
     pub fn add_persistent_faults(&mut self, is_outage: bool) {
         if is_outage && self.rng.per_mille(800) {
             self.apply(PersistentFault::Repair);
+        }
+
+        if self.node_plan().route != Route::Direct && self.rng.per_mille(400) {
+            let fault = self.rng.pick(&[PersistentFault::Firewall, PersistentFault::RelayRestart]);
+            self.apply(fault);
         }
 
         for _ in 0..self.rng.pick(&[1, 1, 2]) {
@@ -82,6 +91,12 @@ impl World {
             PersistentFault::CutFromNode => {
                 self.lose_node(machine, KEEPALIVE_TIMEOUT + REPORT_DELAY)
             }
+            PersistentFault::Firewall => {
+                let spared = self.rng.pick(&[None, Some(machine)]);
+                let machines = 0..self.machines.len();
+                self.relay.firewalled = machines.filter(|other| Some(*other) != spared).collect();
+            }
+            PersistentFault::RelayRestart => self.restart_relay(),
             PersistentFault::Restart => self.stop_briefly(seat, false),
             PersistentFault::Reboot => self.stop_briefly(seat, true),
             PersistentFault::Ceiling => {
@@ -99,6 +114,7 @@ impl World {
                 let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
                 self.heal(&blocked);
                 self.node.unreachable.clear();
+                self.relay.firewalled.clear();
                 self.placement.known_unreachable.clear();
             }
         }

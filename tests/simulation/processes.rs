@@ -157,7 +157,7 @@ impl World {
         self.set_timer(pid);
         self.dial_all(pid);
         if self.availability.has_started {
-            self.dial_node(pid);
+            self.start_dialling(pid);
         }
         if has_chain_loaded {
             // This task activates a staged key. It is unrelated to the incarnation `keeper`.

@@ -87,6 +87,7 @@ counters! {
     node_phases: "schedules with a node phase",
     stages: "stages of persistent faults",
     node_votes: "votes that the node got",
+    relayed_votes: "of them through a relay",
     node_lost_votes: "votes that the node lost",
     node_connections: "connections that the node accepted",
     handovers: "connections moved by placement",

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
+use cosigner::relay::LinkId;
 use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, SignVerdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
@@ -31,6 +32,10 @@ pub enum Purpose {
         seat: usize,
         since: Micros,
         first_asked_at: Micros,
+    },
+    /// A vote of the node phase that a relay has passed on.
+    Relay {
+        link: LinkId,
     },
     /// A vote of the node phase.
     Node {
@@ -325,6 +330,7 @@ impl World {
 
         match request.purpose {
             Purpose::Noise => {}
+            Purpose::Relay { link } => self.answer_relay(link, reply.ticket, &reply.verdict),
             Purpose::Node { socket } => self.answer_node(socket, reply.ticket, &reply.verdict),
             Purpose::Validator { validator, turn } => {
                 self.advance_validator(validator, turn, &request.fields, &reply.verdict);

@@ -33,6 +33,7 @@ use super::oracle::Oracle;
 use super::placement::PlacementCheck;
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::random::Rng;
+use super::relay::Relay;
 use super::share_maker::ShareMaker;
 use super::stats::Stats;
 use super::tasks::Tasks;
@@ -236,6 +237,7 @@ pub struct World {
     pub unchecked_seats: VecDeque<usize>,
     /// The single realistic node of the last phase, which `availability` runs.
     pub node: Node,
+    pub relay: Relay,
     pub availability: Availability,
     pub placement: PlacementCheck,
     pub done: bool,
@@ -308,6 +310,7 @@ impl World {
             faults_ended: false,
             unchecked_seats: VecDeque::new(),
             node: Node::default(),
+            relay: Relay::default(),
             availability: Availability::default(),
             placement: PlacementCheck::default(),
             done: false,

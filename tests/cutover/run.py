@@ -1,0 +1,262 @@
+"""Tests of deploy/cosigner-cutover. Arguments select the tests whose names contain one of them."""
+
+import json
+import re
+import sys
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+
+from cluster import BINARY, Cluster, wait_until
+from world import CONFIG, KEY, NODE, STATE, World, is_change
+
+DOCTOR = "10.0.0.13/doctor.reply"
+LAST_COSIGNER = "--cosigner root@10.0.0.13"
+
+
+@contextmanager
+def staged(kind: str, chain: str = "test-1") -> Iterator[World]:
+    with Cluster() as cluster:
+        cluster.start(chain)
+        yield World(cluster, chain, kind)
+
+
+def at(command: str, action: str) -> str:
+    return f'if [[ $command == "{command}"* ]]; then {action}; fi'
+
+
+def interruptions(kind: str) -> None:
+    """The connection drops after each remote command. The script is also killed before each that changes something."""
+
+    @contextmanager
+    def new_world() -> Iterator[World]:
+        with staged(kind) as world:
+            if kind == "tmkms":
+                world.add_signer("10.0.0.6", "tmkms", "standby state.json")
+                world.arguments += " --signer root@10.0.0.6 tmkms 'standby state.json'"
+            yield world
+
+    def drop(world: World, step: int) -> None:
+        assert len(world.run(1, "command again", after=f"((STEP != {step})) || exit 255")) == step
+
+    with new_world() as world:
+        commands = world.finish()
+    changes = [step for step, command in enumerate(commands, 1) if is_change(command)]
+    approval = next(step for step in changes if " begin " in commands[step - 1])
+
+    # Up to the first approval, each run is also the rerun of the previous one. Once the marker
+    # exists, a run reads each state one time fewer.
+    with new_world() as world:
+        for step in range(1, approval):
+            drop(world, step if step <= changes[0] else step - len(world.units))
+        world.finish()
+
+    for step in range(approval, len(commands) + 1):
+        with new_world() as world:
+            drop(world, step)
+            world.finish()
+    for step in changes:
+        with new_world() as world:
+            world.run(-9, before=f"((STEP != {step})) || {{ kill -9 $SCRIPT_PID; exit 255; }}")
+            world.finish()
+
+
+def report(world: World, not_ready: str = "no_validator", **chain: object) -> None:
+    """Replaces fields in the last cosigner's status."""
+    status = world.cluster.status(world.cluster.homes[2]) | {"not_ready": [not_ready]}
+    status["chains"][0].update(chain)
+    world.write("10.0.0.13/status.reply", json.dumps(status))
+
+
+def name_another_node(world: World) -> None:
+    world.add_unit(f"{NODE}/units/junod")
+    pid = world.cluster.spawn("sleep", "600", log=world.dir / "junod", as_service=True)
+    world.write(f"{NODE}/units/junod/MainPID", str(pid))
+    world.retype("gaiad", "junod")
+
+
+# The old signer, the expected error, and the mistake.
+MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
+    ("node", "every cosigner", lambda w: w.retype(LAST_COSIGNER, "")),
+    ("node", "every cosigner", lambda w: w.retype("10.0.0.13", "10.0.0.12")),
+    ("node", "every cosigner", lambda w: report(w, address="00")),
+    ("node", "not ready", lambda w: report(w, not_ready="state_fenced")),
+    ("node", "not ready", lambda w: report(w, able=[3])),
+    ("node", "suspended", lambda w: report(w, key_state="suspended")),
+    ("node", "handed over", lambda w: report(w, stopped="handed_over")),
+    ("node", "unknown", lambda w: w.retype("test-1", "test-2")),
+    ("node", "not verified", lambda w: w.write(DOCTOR, "")),
+    ("node", "not verified", lambda w: w.edit(DOCTOR, '"ok"', '"warning"')),
+    ("node", "not verified", lambda w: w.edit(DOCTOR, "other-1", "test-1")),
+    ("node", "not verified", lambda w: w.edit(DOCTOR, '"test-1"', '"test-2"')),
+    ("node", "not verified", lambda w: w.edit(DOCTOR, '"address": "tcp', '"address": "noise')),
+    ("node", "not verified", lambda w: w.write("10.0.0.13/config.reply", "")),
+    ("node", "different addresses", lambda w: w.edit(DOCTOR, '"node": "tcp', '"node": "unix')),
+    ("node", "not a valid", lambda w: w.retype("gaiad", "gaiad --no-relay 127.0.0.1:1")),
+    ("node", "does not exist", lambda w: w.retype("gaiad", "gaia")),
+    ("node", "not this node", name_another_node),
+    ("node", "is a link", lambda w: w.write(f"{w.units[0]}/FragmentPath", f"{w.dir}/bin/ssh")),
+    ("node", "not the cosigners' key", lambda w: w.edit(KEY, w.address, "00")),
+    ("node", "default priv_validator_key_file", lambda w: w.edit(CONFIG, "config/priv", "keys/priv")),
+    ("node", "add priv_validator_laddr", lambda w: w.edit(CONFIG, "priv_validator_laddr", "#")),
+    ("node", "has a remote signer", lambda w: w.edit(CONFIG, '""', '"unix://kms.sock"')),
+    ("node", "already exists", lambda w: w.write(f"{NODE}/.gaia/old-signer/key", "")),
+    ("node", "of chain test-1", lambda w: w.edit(STATE, "}", ', "signbytes": "0102"}')),
+    ("node", "has not signed", lambda w: w.write(f"{w.units[0]}/sign", "")),
+    ("tmkms", "10.0.0.55: failed", lambda w: w.retype("10.0.0.5", "10.0.0.55")),
+    ("tmkms", "not a state file", lambda w: w.retype("state.json", "stat.json")),
+    ("tmkms", "not a kms state", lambda w: w.retype("--from tmkms", "--from kms")),
+    ("tmkms", "must serve only", lambda w: w.edit("10.0.0.5/tmkms.toml", "]]", ']]\nchain_id = "juno-1"')),
+    ("tmkms", "new signer dials", lambda w: w.edit(CONFIG, w.cluster.laddr, "")),
+    ("tmkms", "cosigners' key", lambda w: w.edit(f"{NODE}/rpc.reply", w.address, "00")),
+    ("kms", "other chains", lambda w: w.write("10.0.0.5/.kms/state/juno-1.json", "")),
+    ("horcrux", "has 3 machines", lambda w: w.retype("--signer root@10.0.0.13", "--signer root@10.0.0.12")),
+]
+
+
+def test_mistakes_are_found_before_anything_changes() -> None:
+    with staged("node") as first:
+        for kind, error, make_mistake in MISTAKES:
+            world = World(first.cluster, first.chain, kind)
+            make_mistake(world)
+            world.changes_nothing(1, error)
+
+
+def test_usage() -> None:
+    with staged("node") as world:
+        arguments = world.arguments
+        for extra in ("--watch 0", "--node a b", "--signer a b c", "--cosigner", "--home --check", "--chek"):
+            world.arguments = f"{arguments} {extra}"
+            assert world.run(2) == []
+        world.arguments = f"{arguments} --check"
+        world.changes_nothing(0, "checks have passed")
+
+
+def test_surviving_signer_prevents_activation() -> None:
+    with staged("kms") as world:
+        for survive in ("echo deactivating >units/kms/ActiveState", "echo enabled >units/kms/UnitFileState"):
+            commands = world.run(1, "not stopped and disabled", after=at("systemctl", survive))
+            assert "systemctl" in commands[-2], "a state was read before the stop was verified"
+        world.run(1, "not stopped and disabled", after=at("read_state", "echo activating >units/kms/ActiveState"))
+
+        world = World(world.cluster, world.chain, "kms")
+        world.add_unit("10.0.0.5/units/other")
+        world.retype("5 kms", "5 other")
+        world.run(1, "STILL SIGNING")
+        world.arguments += " --watch 1"
+        world.changes_nothing(1, "other arguments")
+        assert world.cluster.record(world.chain)["key_state"] == "staged"
+
+
+def test_node_stays_stopped_until_activation() -> None:
+    with staged("node") as world:
+        for number in (11, 12, 13):
+            world.write(f"10.0.0.{number}/begin.reply", '{"state": "pending"}')
+        world.run(1, "not active yet")
+        assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.address in world.read(KEY)
+        assert world.cluster.laddr in world.read(CONFIG)
+
+        # The key is suspended while the script is running.
+        report(world)
+        commands = world.run(1, "suspended", after=at("systemctl", "sed -i s/staged/suspended/g ../*/status.reply"))
+        assert "begin" not in commands[-1]
+
+
+def test_rerun_after_half_a_move_and_after_success() -> None:
+    with staged("node") as world:
+        half = "mkdir .gaia/old-signer; mv .gaia/data/*.json .gaia/old-signer; exit 255"
+        world.run(1, before=at("move_key", half))
+        assert not any("disable" in command for command in world.finish())
+        world.changes_nothing(0, "already active")
+        world.edit(CONFIG, world.cluster.laddr, "")
+        world.changes_nothing(1, "its own key file")
+
+
+def later_stop(command: str) -> None:
+    """An unfinished cutover is repeated after a stop, with a state that `begin` would accept."""
+    with staged("kms") as world, ThreadPoolExecutor() as pool:
+        cluster = world.cluster
+        world.run(1, before=at("rm", "exit 255"))
+        wait_until(lambda: cluster.record(world.chain, 2)["key_state"] == "active", "the third cosigner")
+        cluster.wait_ready()
+        words = [*command.split(), "--chain-id", world.chain, "--wait", "60", "--home"]
+        list(pool.map(partial(cluster.run, *words), cluster.homes[:2]))
+        world.edit("10.0.0.5/.kms/state/test-1.json", world.read("height"), "500")
+        world.changes_nothing(1, "paused, suspended or handed over")
+
+
+def remote_signer(kind: str) -> None:
+    with staged(kind) as world:
+        world.edit(CONFIG, world.cluster.laddr, world.cluster.laddr.replace("127.0.0.1", "0.0.0.0"))
+        config = world.read(CONFIG)
+        world.finish()
+        assert world.read(CONFIG) == config
+        world.changes_nothing(0, "already active")
+        world.add_unit(world.units[-1])
+        world.changes_nothing(1, "stop it NOW")
+
+
+def standalone_keeps_key(chain: str, flags: str) -> None:
+    with Cluster(size=1) as cluster:
+        cluster.start(chain)
+        world = World(cluster, chain, "node")
+        (world.dir / "10.0.0.11/doctor.reply").unlink()
+        world.retype(f"--cosigner root@10.0.0.12 {LAST_COSIGNER}", flags)
+        world.changes_nothing(1, "not verified")
+        world.arguments += f" --no-relay {cluster.laddr}"
+        world.finish(keeps_key=True)
+
+
+def test_real_relay() -> None:
+    with Cluster() as cluster:
+        init = ["relay", "init", "--config", "relay.toml", "--chain-id", "test-1", "--node", cluster.laddr]
+        init += ["--listen", cluster.reserve_address(), "--ops-listen", cluster.reserve_address()]
+        cluster.start("test-1", re.findall(r"noise://\w+@[\d.:]+\d", cluster.run(*init))[0])
+        world = World(cluster, "test-1", "node")
+        for reply in world.dir.glob("*/doctor.reply"):
+            reply.unlink()
+        world.changes_nothing(1, "not verified")
+
+        cluster.run(*init, "--signer", cluster.run("peer-id", "--home", cluster.homes[0]).strip())
+        cluster.spawn(BINARY, "relay", "start", "--config", "relay.toml", log=cluster.dir / "relay.log")
+        doctor = partial(cluster.run, "doctor", "--json", "--home", cluster.homes[0], check=False)
+        wait_until(lambda: '"relay":' in doctor(), "the relay")
+        world.finish()
+
+
+TESTS: dict[str, Callable[[], None]] = {
+    **{f"interruptions_{kind}": partial(interruptions, kind) for kind in ("node", "tmkms")},
+    **{name.removeprefix("test_"): test for name, test in globals().items() if name.startswith("test_")},
+    **{f"remote_signer_{kind}": partial(remote_signer, kind) for kind in ("horcrux", "kms", "cometkms")},
+    "later_pause": partial(later_stop, "chain pause --at-height 200"),
+    "later_handover": partial(later_stop, "chain export"),
+    "standalone_story": partial(standalone_keeps_key, "story-1", ""),
+    "standalone_keep_key": partial(standalone_keeps_key, "devnet-1", "--keep-key --sudo"),
+}
+
+
+def passes(name: str) -> bool:
+    started = time.monotonic()
+    try:
+        TESTS[name]()
+    except Exception:
+        print(f"test {name} ... FAILED\n{traceback.format_exc()}", flush=True)
+        return False
+    print(f"test {name} ... ok ({time.monotonic() - started:.0f} s)", flush=True)
+    return True
+
+
+def main() -> int:
+    names = [name for name in TESTS if any(word in name for word in sys.argv[1:] or [""])]
+    with ThreadPoolExecutor(2) as pool:
+        results = list(pool.map(passes, names))
+    is_ok = bool(results) and all(results)
+    print(f"test result: {'ok' if is_ok else 'FAILED'}. {sum(results)} passed; {results.count(False)} failed")
+    return 0 if is_ok else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -58,14 +58,22 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
     let listener =
         TcpListener::bind(listen).await.map_err(|error| RelayError::Listen(listen, error))?;
 
-    let identity = Arc::new(identity);
     let metrics = Metrics::default();
+    match TcpListener::bind(ops_listen).await {
+        Ok(ops) => {
+            tokio::spawn(serve_router(ops, metrics.router(&chain), std::future::pending()));
+        }
+        Err(error) => warn!(address = %ops_listen, why = %error,
+            "running without health checks and metrics. Repeat `cosigner relay init` with another \
+             --ops-listen"),
+    }
+
+    let identity = Arc::new(identity);
     let (activity, from_node) = mpsc::unbounded_channel();
     let (events, from_cosigners) = mpsc::channel(MAX_QUEUED_EVENTS);
     let address = format!("noise://{}@{listen}", identity.peer_id());
     info!(version = VERSION, %chain, %node, %address, "relay started");
 
-    tokio::spawn(serve_ops(ops_listen, metrics.router(&chain)));
     let description = RelayDescription { chain: chain.to_string(), node: node.to_string() };
     let greeter = Arc::new(Greeter { identity: Arc::clone(&identity), signer, description });
     tokio::spawn(accept::accept(listener, greeter, events, metrics.clone()));
@@ -88,16 +96,6 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
         _ = interrupt.recv() => info!("SIGINT: stopping"),
     }
     Ok(())
-}
-
-/// Serves the health checks and metrics if their port is free. Signing does not need them.
-async fn serve_ops(address: SocketAddr, router: axum::Router) {
-    match TcpListener::bind(address).await {
-        Ok(listener) => serve_router(listener, router, std::future::pending()).await,
-        Err(error) => warn!(%address, why = %error,
-            "running without health checks and metrics. Repeat `cosigner relay init` with another \
-             --ops-listen"),
-    }
 }
 
 struct Relay {

@@ -699,7 +699,8 @@ mod tests {
     async fn stalled_sign_request_closes_the_connection_if_peers_can_take_over() {
         let control = Control::new();
         let (mut node, served) = spawn_responder_for(&control, StuckSigner { has_peers: true });
-        let mut request = vec![20, 0x1a, 18, 0x0a, 2, 0x08, 1, 0x12, 12];
+        // This prevote has a timestamp, as the default vote encoding requires.
+        let mut request = vec![24, 0x1a, 22, 0x0a, 6, 0x08, 1, 0x2a, 2, 0x08, 1, 0x12, 12];
         request.extend_from_slice(b"test-chain-1");
         node.write_all(&request).await.unwrap();
 

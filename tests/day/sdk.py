@@ -252,7 +252,7 @@ def cut_over(day: Operator) -> range:
     """Moves the node's key to a new cluster. Returns the heights that may lack a vote."""
     chain, (first, second, _) = day.chain, day.hosts
     day.type(day.desk, quote("setup", "scp -p"))
-    day.type(day.desk, quote("setup", "split-key", {"10.0.0.2:26657": RPC}))
+    day.type(day.desk, quote("setup", "split-key", {"10.0.0.2:26657": RPC, "noise://RELAY_ID@10.0.0.1:26661": "tcp://10.0.0.1:26659"}))
     day.start_cluster()
     day.fetch_pubkey()
     chain.ours.configure({"priv_validator_laddr": SIGNER})

@@ -153,6 +153,7 @@ mod transports {
     pub mod hostile;
     pub mod noise;
     pub mod relay;
+    pub mod relay_faults;
     pub mod validator;
 }
 

@@ -11,9 +11,9 @@ mod kubernetes;
 mod machines;
 mod page;
 mod procedures;
+mod setup;
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -87,26 +87,8 @@ fn staged_cluster() -> (Machines, MockNode) {
     let mut machines = Machines::new();
     let validator = default_mock_node(&mut machines);
     write_node_files(&machines);
-    set_up(&mut machines);
+    setup::without_relay(&mut machines);
     (machines, validator)
-}
-
-/// Follows `docs/setup.md` until three cosigners are running with the node's key staged.
-fn set_up(machines: &mut Machines) {
-    let mut page = Page::open("docs/setup.md");
-    machines.write("desk", "passphrase", "correct horse battery staple");
-    for prefix in ["scp -p", "umask 077"] {
-        machines.run("desk", &with_passphrase(&page.take(prefix)));
-    }
-    let backup = fs::metadata(machines.path("desk", "root/cosigner-1.backup")).unwrap();
-    assert_eq!(backup.permissions().mode() & 0o77, 0, "a backup holds a share");
-
-    let start = page.take("chown");
-    for machine in COSIGNERS {
-        assert!(machines.run(machine, &start).contains("is ready to start"));
-    }
-
-    COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
 }
 
 /// Makes `block` read the passphrase from a file, because the test has no terminal.
@@ -190,7 +172,9 @@ fn keyless_cluster() -> (Page, Machines) {
     for machine in COSIGNERS {
         machines.write(machine, "root/lines.txt", &lines);
         assert!(machines.run(machine, &list).contains("number    "));
-        assert!(machines.run(machine, &start).contains("no key: "));
+        let check = "sudo -u cosigner cosigner config check";
+        assert!(machines.run(machine, check).contains("no key: "));
+        machines.run(machine, &start);
     }
     (page, machines)
 }

@@ -156,13 +156,15 @@ impl MockNode {
         }
     }
 
-    /// Sends a raw request. Like CometBFT, retries while the reply is the zero-length message.
+    /// Sends a raw request. Like CometBFT, retries after the zero-length message or a reset.
     pub fn exchange(&mut self, request: &Sum) -> Sum {
         let node = &mut self.node;
         self.runtime.block_on(async {
             for _ in 0..MAX_ATTEMPTS {
-                if let Some(reply) = node.exchange(request.clone()).await.unwrap() {
-                    return reply;
+                match node.exchange(request.clone()).await {
+                    Ok(Some(reply)) => return reply,
+                    Ok(None) | Err(Fault::Io(_) | Fault::Framing(FramingError::Io(_))) => {}
+                    Err(fault) => panic!("{fault}"),
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }

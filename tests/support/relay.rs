@@ -1,9 +1,10 @@
 //! A real `cosigner relay` process.
 
+use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::cluster::{CHAIN, Cluster, command};
+use super::cluster::{CHAIN, Cluster, binary, command, command_of};
 use super::process::{Process, tail};
 use super::wait::{self, TIMEOUT};
 use super::{http, ports};
@@ -15,6 +16,8 @@ pub struct Relay {
     pub listen: SocketAddr,
     /// The address that cosigners dial.
     pub address: String,
+    /// What `relay init` has printed.
+    pub instructions: String,
 }
 
 impl Relay {
@@ -46,15 +49,35 @@ impl Relay {
         let text = String::from_utf8(output.stdout).unwrap();
         let address = text.lines().find_map(|line| line.trim().strip_prefix("address = "));
         let address = address.unwrap().trim_matches('"').to_owned();
-        Self { process: None, config, ops, listen, address }
+        Self { process: None, config, ops, listen, address, instructions: text }
     }
 
     /// Starts the process, and waits until it is listening.
     pub fn start(&mut self) {
-        let mut start = command();
+        self.start_as(&binary());
+    }
+
+    pub fn start_as(&mut self, program: &Path) {
+        let starts = self.starts();
+        let mut start = command_of(program);
         start.args(["relay", "start", "--config"]).arg(&self.config);
         self.process = Some(Process::start(start, &self.config.with_extension("log")));
-        wait::until(TIMEOUT, || self.log(), || self.get("/livez").is_some());
+        wait::until(TIMEOUT, || self.log(), || self.starts() > starts);
+    }
+
+    /// Stops the relay, repeats `relay init` with these flags, and starts it again.
+    pub fn change(&mut self, chain: &str, flags: &[&str]) {
+        self.process = None;
+        let mut init = command();
+        init.args(["relay", "init", "--chain-id", chain, "--config"]).arg(&self.config);
+        let output = init.args(flags).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        self.start();
+    }
+
+    fn starts(&self) -> usize {
+        let log = fs::read_to_string(self.config.with_extension("log")).unwrap_or_default();
+        log.matches("relay started").count()
     }
 
     pub fn process(&mut self) -> &mut Process {

@@ -31,6 +31,8 @@ use crate::support::{cluster, http, ports, secret, wait};
 const MACHINES: [&str; 6] =
     ["desk", "10.0.0.1", "10.0.0.11", "10.0.0.12", "10.0.0.13", "10.0.0.14"];
 
+pub const RELAY_FILE: &str = "/etc/cosigner-relay/cosmoshub-4.toml";
+
 /// Shell code that runs before each block.
 ///
 /// `scp` maps a remote path to that host's directory, and expands `*` there. Exported variables
@@ -216,6 +218,7 @@ impl Machines {
                         self.stop(machine);
                         self.start(machine);
                     }
+                    "enable --now cosigner-relay@cosmoshub-4" => self.start_relay(machine),
                     "reload cosigner" => {
                         output += &self.run_script(machine, &unit_line("ExecReload"), "")
                     }
@@ -264,6 +267,18 @@ impl Machines {
         let mut bash = self.bash(machine, &block.replace("cosigner start", "exec cosigner start"));
         bash.env("RUNTIME_DIRECTORY", self.runtime_dir(machine, "service"));
         self.running.insert(machine, Process::start(bash, &self.path(machine, "log")));
+    }
+
+    /// Starts or restarts the relay, and waits until it is listening.
+    pub fn start_relay(&mut self, machine: &'static str) {
+        self.stop(machine);
+        self.start_by(machine, &format!("exec cosigner relay start --config {RELAY_FILE}"));
+        let is_alive = || http::get(self.ops[machine], "/livez").is_ok();
+        wait::until(TIMEOUT, || self.log(machine), is_alive);
+    }
+
+    pub fn is_running(&self, machine: &str) -> bool {
+        self.running.contains_key(machine)
     }
 
     pub fn stop(&mut self, machine: &'static str) {

@@ -11,7 +11,7 @@ use super::chain::{Chain, MockChain, RealChain};
 use super::machines::Machines;
 use super::page::{self, Page};
 use super::{
-    APPROVE, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, set_up, with_passphrase,
+    APPROVE, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, setup, with_passphrase,
 };
 use crate::support::network::namespaces;
 use crate::support::wait::{self, TIMEOUT};
@@ -86,7 +86,7 @@ impl Validator {
         machines.map_address("10.0.0.2:26657", &chain.rpc_address());
         machines.write("10.0.0.1", "root/.gaia/config/priv_validator_key.json", &chain.key_file());
 
-        set_up(&mut machines);
+        setup::with_relay(&mut machines, |_| {});
         move_in(&mut machines, chain.as_mut());
         Self { chains: vec![chain], machines, new_chain }
     }
@@ -357,6 +357,7 @@ fn pause_and_resume(validator: &mut Validator) {
 fn move_out(validator: &mut Validator) {
     let mut page = Page::open("docs/migrate/out.md");
     validator.on_last_chain("move a chain out", |machines, chain| {
+        machines.run("10.0.0.1", &page.take("systemctl stop"));
         chain.stop_node();
         machines.write("10.0.0.1", "root/priv_validator_key.json", &chain.key_file());
 

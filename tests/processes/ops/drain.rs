@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use crate::support::cli::output_of;
 use crate::support::cluster::{Cluster, ClusterSpec, command};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use crate::support::votes::while_voting;
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
@@ -122,6 +124,21 @@ fn drain_requires_force_if_the_remaining_cosigners_cannot_sign() {
     assert!(forced.status.success(), "{}", String::from_utf8_lossy(&forced.stderr));
     assert_eq!(cluster.wait_ended(1).code(), Some(0));
     assert_refused(&drain(&cluster, 1, &[]), &["no cosigner is listening"]);
+}
+
+#[test]
+fn drain_refuses_to_stop_the_only_cosigner_that_reaches_the_node() {
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(1, mock_node.address()));
+    cluster.start_all();
+    cluster.wait_peers_connected();
+    mock_node.verify_with(cluster.public_key());
+
+    while_voting(&mut mock_node, || {
+        assert!(output_of(&cluster, 1, &["status"]).contains("no redundancy left"));
+        assert_refused(&drain(&cluster, 1, &[]), &["no other cosigner can reach a node"]);
+        assert!(drain(&cluster, 2, &[]).status.success());
+    });
 }
 
 /// A standalone signer is drained only with `--force`.

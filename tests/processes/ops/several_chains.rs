@@ -54,7 +54,10 @@ fn doctor_checks_the_signer_port_of_a_staged_key_and_the_running_signer_keeps_th
     );
 
     let report = output_of(&staged, 1, &["doctor"]);
-    assert!(report.contains(&format!("the node is listening at {}", node.address())), "{report}");
+    assert!(
+        report.contains(&format!("unverified: something is listening at {}", node.address())),
+        "{report}"
+    );
     assert!(report.contains(&format!("nothing is listening at {closed}")), "{report}");
     signs(&mut node, 2);
     assert_eq!(node.accepted(), 1);
@@ -68,7 +71,12 @@ fn a_mismatch_ends_when_another_cosigner_serves_the_right_node_at_that_address()
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&address));
     cluster.start_all();
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);
-    let first = cluster.holder().unwrap();
+    let has_met_it = |id: &usize| cluster.status(*id)["validators"][0]["fault"] == "other_chain";
+    let first = wait::some(
+        TIMEOUT,
+        || "a cosigner to let go".into(),
+        || cluster.ids().into_iter().find(has_met_it),
+    );
     wait_finding(&cluster, first, "validator_mismatch");
 
     cluster.pause(first);

@@ -235,7 +235,7 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
 
     let transport = std::env::var("COSIGNER_NODE_TRANSPORT").unwrap_or_default();
     let address = match transport.as_str() {
-        "unix" | "relay" => format!("unix://{}", node.path("privval.sock").display()),
+        "unix" => format!("unix://{}", node.path("privval.sock").display()),
         _ => format!("tcp://127.0.0.1:{}", ports::free()),
     };
     let key = node.path("data/secrets/priv_validator_key.json");
@@ -245,7 +245,7 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     let has_relay = transport == "relay";
     let spec = if has_relay { spec } else { spec.shared_node(&address) };
     let mut cluster = Cluster::new(spec.give_up_after("never"));
-    let _relay = has_relay.then(|| {
+    let relay = has_relay.then(|| {
         let mut relay =
             Relay::init(&cluster, "dev", &address, std::net::Ipv4Addr::LOCALHOST.into());
         cluster.add_validator_for("dev", &cluster.ids(), &relay.address);
@@ -254,7 +254,10 @@ fn gno_node_keeps_producing_blocks_when_the_leader_is_killed() {
     });
     fs::remove_file(key).unwrap();
 
-    let signers = run_ok(cluster.home(2), &["peer-id", "--format", "hex"], "");
+    let signers = match &relay {
+        Some(relay) => relay.instructions.rsplit('"').nth(1).unwrap().to_owned(),
+        None => run_ok(cluster.home(2), &["peer-id", "--format", "hex"], ""),
+    };
     node.edit(|config| {
         let listener = &mut config["consensus"]["priv_validator"]["tmkms_listener"];
         listener["listen_addr"] = address.clone().into();

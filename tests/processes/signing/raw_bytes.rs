@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::double_sign_oracle::LOG_LEVEL;
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
+use crate::support::wait::{self, TIMEOUT};
 
 /// A payload that must never appear in a log.
 const SECRET: &[u8] = b"bytes of the application";
@@ -203,7 +203,7 @@ fn celestia_raw_bytes_are_signed_although_one_cosigner_disables_them() {
 
     assert_refuses_everything_else(&mut mock_node);
     assert_votes(&mut mock_node, 1..3);
-    assert_eq!(mock_node.accepted(), 1, "a refusal must not close the connection");
+    assert_eq!(mock_node.accepted(), 2, "only the refusal by `raw_bytes` may let go");
     stop(cluster);
 }
 
@@ -266,7 +266,7 @@ fn cluster_signs_a_mebibyte_of_raw_bytes() {
 }
 
 #[test]
-fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
+fn raw_bytes_are_refused_by_default() {
     for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
         let mut mock_node = MockNode::listen();
         let cluster = started(spec.validator(1, mock_node.address()), &mut [&mut mock_node]);
@@ -278,9 +278,22 @@ fn raw_bytes_are_refused_by_default_without_closing_the_connection() {
         }
 
         assert_votes(&mut mock_node, 1..3);
-        assert_eq!(mock_node.accepted(), 1);
+        assert_eq!(mock_node.accepted() > 1, cluster.ids().len() > 1, "peers must get a turn");
         let refused = cluster.logs()[0].matches("request refused").count();
         assert_eq!(refused, 1, "the refusal must be logged only once");
         stop(cluster);
     }
+}
+
+#[test]
+fn cosigner_that_disables_raw_bytes_leaves_the_node_to_its_peers() {
+    let mut node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).raw_bytes(&[2, 3], "sign_bytes").shared_node(&node.address());
+    let mut cluster = Cluster::new(spec);
+    cluster.start(1);
+    wait::until(TIMEOUT, || cluster.log(1), || node.ask_public_key(TIMEOUT).is_some());
+    [2, 3].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_all_ready();
+
+    assert_signed(&ask(&mut node, v1_request(SECRET)), cluster.public_key(), SECRET);
 }

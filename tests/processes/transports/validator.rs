@@ -262,9 +262,10 @@ async fn a_slow_signature_delays_no_other_connection() {
 
 #[tokio::test]
 async fn refuses_another_chain_and_signs_nothing_for_it() {
-    let mut node = Node::listen("tcp://127.0.0.1:0", "another-chain").await.unwrap();
+    let mut node = node().await;
     let signer = FakeSigner::new(1);
     let run = start(&node, &signer, &Control::new());
+    node.public_key().await.unwrap();
 
     let request = proto::PubKeyRequest { chain_id: "another-chain".to_owned() };
     let reply = node.exchange(Sum::PubKeyRequest(request)).await.unwrap();
@@ -273,15 +274,30 @@ async fn refuses_another_chain_and_signs_nothing_for_it() {
     assert_eq!(reply.error.unwrap().description, format!("unable to provide pubkey: {reason}"));
     assert_eq!(reply.pub_key_bytes, Vec::<u8>::new());
 
-    assert_eq!(refusal(node.ask(&prevote(5), None).await), format!("error signing vote: {reason}"));
-    let proposal = proposal(5, 0, block(1));
-    assert_eq!(
-        refusal(node.ask(&proposal, None).await),
-        format!("error signing proposal: {reason}")
-    );
+    for (kind, fields) in [("vote", prevote(5)), ("proposal", proposal(5, 0, block(1)))] {
+        let request = crate::support::node::content::request("another-chain", &fields, None);
+        assert_eq!(refusal(node.ask_for(request).await), format!("error signing {kind}: {reason}"));
+    }
 
     assert_eq!(signer.requests(), []);
     assert_eq!(node.accepted(), 1);
+    run.abort();
+}
+
+#[tokio::test]
+async fn node_of_another_chain_is_left_to_its_own_signer() {
+    let mut node = Node::listen("tcp://127.0.0.1:0", "another-chain").await.unwrap();
+    let signer = FakeSigner::new(1);
+    let run = start(&node, &signer, &Control::new());
+
+    // An error reply would lose the vote.
+    let vote = crate::support::node::content::request("another-chain", &prevote(5), None);
+    node.exchange(vote).await.unwrap_err();
+    let error = node.public_key().await.unwrap_err().to_string();
+    assert!(error.contains("this signer is configured for chain"), "{error}");
+    node.ping().await.unwrap_err();
+
+    assert_eq!((signer.requests(), node.accepted()), (vec![], 2));
     run.abort();
 }
 

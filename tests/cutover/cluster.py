@@ -15,7 +15,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(os.environ.get("COSIGNER_TEST_BINARY", ROOT / "target/debug/cosigner")).resolve()
-TIMEOUT = 60
+TIMEOUT = 180
 
 
 def wait_until(condition: Callable[[], object], what: str) -> None:

@@ -1,7 +1,9 @@
 """Tests of deploy/cosigner-cutover. Arguments select the tests whose names contain one of them."""
 
 import json
+import os
 import re
+import shutil
 import sys
 import time
 import traceback
@@ -133,6 +135,23 @@ def test_usage() -> None:
             assert world.run(2) == []
         world.arguments = f"{arguments} --check"
         world.changes_nothing(0, "checks have passed")
+
+
+def test_doctor_runs_as_the_owner_of_the_home_directory() -> None:
+    with staged("kms") as world:
+        # A directory of another user. No real command reads it, because all replies are recorded.
+        foreign = world.dir / "foreign"
+        if os.geteuid() == 0:
+            foreign.mkdir()
+            shutil.chown(foreign, "nobody")
+        else:
+            foreign.symlink_to("/")
+        for number, home in enumerate(world.cluster.homes, 11):
+            world.write(f"10.0.0.{number}/status.reply", json.dumps(world.cluster.status(home)))
+            world.write(f"10.0.0.{number}/config.reply", world.cluster.run("config", "show", "--home", home))
+        world.arguments += f" --check --home {foreign}"
+        world.run()
+        assert world.read("10.0.0.11/user") == foreign.owner()
 
 
 def test_surviving_signer_prevents_activation() -> None:

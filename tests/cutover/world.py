@@ -44,7 +44,7 @@ class World:
         self.arguments: str = block.replace("\\\n", "").replace("cosmoshub-4", chain)
 
         (self.dir / "bin").mkdir()
-        for name in ("ssh", "systemctl", "cosigner", "sleep", "curl", "sudo"):
+        for name in ("ssh", "systemctl", "cosigner", "sleep", "curl", "sudo", "runuser"):
             (self.dir / "bin" / name).symlink_to(ROOT / "tests/cutover/stand-in")
         self.write("height", "100")
         self.add_cosigners()

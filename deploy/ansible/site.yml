@@ -1,5 +1,5 @@
 ---
-# Installs or upgrades a cluster, adds chains and fetches backups. See docs/ansible.md.
+# Installs or upgrades a cluster and its relays, and adds chains. See docs/ansible.md.
 #
 #   ansible-playbook --inventory hosts.yml site.yml
 
@@ -15,10 +15,35 @@
         name: cosigner
         tasks_from: upgrade
 
-- name: Install cosigners, add chains and fetch backups
+- name: Install cosigners and add chains
   hosts: cosigners
   any_errors_fatal: true
   become: true
   gather_facts: false
   roles:
     - cosigner
+
+- name: Install and upgrade relays
+  hosts: cosigner_nodes
+  serial: 1
+  any_errors_fatal: true
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Set up this machine's relays
+      ansible.builtin.import_role:
+        name: cosigner
+        tasks_from: relay
+      when: cosigner_relays | length > 0
+
+- name: Connect the cosigners to the relays
+  hosts: cosigners
+  any_errors_fatal: true
+  become: true
+  gather_facts: false
+  tasks:
+    - name: Connect the cosigner
+      ansible.builtin.import_role:
+        name: cosigner
+        tasks_from: connect
+      when: cosigner_relay_entries | length > 0

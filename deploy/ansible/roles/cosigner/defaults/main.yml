@@ -7,4 +7,7 @@ cosigner_share_passphrase_file: ""
 cosigner_backup_dir: ""
 cosigner_backup_passphrase_file: ""
 cosigner_timeout: 120
-cosigner_ignored_reason_codes: [ceiling_reached, no_key, no_validator]
+cosigner_ignored_reason_codes: [no_key, no_validator]
+cosigner_lock_timeout: 600
+cosigner_relay_hosts: "{{ groups['cosigner_nodes'] | default([]) }}"
+cosigner_relays: []

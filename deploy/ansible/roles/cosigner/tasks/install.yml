@@ -12,10 +12,9 @@
   when: not cosigner_has_home
 
 - name: Install the package
-  ansible.builtin.apt:
-    deb: "{{ cosigner_package_copy }}"
-    allow_downgrade: true
-  when: cosigner_needs_package
+  ansible.builtin.import_tasks: package.yml
+  vars:
+    cosigner_package_timeout: "{{ cosigner_lock_timeout }}"
 
 - name: Copy the home directory
   ansible.builtin.include_tasks: home.yml

@@ -9,29 +9,13 @@
   ansible.builtin.import_tasks: install.yml
 
 - name: Add chains and back up
+  ansible.builtin.import_tasks: secrets.yml
   vars:
-    # Ansible stages every upload here. Its default is on the disk.
-    ansible_remote_tmp: /dev/shm
-  block:
-    - name: Create a private directory for the secrets
-      ansible.builtin.file:
-        path: "{{ cosigner_secrets_dir }}"
-        state: directory
-        owner: root
-        mode: "0700"
-      when: cosigner_share_files | length > 0 or cosigner_backup_dir | length > 0
-      changed_when: false
+    cosigner_adds_chains: "{{ cosigner_share_files | length > 0 }}"
 
-    - name: Add chains
-      ansible.builtin.include_tasks: chains.yml
-      when: cosigner_share_files | length > 0
-
-    - name: Back up
-      ansible.builtin.include_tasks: backup.yml
-      when: cosigner_backup_dir | length > 0
-  always:
-    - name: Remove the secrets
-      ansible.builtin.file:
-        path: "{{ cosigner_secrets_dir }}"
-        state: absent
-      changed_when: false
+- name: Read what the relays need to know
+  cosigner_connections:
+    binary: "{{ cosigner_binary }}"
+    home: "{{ cosigner_home }}"
+  register: cosigner_description
+  when: cosigner_relay_hosts | length > 0

@@ -22,3 +22,8 @@ cosigner_needs_package: "{{ cosigner_installed.stdout != 'installed ' ~ cosigner
 cosigner_needs_upgrade: >-
   {{ cosigner_needs_package and (cosigner_is_running or (cosigner_has_home and
      cosigner_installed.stdout.split(' ')[0] not in ['', 'not-installed', 'config-files'])) }}
+
+# The relays that tasks/relay.yml has set up in this run.
+cosigner_relay_entries: >-
+  {{ cosigner_relay_hosts | map('extract', hostvars) | selectattr('cosigner_started.relays', 'defined')
+     | map(attribute='cosigner_started.relays') | flatten }}

@@ -9,7 +9,7 @@ use tokio::runtime::Builder;
 use super::{Check, Finding};
 use crate::config::ValidatorSettings;
 use crate::fs::shell_quote;
-use crate::ops::FaultAdvice;
+use crate::ops::{FaultAdvice, Status};
 use crate::privval::noise::Identity;
 use crate::types::ChainId;
 use crate::validator::{Address, NodeFault, ProbeResult, RelayDescription, probe};
@@ -30,8 +30,12 @@ pub struct VerifiedRelay {
     node: String,
 }
 
-/// Checks all nodes concurrently.
-pub fn reach_nodes(nodes: &[StagedNode<'_>], identity: Option<&Identity>) -> Vec<Finding> {
+/// Checks all nodes concurrently. `running` is the status of the cosigner, unless it is stopped.
+pub fn reach_nodes(
+    nodes: &[StagedNode<'_>],
+    identity: Option<&Identity>,
+    running: Option<&Status>,
+) -> Vec<Finding> {
     let runtime = match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -50,9 +54,34 @@ pub fn reach_nodes(nodes: &[StagedNode<'_>], identity: Option<&Identity>) -> Vec
             text: format!("chain {}: {}", node.settings.chain, finding.text),
             ..finding
         };
-        grade(node, result, &signer).into_iter().map(name_chain)
+        let mut findings = grade(node, result, &signer);
+        if let Some(stale) = running.and_then(|status| not_loaded(node.settings, &signer, status)) {
+            findings.retain(|finding| finding.relay.is_none());
+            findings.push(stale);
+        }
+        findings.into_iter().map(name_chain)
     });
     findings.collect()
+}
+
+/// The probe uses the files, but the cutover will use what the running cosigner has loaded.
+fn not_loaded(node: &ValidatorSettings, signer: &str, running: &Status) -> Option<Finding> {
+    let ValidatorSettings { chain, address: address @ Address::Noise { .. } } = node else {
+        return None;
+    };
+    let has_identity = running.peer_id.as_deref() == Some(signer);
+    match running.chain(chain.as_str()).map(|chain| chain.nodes.as_ref()) {
+        Some(Some(loaded)) if has_identity && loaded.contains(&address.to_string()) => None,
+        Some(None) => Some(unverified(
+            format!("the running cosigner is too old to say whether it has loaded {address}"),
+            "restart it with this version",
+        )),
+        _ => Some(Finding::problem(
+            Check::SignerPort,
+            format!("the running cosigner has not loaded {address}, or its current identity"),
+            "run `cosigner reload`",
+        )),
+    }
 }
 
 fn unverified(text: String, remedy: impl Into<String>) -> Finding {

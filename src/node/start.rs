@@ -100,6 +100,7 @@ struct RunningCosigner {
     explainer: Explainer,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     peer_id: Option<String>,
+    nodes: Arc<[ValidatorSettings]>,
 }
 
 /// The listener for health and metrics, and the host names that requests may use.
@@ -221,7 +222,9 @@ impl RunningCosigner {
             .as_ref()
             .filter(|_| settings.uses_noise())
             .map(|identity| identity.peer_id().to_string());
-        let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
+        let nodes = settings.validators.as_slice().into();
+        let node =
+            Self { me, cluster, chains, control, events, stop, started, explainer, peer_id, nodes };
 
         // Start signing. Everything after this runs concurrently with it, on the background
         // runtime.
@@ -339,6 +342,7 @@ impl RunningCosigner {
             explainer: self.explainer.clone(),
             disk_free: watch_disk(home),
             peer_id: self.peer_id.clone(),
+            nodes: Arc::clone(&self.nodes),
             observed: observed.subscribe(),
             backup: watch_backup(home),
             standings: Standings::start(&self.chains),

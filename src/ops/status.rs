@@ -293,6 +293,10 @@ pub struct ChainStatus {
     /// The holders that can sign now, as far as this cosigner knows.
     #[serde(default)]
     pub able: Vec<u16>,
+    /// The node addresses that this process has loaded, also for a staged key, which dials none.
+    /// Older releases do not report them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nodes: Option<Vec<String>>,
     /// The online cosigners that reach a node of the chain.
     #[serde(default)]
     pub reaching_node: Vec<u16>,

@@ -70,11 +70,17 @@ struct Report {
     exit: Exit,
     /// By chain ID.
     standings: BTreeMap<String, Standing>,
+    /// The status of the running cosigner.
+    running: Option<Status>,
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let mut report =
-        Report { findings: Vec::new(), exit: Exit::Failed, standings: BTreeMap::new() };
+    let mut report = Report {
+        findings: Vec::new(),
+        exit: Exit::Failed,
+        standings: BTreeMap::new(),
+        running: None,
+    };
     let mut cosigner_pid = None;
     match load(home, &Overrides::default()) {
         Ok(loaded) => match check_disk_of(&loaded) {
@@ -138,7 +144,11 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
         // The check of the home directory has reported an unusable identity.
         let identity = read_noise_identity(&settings.noise_identity, home.root()).ok();
-        report.findings.extend(reach_nodes(&staged_nodes(home, settings), identity.as_ref()));
+        report.findings.extend(reach_nodes(
+            &staged_nodes(home, settings),
+            identity.as_ref(),
+            report.running.as_ref(),
+        ));
 
         let chains = &settings.chains;
         let watermarks = home.watermarks();
@@ -187,6 +197,7 @@ impl Report {
 
     fn add_status(&mut self, status: &Status) {
         self.findings.extend(check_status(status, VERSION));
+        self.running = Some(status.clone());
 
         for chain in &status.chains {
             let Some(standing) = chain.standing else { continue };

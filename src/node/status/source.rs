@@ -13,6 +13,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use crate::config::ValidatorSettings;
 use crate::history::{Explanation, MissedVotes, Vote};
 use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
@@ -56,6 +57,7 @@ pub(in crate::node) struct StatusSource {
     pub(in crate::node) keepers: Keepers,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     pub(in crate::node) peer_id: Option<String>,
+    pub(in crate::node) nodes: Arc<[ValidatorSettings]>,
     pub(in crate::node) observed: watch::Receiver<Observed>,
 }
 
@@ -334,7 +336,9 @@ impl StatusSource {
                 .flatten()
                 .any(|peer| peer.chains.iter().any(has_rpc));
 
+        let nodes = self.nodes.iter().filter(|node| node.chain == *chain);
         ChainStatus {
+            nodes: Some(nodes.map(|node| node.address.to_string()).collect()),
             holders: holders.iter().map(|member| member.get()).collect(),
             able: Vec::new(),
             reaching_node: Vec::new(),

@@ -46,6 +46,7 @@ fn status(chain: &str, validator: &str) -> Status {
             threshold: 1,
             members: 1,
             holders: vec![1],
+            nodes: None,
             reaching_node: vec![],
             reaching_key: None,
             able: vec![1],

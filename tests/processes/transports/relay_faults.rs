@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::cli::output_of;
+use crate::support::cli::{output_of, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command};
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::MockNode;
 use crate::support::paced_node::{Pace, PacedNode};
 use crate::support::relay::Relay;
+use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
@@ -34,8 +35,13 @@ fn doctor(cluster: &Cluster) -> String {
 fn doctor_verifies_the_relay_of_a_staged_key_and_the_node_is_never_dialled() {
     let node = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut cluster = Cluster::new(ClusterSpec::file(1).state_later());
-    let mut relay = Relay::start_for(&cluster, &format!("tcp://{}", node.local_addr().unwrap()));
     cluster.start(1);
+    wait_recovered(&cluster, 1);
+    let mut relay = Relay::start_for(&cluster, &format!("tcp://{}", node.local_addr().unwrap()));
+
+    let report = doctor(&cluster);
+    assert!(report.contains("has not loaded") && !report.contains("\nok "), "{report}");
+    run_ok(cluster.home(1), &["reload"], "");
 
     let report = doctor(&cluster);
     assert!(

@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import sys
 import time
 import traceback
@@ -80,6 +81,16 @@ def name_another_node(world: World) -> None:
     world.retype("gaiad", "junod")
 
 
+def dial_another_machine(world: World) -> None:
+    world.edit(CONFIG, world.cluster.laddr, "tcp://0.0.0.0:26659")
+    world.arguments += " --no-relay tcp://198.51.100.1:26659"
+
+
+def take_the_port(world: World) -> None:
+    other_node = world.cluster.enter_context(socket.create_server(("127.0.0.1", 0)))
+    world.arguments += f" --no-relay tcp://127.0.0.1:{other_node.getsockname()[1]}"
+
+
 # The old signer, the expected error, and the mistake.
 MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "every cosigner", lambda w: w.retype(LAST_COSIGNER, "")),
@@ -98,6 +109,10 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "not verified", lambda w: w.write("10.0.0.13/config.reply", "")),
     ("node", "different addresses", lambda w: w.edit(DOCTOR, '"node": "tcp', '"node": "unix')),
     ("node", "not a valid", lambda w: w.retype("gaiad", "gaiad --no-relay 127.0.0.1:1")),
+    ("node", "is in use", take_the_port),
+    ("node", "directory is missing", lambda w: w.retype("gaiad", "gaiad --no-relay unix:///nowhere/a.sock")),
+    ("node", "not an IP address of", lambda w: w.retype("gaiad", "gaiad --no-relay tcp://198.51.100.1:26659")),
+    ("tmkms", "not an IP address of", dial_another_machine),
     ("node", "does not exist", lambda w: w.retype("gaiad", "gaia")),
     ("node", "not this node", name_another_node),
     ("node", "is a link", lambda w: w.write(f"{w.units[0]}/FragmentPath", f"{w.dir}/bin/ssh")),

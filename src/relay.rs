@@ -138,6 +138,7 @@ impl Relay {
     fn on_node(&mut self, activity: NodeActivity) {
         let now = Instant::now();
         match activity {
+            NodeActivity::Waiting => self.dispatcher.enter_backlog(),
             NodeActivity::Connected => self.dispatcher.set_node(true, now),
             NodeActivity::Disconnected => self.dispatcher.set_node(false, now),
             NodeActivity::Request { message, needs_signature, names_own_chain, response } => {

@@ -176,6 +176,8 @@ pub struct Dispatcher {
     links: BTreeMap<LinkId, Link>,
     primary: Option<LinkId>,
     has_node: bool,
+    /// Whether the node is using the relay, or has it in its backlog.
+    reaches_node: bool,
     /// When a cosigner was last connected.
     last_cosigner: Option<Instant>,
     request: Option<Request>,
@@ -197,8 +199,12 @@ impl Dispatcher {
         }
     }
 
+    pub const fn enter_backlog(&mut self) {
+        self.reaches_node = true;
+    }
+
     pub fn set_node(&mut self, has_node: bool, now: Instant) {
-        self.has_node = has_node;
+        (self.has_node, self.reaches_node) = (has_node, has_node);
         if let Some(request) = self.request.take() {
             self.answer(Request { best: None, ..request }, now);
         }
@@ -413,7 +419,7 @@ impl Dispatcher {
     }
 
     const fn standby_signal(&self) -> RelaySignal {
-        if self.has_node { RelaySignal::Standby } else { RelaySignal::NoNode }
+        if self.reaches_node { RelaySignal::Standby } else { RelaySignal::NoNode }
     }
 
     /// The signal for a cosigner, or `None` for the primary.

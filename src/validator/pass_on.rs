@@ -26,6 +26,8 @@ use crate::types::ChainId;
 /// What a relay learns from its node.
 #[derive(Debug)]
 pub enum NodeActivity {
+    /// The node is listening, but is using another signer.
+    Waiting,
     Connected,
     Disconnected,
     /// The node sends no other request until this one is answered.
@@ -127,6 +129,14 @@ impl Serve for PassOn {
 
     fn has_met_other_chain(&self) -> bool {
         self.has_met_other_chain
+    }
+
+    fn on_waiting(&mut self) {
+        self.log.waiting();
+        // The backlog of another chain's node is no path to the cosigners' own.
+        if !self.has_met_other_chain {
+            let _ = self.activity.send(NodeActivity::Waiting);
+        }
     }
 
     async fn serve<R, W>(

@@ -11,7 +11,8 @@ use crate::signing::SignVerdict;
 /// relay is using this cosigner, unless it follows `SecondOpinion`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RelaySignal {
-    /// The relay is using another cosigner. This also withdraws an open request.
+    /// The relay is using another cosigner, or its node another signer. This also withdraws an open
+    /// request.
     Standby = 1,
     /// The relay is not connected to its node.
     NoNode = 2,

@@ -107,7 +107,7 @@ code_enum! {
         /// Finding: A relay or `noise://` node refuses the cosigner's identity, or is not the one
         /// that its address names.
         HandshakeRefused,
-        /// Finding: A relay is running, but its node is stopped or is using another signer.
+        /// Finding: A relay is running, but its node is stopped or listens elsewhere.
         RelayWithoutNode,
         /// Reason: No node of an active chain is reachable.
         NoValidator,

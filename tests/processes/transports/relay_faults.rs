@@ -91,7 +91,14 @@ fn relay_of_another_chain_returns_the_node_without_losing_a_vote() {
     other.add_validator_for("other-1", &[1], &relay.address);
     relay.start();
     other.start(1);
-    wait::until(TIMEOUT, || relay.log(), || relay.log().contains("waiting for the node"));
+    let is_in_backlog = || {
+        node.ask_public_key(TIMEOUT).unwrap();
+        relay.log().contains("waiting for the node")
+            && other
+                .try_status(1)
+                .is_some_and(|status| status["validators"][0]["state"] == "waiting")
+    };
+    wait::until(TIMEOUT, || relay.log(), is_in_backlog);
 
     own_signer.restart(1);
     signs(&mut node, 2);

@@ -109,6 +109,9 @@ class Cosigner:
             if relay["chain_id"] in current.chains
         }
 
+        # A relay that merely waits in a backlog may be dialling another chain's node.
+        serving = self.reachable & {Entry(relay["chain_id"], relay["address"]) for relay in relays if relay["has_node"]}
+
         goal = current.entries | set(wanted)
         for new, replaces in wanted.items():
             for old in current.entries - set(wanted):
@@ -118,7 +121,7 @@ class Cosigner:
                 elif old.address == replaces or old.is_same_relay(new):
                     # A direct address is unreachable while its node is restarting, and is needed again afterwards.
                     is_needed = old in self.reachable or (old.address == replaces and old.chain_id not in self.staged)
-                    if is_needed and new not in self.reachable:
+                    if is_needed and new not in serving:
                         self.module.warn(f"{old.address} stays until a later run finds the node at {new.address}.")
                     else:
                         goal.discard(old)

@@ -171,7 +171,8 @@ class Machine:
             self.changed = True
 
         address = f"noise://{peer_id}@{relay['address'] or listen}"
-        return {"chain_id": relay["chain_id"], "address": address, "replaces": relay["replaces"]}
+        has_node = is_ready(settings["ops_listen"])
+        return {"chain_id": relay["chain_id"], "address": address, "replaces": relay["replaces"], "has_node": has_node}
 
     def unused_ops_address(self) -> str:
         relays = [*self.files.values(), *self.module.params["relays"]]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::stops::{is_contested, node_advice};
+use super::stops::{NODE_ADVICE, before_connecting, is_contested, node_advice};
 use super::{Code, Finding};
 use crate::history::VoteVerdict;
 use crate::ops::FaultAdvice;
@@ -65,16 +65,12 @@ fn advise(
     node: &ValidatorStatus,
     is_relay: Option<bool>,
 ) -> Option<FaultAdvice> {
-    let start_node = || node_advice(view, [chain.id.as_str()].into_iter());
+    let guarded = |advice: &str| before_connecting(view, [chain.id.as_str()].into_iter(), advice);
     match view.fault(node)? {
         NodeFault::RelayWithoutNode => Some(FaultAdvice {
             code: Code::RelayWithoutNode,
             cause: "is running, but is not connected to its node",
-            remedy: format!(
-                "{}. The relay's --node must match that address, and no other signer may be \
-                 connected to it",
-                start_node()
-            ),
+            remedy: format!("{}. The relay's --node must match that address", guarded(NODE_ADVICE)),
         }),
         NodeFault::OtherChain => chain.mismatch.is_none().then(|| FaultAdvice {
             code: Code::ValidatorMismatch,
@@ -86,14 +82,14 @@ fn advise(
         fault if node.address.starts_with("noise://") => {
             let signer = status.peer_id.as_deref().unwrap_or("PEERID");
             let advice = FaultAdvice::new(fault, &chain.id, signer)?;
-            match (&advice.code, is_relay) {
-                (Code::RelayAway, Some(false)) => None,
+            let remedy = match (&advice.code, is_relay) {
+                (Code::RelayAway, Some(false)) => return None,
                 (Code::RelayAway, None) => {
-                    let remedy = format!("{}. Without a relay: {}", advice.remedy, start_node());
-                    Some(FaultAdvice { remedy, ..advice })
+                    format!("{}. Without a relay: {NODE_ADVICE}", advice.remedy)
                 }
-                _ => Some(advice),
-            }
+                _ => advice.remedy,
+            };
+            Some(FaultAdvice { remedy: guarded(&remedy), ..advice })
         }
         _ => None,
     }

@@ -233,31 +233,57 @@ pub(super) fn unexplained_vote(view: &View, id: &str) -> Option<(i64, LikelySign
     Some((height, signer))
 }
 
+fn has_proven_foreign_vote(view: &View, id: &str) -> bool {
+    view.chain_statuses(id).any(|(_, ChainStatus { chain_check: check, .. })| {
+        check.foreign_height.or(check.evidence_height).is_some()
+    })
+}
+
 /// Whether the chain check suspects another signer.
 pub(super) fn is_contested(view: &View, id: &str) -> bool {
-    let is_proven = view.chain_statuses(id).any(|(_, ChainStatus { chain_check: check, .. })| {
-        check.foreign_height.or(check.evidence_height).is_some()
-    });
-    is_proven || matches!(unexplained_vote(view, id), Some((_, LikelySigner::Unknown)))
+    has_proven_foreign_vote(view, id)
+        || unexplained_vote(view, id).is_some_and(|(_, signer)| signer != LikelySigner::Cluster)
 }
 
 /// Puts a precondition before advice to start a cosigner, if that cosigner could then sign while
 /// another signer has a key. An offline cosigner may have missed a pause, handover or suspension.
 pub(super) fn before_starting_a_cosigner(view: &View, advice: &str) -> String {
-    let is_at_risk = |id: &&str| {
+    let may_have_missed_stop = |id: &str| {
         let reports = ChainSurvey::new(view, id);
-        let is_stopped = reports.local_stops().any(|stop| stop != Stop::Staged);
-        (is_stopped && reports.others_could_sign()) || is_contested(view, id)
+        reports.local_stops().any(|stop| stop != Stop::Staged) && reports.others_could_sign()
     };
-    with_precondition(all_chains(view).into_iter().filter(is_at_risk), advice)
+    let mut at_risk = all_chains(view);
+    at_risk.retain(|id| may_have_missed_stop(id) || is_contested(view, id));
+
+    // A cosigner cannot tell whether it is cut off, or its peers have stopped. The operator can.
+    let may_be_partition = |id: &&str| {
+        matches!(unexplained_vote(view, id), Some((_, LikelySigner::MissingPeers)))
+            && !may_have_missed_stop(id)
+            && !has_proven_foreign_vote(view, id)
+    };
+    let guarded = with_precondition(at_risk.iter().copied(), advice);
+    if at_risk.is_empty() || !at_risk.iter().all(may_be_partition) {
+        return guarded;
+    }
+    format!("if the missing cosigners are signing, just repair the network. Otherwise {guarded}")
 }
+
+pub(super) const NODE_ADVICE: &str = "if the node is running, check the network connection to it. \
+    Otherwise make sure that its priv_validator_laddr is set, so that it cannot sign with a key \
+    file, and start it";
 
 /// The advice for the unreachable nodes of `chains`.
 pub(super) fn node_advice<'c>(view: &View, chains: impl Iterator<Item = &'c str>) -> String {
-    const ADVICE: &str = "if the node is running, check the network connection to it. Otherwise \
-                          make sure that its priv_validator_laddr is set, so that it cannot sign \
-                          with a key file, and start it";
-    with_precondition(chains.filter(|id| is_contested(view, id)), ADVICE)
+    before_connecting(view, chains, NODE_ADVICE)
+}
+
+/// Puts a precondition before advice that connects a node, if another signer is suspected.
+pub(super) fn before_connecting<'c>(
+    view: &View,
+    chains: impl Iterator<Item = &'c str>,
+    advice: &str,
+) -> String {
+    with_precondition(chains.filter(|id| is_contested(view, id)), advice)
 }
 
 fn with_precondition<'c>(chains: impl Iterator<Item = &'c str>, advice: &str) -> String {

@@ -232,7 +232,7 @@ fn advice_to_start_anything_has_a_precondition_if_another_signer_may_have_the_ke
     let plain: Vec<String> = advice(|_| {});
     assert!(plain.len() > 3 && !plain.iter().any(is_guarded), "{plain:#?}");
 
-    let contested: Change = |chain| chain.chain_check.foreign_height = Some(51);
+    let contested: Change = |chain| chain.chain_check.unexplained_height = Some(51);
     let stopped = stops().into_iter().filter(|(stop, _)| *stop != Stop::Staged);
     for change in stopped.map(|(_, change)| change).chain([contested]) {
         let texts = advice(change);
@@ -314,7 +314,10 @@ fn own_vote_in_an_outage_raises_no_suspicion_of_another_signer() {
             status.chains[0].watermark = from(json!({ "height": 50, "round": round, "step": 3 }));
         }
         all[0].chains[0].chain_check.unexplained_height = Some(height);
-        diagnose(all, 0).findings.iter().filter(|it| it.remedy.contains("other signer")).count()
+        let remedies = diagnose(all, 0).findings.into_iter().map(|finding| finding.remedy);
+        remedies
+            .filter(|it| it.contains("other signer") && !it.starts_with("if the missing"))
+            .count()
     };
 
     assert_eq!(suspects(2, 50, 0), 0, "the watermark covers the vote");
@@ -348,6 +351,15 @@ fn each_fault_of_a_relay_is_one_cause_with_its_own_remedy() {
             assert!(view.findings[0].remedy.contains(remedy), "{}", view.findings[0]);
         }
     }
+}
+
+#[test]
+fn advice_to_start_a_relay_has_a_precondition_on_a_contested_chain() {
+    let mut all = healthy();
+    break_relays(&mut all, 1, &NodeFault::NotListening);
+    all[0].chains[0].chain_check.foreign_height = Some(50);
+    let finding = diagnose(all, 0).findings.into_iter().find(|it| it.code == Code::RelayAway);
+    assert!(finding.unwrap().remedy.starts_with("FIRST"));
 }
 
 #[test]

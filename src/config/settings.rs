@@ -96,10 +96,10 @@ settings! {
         /// The address where the node listens for its signer.
         address: Parsed<ValidatorAddress> => {
             values: "such as `\"tcp://10.0.0.1:26659\"`, `\"unix:///run/signer.sock\"` or \
-                     `noise://PEERID@ip:port`",
+                     `noise://PEERID@host:port`",
             if_unset: "required",
             hint: Some(
-                "the node's priv_validator_laddr: tcp://, unix:// or noise://PEERID@ip:port"
+                "the node's priv_validator_laddr: tcp://, unix:// or noise://PEERID@host:port"
             ),
         }
     }

@@ -138,7 +138,7 @@ fn grade_fault(address: &Address, fault: &NodeFault, advice: FaultAdvice) -> Fin
     // The address may be that of a node, which listens only from the cutover on.
     let finding = if *fault == NodeFault::NotListening {
         let exception = "Without a relay, this is expected while the node uses its own key file";
-        Finding::warning(Check::SignerPort, text, format!("{remedy}. {exception}"))
+        unverified(text, format!("{remedy}. {exception}"))
     } else {
         Finding::problem(Check::SignerPort, text, remedy)
     };

@@ -8,7 +8,7 @@ use crate::validator::Address as ValidatorAddress;
 /// Flags of `start` and `config check`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct OverrideArgs {
-    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@ip:port; may be
+    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@host:port; may be
     /// repeated. Replaces the list in cosigner.toml
     #[arg(
         long = "validator",

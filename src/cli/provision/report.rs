@@ -93,7 +93,7 @@ pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
     if key.record.is_staged() {
         "When you are ready for the cutover, stop the old signer permanently and pass its \
              final state to `cosigner begin`. In a cluster, then run `cosigner approve` on the \
-             other cosigners. "
+             other cosigners. `cosigner-cutover` does all of this for you. "
     } else {
         ""
     }

@@ -144,7 +144,7 @@ fn empty_environment_variables_count_as_unset() {
     // On the command line an empty value is a mistake.
     let flag = ["config", "show", "--home", &home, "--validator", ""];
     with_variables(&[], &flag)
-        .assert_exit(2, &["tcp://host:port, unix:///path/to/socket or noise://PEERID@ip:port"]);
+        .assert_exit(2, &["tcp://host:port, unix:///path/to/socket or noise://PEERID@host:port"]);
 }
 
 /// A negative `height_jump` is refused, and the error does not print `i64::MAX`.

@@ -45,7 +45,7 @@ pub fn with_relay(machines: &mut Machines, mut after_step: impl FnMut(&mut Machi
     after_step(machines);
 }
 
-/// For a mock node that is silent between requests, which a relay would report as missing.
+/// For the pages that dial the node itself.
 pub fn without_relay(machines: &mut Machines) {
     let direct = |prefix| {
         let block = page::block("docs/setup.md", prefix);
@@ -145,7 +145,7 @@ fn no_restart_or_mistake_before_the_cutover_stops_the_old_signer() {
         (NODE, RELAY_FILE, CHAIN, "juno-1", "is set up for chain \"juno-1\""),
         (COSIGNERS[0], settings, "RELAY_ID", &other_id, "has another peer ID"),
         (COSIGNERS[0], settings, "10.0.0.1:26661", &closed, "is not listening"),
-        (COSIGNERS[0], settings, "10.0.0.1:26661", "10.0.0.1:26659", "port"),
+        (COSIGNERS[0], settings, "10.0.0.1:26661", "10.0.0.1:26659", "the port"),
     ] {
         machines.run(machine, &format!("sed -i.right 's|{right}|{wrong}|' {file}"));
         machines.start_relay(NODE);

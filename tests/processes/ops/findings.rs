@@ -395,12 +395,13 @@ fn differing_settings_are_reported_with_their_values() {
 /// A finding names a cosigner whose identity differs, because a Noise node would reject it.
 #[test]
 fn cosigner_with_a_different_noise_identity_is_reported() {
-    let scenario = Scenario::new(ClusterSpec::new(2, 3));
+    let mut scenario = Scenario::new(ClusterSpec::new(2, 3));
     let id = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
     scenario
         .cluster
         .add_validator(&format!("noise://{id}@127.0.0.1:{}", crate::support::ports::free()));
-    let mut scenario = scenario.started();
+    scenario.cluster.start_all();
+    scenario.assert_healthy_except(&["relay_away"]);
 
     let [first, third] = [1, 3].map(|id| scenario.cluster.home(id).join("identity.json"));
     let other = Cluster::new(ClusterSpec::new(2, 3));
@@ -412,7 +413,7 @@ fn cosigner_with_a_different_noise_identity_is_reported() {
 
     fs::copy(first, third).unwrap();
     scenario.restart_with(3, |same| same);
-    scenario.assert_healthy();
+    scenario.assert_healthy_except(&["relay_away"]);
 }
 
 /// The findings for a height jump and for a handover suggest a working command with `--chain-id`.

@@ -136,7 +136,7 @@ fn check_neighbours(
         if settings.shares_node_with(&other) {
             let text = format!(
                 "{relay} already dials the node at {}. Pass this node's own priv_validator_laddr \
-                 with --node",
+                 with --node, or delete that file if it is unused",
                 other.node
             );
             if is_default_node {

@@ -55,6 +55,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     };
 
     let node = StatusSource {
+        nodes: Arc::default(),
         me,
         cluster: Some(watch::Sender::new(cluster).subscribe()),
         chains: Arc::new(BTreeMap::new()),

@@ -53,19 +53,21 @@ impl Message {
         }
 
         let body = (self.body)(heights.unsigned());
-        bad.connection().send_message(&body).unwrap();
         match &self.expect {
-            Closed => bad.expect_closed(),
+            Closed => {
+                bad.connection().send_message(&body).unwrap();
+                bad.expect_closed();
+            }
             Harmless => {
+                bad.connection().send_message(&body).unwrap();
                 if bad.connection().receive().is_err() {
                     bad.hang_up();
                 }
             }
-            EmptyReply => assert_eq!(bad.connection().receive().unwrap(), Vec::<u8>::new()),
-            Pong => assert_eq!(bad.connection().receive().unwrap(), [0x42, 0]),
+            EmptyReply => assert_eq!(bad.ask(&body), Vec::<u8>::new()),
+            Pong => assert_eq!(bad.ask(&body), [0x42, 0]),
             ErrorReply(text) => {
-                let reply = bad.connection().receive().unwrap();
-                let error = description(&reply);
+                let error = description(&bad.ask(&body));
                 assert!(error.contains(text), "{error:?} lacks {text:?}");
             }
             Signed(_) => {}

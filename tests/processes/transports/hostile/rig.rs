@@ -14,6 +14,7 @@ use super::line::{IO_TIMEOUT, Listener, NodeConnection, Socket};
 use super::wire::{bare_vote, block, prevote_with, time, vote_message};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::mock_node::{KINDS, MockNode, NodeRequest, SignOutcome};
+use crate::support::node::MAX_ATTEMPTS;
 use crate::support::node::{Outcome, content};
 use crate::support::relay::Relay;
 use crate::support::wait;
@@ -99,10 +100,24 @@ impl MaliciousNode {
         self.connection.take().unwrap().socket.wait_closed();
     }
 
+    /// Returns the reply to `body`. The signer may let go first only if its settings contradict
+    /// the request.
+    #[track_caller]
+    pub fn ask(&mut self, body: &[u8]) -> Vec<u8> {
+        for _ in 0..MAX_ATTEMPTS {
+            match self.connection().ask(body) {
+                Ok(reply) => return reply,
+                Err(error) => assert!(contradicts_default_settings(body), "{error}"),
+            }
+            self.hang_up();
+        }
+        panic!("the signers keep letting go");
+    }
+
     /// Sends `body`, and checks that the reply has a valid signature over `fields`.
     #[track_caller]
     pub fn expect_signed(&mut self, body: &[u8], fields: &Fields, extension: Option<&[u8]>) {
-        let reply = self.connection().ask(body).unwrap();
+        let reply = self.ask(body);
         self.check_signed(&reply, fields, extension);
     }
 
@@ -326,4 +341,18 @@ pub fn repeat_for(duration: Duration, mut action: impl FnMut()) -> u64 {
         times += 1;
     }
     times
+}
+
+fn contradicts_default_settings(body: &[u8]) -> bool {
+    use cosigner::privval::{InvalidRequest, Request, RequestError, VoteEncoding, parse};
+    match parse(body) {
+        Ok(Request::Sign { request, .. }) => {
+            VoteEncoding::from_request(&request.fields)
+                .is_some_and(|it| it != VoteEncoding::Standard)
+                || request.extension.is_some_and(|extension| extension.non_rp().is_some())
+        }
+        Ok(Request::Raw { .. })
+        | Err(RequestError::Invalid { reason: InvalidRequest::NonRpExtension, .. }) => true,
+        _ => false,
+    }
 }

@@ -169,8 +169,8 @@ pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<C
     if !has_ended(home, key) {
         return Err(format!(
             "chain {chain} has not been removed from this cosigner. Run `cosigner chain remove \
-             --chain-id {quoted_chain}` first, with all cosigners online. Alternatively, remove the chain \
-             from cosigner.toml and start this cosigner once without it",
+             --chain-id {quoted_chain}` first, with all cosigners online. Alternatively, remove \
+             the chain from cosigner.toml and start this cosigner once without it",
             quoted_chain = shell_quote(&chain)
         ));
     }

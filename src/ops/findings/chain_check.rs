@@ -98,6 +98,12 @@ fn unexplained(view: &View, chain: &str) -> Option<Finding> {
         "block {height} contains a vote by this key, and too few cosigners have \
          answered whether they signed it"
     );
+    let cut_off = format!(
+        "if the missing cosigners are signing, the vote is probably theirs, so repair the \
+         network. Otherwise make sure that no other signer is using the key of chain \
+         {chain} before you start them"
+    );
+
     // Each remedy has its own summary, so that merging chains cannot hide the strictest one.
     let (summary, remedy) = match signer {
         LikelySigner::Cluster => (
@@ -105,12 +111,9 @@ fn unexplained(view: &View, chain: &str) -> Option<Finding> {
             "the cluster has signed up to that height, so this clears when the missing cosigners \
              are back",
         ),
-        LikelySigner::MissingPeers => (
-            "the missing cosigners have not answered whether they signed a vote",
-            "if the missing cosigners are running, the vote is probably theirs, so repair the \
-             network. If they were stopped before that block, find and stop the signer that made \
-             it before you start them",
-        ),
+        LikelySigner::MissingPeers => {
+            ("the missing cosigners have not answered whether they signed a vote", cut_off.as_str())
+        }
         LikelySigner::Unknown => (
             "too few cosigners have answered whether they signed a vote",
             "stop any other signer that uses this key before you start or reconnect the missing \

@@ -520,8 +520,8 @@ fn init_next_steps_fit_100_columns_except_for_copyable_lines() {
         for line in steps.lines() {
             let trimmed = line.trim_start();
             settings += usize::from(trimmed.starts_with("priv_validator_laddr = \"noise://"));
-            let may_be_long =
-                trimmed.starts_with("priv_validator_laddr") || trimmed.starts_with("scp");
+            let copyable = ["priv_validator_laddr", "scp", "cosigner relay init"];
+            let may_be_long = copyable.iter().any(|start| trimmed.starts_with(start));
             assert!(may_be_long || line.chars().count() <= 100, "{steps}");
         }
         assert_eq!(settings, 1, "{steps}");

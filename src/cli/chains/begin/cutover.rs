@@ -232,7 +232,8 @@ pub(in crate::cli) fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &Public
     if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.configured_ceiling()) {
         note(format_args!(
             "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
-             denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the key is active",
+             denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the key \
+             is active",
             quoted_chain = shell_quote(&chain)
         ));
     }

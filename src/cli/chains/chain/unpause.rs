@@ -201,7 +201,8 @@ pub(super) fn check_unused(
         Some(vote) => Err(Failure::refused(format!(
             "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \
              approved. Stop and disable that signer. Run `cosigner approve --withdraw` on each \
-             cosigner that has approved the resume, then run `cosigner resume --chain-id {quoted_chain}`",
+             cosigner that has approved the resume, then run `cosigner resume --chain-id \
+             {quoted_chain}`",
             quoted_chain = shell_quote(&chain)
         ))),
     }

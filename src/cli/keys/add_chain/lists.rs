@@ -62,8 +62,8 @@ pub(in crate::cli) fn check_unused(
         Some(known) => Err(Failure::refused(format!(
             "{}: this cosigner already uses this key for chain {known}. Each chain needs its own \
              key, or one chain's signer could be used against the other chain. If {known} \
-             continues under a new chain ID, run `cosigner chain rename --chain-id {quoted_known} --to \
-             {chain}` instead",
+             continues under a new chain ID, run `cosigner chain rename --chain-id {quoted_known} \
+             --to {chain}` instead",
             home.display(),
             quoted_known = shell_quote(&known),
             chain = shell_quote(&chain)
@@ -75,9 +75,9 @@ pub(in crate::cli) fn check_unused(
 fn different_key_failure(home: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "{} already serves chain {chain} with a different key or threshold. If the validator has a \
-         new key, first run `cosigner chain remove --chain-id {quoted_chain}`. If the cosigners are \
-         stopped, remove its [[chain]] and [[validator]] tables from every cosigner.toml instead. \
-         The shares of the old key are kept",
+         new key, first run `cosigner chain remove --chain-id {quoted_chain}`. If the cosigners \
+         are stopped, remove its [[chain]] and [[validator]] tables from every cosigner.toml \
+         instead. The shares of the old key are kept",
         home.display(),
         quoted_chain = shell_quote(&chain)
     ))

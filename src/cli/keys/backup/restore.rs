@@ -246,7 +246,8 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
             format!("chain {chain}: heights above {} will be signed\n", hrs.height)
         }
         _ => format!(
-            "chain {chain}: staged; activate it with `cosigner begin --chain-id {quoted_chain} --from-chain`\n",
+            "chain {chain}: staged; activate it with `cosigner begin --chain-id {quoted_chain} \
+             --from-chain`\n",
             quoted_chain = shell_quote(&chain)
         ),
     };

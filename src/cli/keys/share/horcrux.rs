@@ -261,7 +261,8 @@ pub(super) fn export_report(
          1. Stop and disable all cosigners. They do not know what Horcrux signs, so running both \
          causes a double sign.\n\
          2. Set the state of every Horcrux instance to the highest height that any cosigner's \
-         export reports. This cosigner reports {next_height}:\n    horcrux state set {quoted_chain} {next_height}\n\
+         export reports. This cosigner reports {next_height}:\n    horcrux state set \
+         {quoted_chain} {next_height}\n\
          {warning}",
         warning = stale_export_warning(record),
         out = out.display(),

@@ -5,6 +5,7 @@ mod browser;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -73,6 +74,20 @@ fn vote(mock_node: &mut MockNode, height: i64) {
     thread::sleep(Duration::from_millis(40));
 }
 
+/// Runs `action` while the nodes keep using a cosigner, as real ones do between their votes.
+fn while_connected(nodes: &mut [MockNode], action: impl FnOnce()) {
+    let (running, ended) = mpsc::channel::<()>();
+    thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
+                nodes.iter_mut().for_each(|node| drop(node.ask_public_key(TIMEOUT)));
+            }
+        });
+        action();
+        drop(running);
+    });
+}
+
 /// The page reports each problem while a cluster signs and loses cosigners.
 #[test]
 #[ignore = "needs Chromium; step: page"]
@@ -91,7 +106,9 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     browser.open(&origin);
 
     // A cosigner without a node still shows the whole cluster.
-    browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
+    while_connected(std::slice::from_mut(&mut mock_node), || {
+        browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
+    });
 
     // The page shows the last 100 heights. The chain stays below that until the gap has been
     // examined, so that the gap cannot scroll away from a slow browser.
@@ -127,7 +144,9 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
     let voting = VotingNode::start(mock_node, 81);
     browser.emulate_screen(1100, true);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
+    // A starting node exits if it gets no public key.
     assert_eq!(wrong.ask_public_key(TIMEOUT), None);
+    drop(wrong);
     browser.wait_shown(&["validator_mismatch", MARKUP]);
     assert_eq!(browser.eval("document.querySelectorAll('img, b').length"), json!(0));
     browser.screenshot("dark");
@@ -179,15 +198,16 @@ fn twenty_chains_have_one_row_each_with_problems_first() {
     let mut browser = Browser::start();
     browser.emulate_screen(1100, false);
     browser.open(&format!("http://{}/", cluster.ops(1)));
-    browser.wait_shown(&["Chains", "warning: votes_missed", "3 of 8"]);
-    // The nodes are silent now, so a cosigner redials one now and then, which moves its row up.
     let rows = "[...document.querySelectorAll('#rows button')]";
-    let is_sorted = || {
-        let names = browser.eval(&format!("{rows}.map((it) => it.textContent)"));
-        assert_eq!(names.as_array().unwrap().len(), 20);
-        [&names[0], &names[1], &names[2]] == [CHAIN, "chain-07", "chain-01"]
-    };
-    wait::until(TIMEOUT, || "the rows with findings to come first".into(), is_sorted);
+    while_connected(&mut nodes, || {
+        browser.wait_shown(&["Chains", "warning: votes_missed", "3 of 8"]);
+        let is_sorted = || {
+            let names = browser.eval(&format!("{rows}.map((it) => it.textContent)"));
+            assert_eq!(names.as_array().unwrap().len(), 20);
+            [&names[0], &names[1], &names[2]] == [CHAIN, "chain-07", "chain-01"]
+        };
+        wait::until(TIMEOUT, || "the rows with findings to come first".into(), is_sorted);
+    });
 
     let shown =
         "[...document.querySelectorAll('.chain:not([hidden]) h2')].map((it) => it.textContent)";

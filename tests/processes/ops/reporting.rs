@@ -28,10 +28,14 @@ fn every_cosigner_reports_both_chain_ids_if_a_node_is_on_the_wrong_chain() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).validator(2, wrong.address()));
     cluster.start_all();
 
+    // A starting node exits if it gets no public key.
     assert_eq!(wrong.ask_public_key(REPORT_TIMEOUT), None);
+    let address = wrong.address();
+    drop(wrong);
+
     wait_all_report(&cluster, &["validator_mismatch: ", "\"other-chain\"", &format!("{CHAIN:?}")]);
     let shown = cluster.status(1)["chains"][0]["misfit"].to_string();
-    assert!(shown.contains(&wrong.address()) && shown.contains("says member 2"), "{shown}");
+    assert!(shown.contains(&address) && shown.contains("says member 2"), "{shown}");
 }
 
 /// `config check` does not need the lock of a running cosigner, and `status` does not need its

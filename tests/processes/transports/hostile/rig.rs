@@ -320,8 +320,13 @@ impl Rig {
             "redialled after {slowest:?}"
         );
         assert!(grown < MAX_GROWTH_KIB, "{grown} KiB grown");
+
+        // A cosigner lets go of a request that contradicts its settings. Nothing else may end its
+        // connection to a relay.
+        let let_go = self.cluster.logs().concat().matches("should use another signer").count();
         for relay in &mut self.relays {
-            assert!(!relay.log().contains("cosigner disconnected"), "{}", relay.log());
+            let log = relay.log();
+            assert!(log.matches("cosigner disconnected").count() <= let_go, "{log}");
             assert!(relay.process().terminate().success());
         }
 

@@ -4,13 +4,13 @@
 
 use futures_util::future::join_all;
 use serde::Serialize;
-use tokio::runtime::Builder;
 
 use super::{Check, Finding};
 use crate::config::ValidatorSettings;
 use crate::fs::shell_quote;
 use crate::ops::{FaultAdvice, Status};
 use crate::privval::noise::Identity;
+use crate::rpc::block_on;
 use crate::types::ChainId;
 use crate::validator::{Address, NodeFault, ProbeResult, RelayDescription, probe};
 
@@ -36,17 +36,14 @@ pub fn reach_nodes(
     identity: Option<&Identity>,
     running: Option<&Status>,
 ) -> Vec<Finding> {
-    let runtime = match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
+    let probes = nodes.iter().map(|node| probe(&node.settings.address, identity));
+    let results = match block_on(join_all(probes)) {
+        Ok(results) => results,
         Err(error) => {
-            let text = format!("unverified: the nodes cannot be probed: {error}");
-            return vec![Finding::warning(Check::SignerPort, text, "run `cosigner doctor` again")];
+            let text = format!("the nodes cannot be probed: {error}");
+            return vec![unverified(text, "run `cosigner doctor` again")];
         }
     };
-    let probes = nodes.iter().map(|node| probe(&node.settings.address, identity));
-    let results = runtime.block_on(join_all(probes));
-    // Do not wait for a name lookup that has timed out.
-    runtime.shutdown_background();
 
     let signer = identity.map(|identity| identity.peer_id().to_string()).unwrap_or_default();
     let findings = nodes.iter().zip(results).flat_map(|(node, result)| {

@@ -73,7 +73,6 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
 
     let has_signed = view.chain_statuses(&chain.id).filter(|(_, status)| !status.is_staged());
     let heights = has_signed.filter_map(|(_, status)| Some(status.watermark?.height));
-    let mut nodes = view.statuses().flat_map(|status| &status.validators);
     let votes = view.votes.get(&chain.id).into_iter().flatten().filter(|vote| vote.is_known());
 
     ChainRow {
@@ -86,7 +85,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         height: heights.max(),
         able: chain.able.len(),
         threshold: chain.threshold,
-        node_connected: nodes.any(|node| node.chain_id == chain.id && node.connected),
+        node_connected: view.nodes(&chain.id).any(|(_, node)| node.connected),
         votes: votes.clone().count(),
         missed_votes: votes.filter(|vote| vote.missed).count(),
         standing: standing.copied(),

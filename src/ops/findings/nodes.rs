@@ -8,7 +8,6 @@ use crate::history::VoteVerdict;
 use crate::ops::FaultAdvice;
 use crate::ops::status::{ChainStatus, MisplacedStatus, Status, ValidatorStatus};
 use crate::ops::view::View;
-use crate::types::Round;
 use crate::validator::NodeFault;
 
 /// A node without a signer accepts one at once, or after 5 s for each dead entry in its backlog.
@@ -126,7 +125,7 @@ fn lagging(view: &View, chain: &str) -> Vec<Finding> {
     // Compare heights from one report, because the reports of two cosigners differ in age.
     let finding = |(status, node): (&Status, &ValidatorStatus)| {
         let chain = status.chain(chain)?;
-        let signed = chain.watermark.filter(|mark| mark.round != Round::MAX.get());
+        let signed = chain.watermark.filter(|mark| !mark.is_raised());
         let top = signed.map(|mark| mark.height).max(chain.compared_height)?;
         let height = node.height?;
         let lag = top.saturating_sub(height);

@@ -12,7 +12,6 @@ use crate::fs::shell_quote;
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{ChainStatus, DenialCode, Status};
 use crate::ops::view::View;
-use crate::types::Round;
 use crate::watermark::KeyState;
 
 /// What the cosigners that responded know about one chain.
@@ -222,7 +221,7 @@ pub(super) fn unexplained_vote(view: &View, id: &str) -> Option<(i64, LikelySign
 
     // A raised watermark says nothing about who has signed.
     let marks = all().filter_map(|chain| chain.watermark);
-    let mut signed = marks.filter(|mark| mark.round != Round::MAX.get());
+    let mut signed = marks.filter(|mark| !mark.is_raised());
     let signer = if signed.any(|mark| mark.height >= height) {
         LikelySigner::Cluster
     } else if ChainSurvey::new(view, id).can_sign_without(all().count()) {

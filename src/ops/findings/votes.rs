@@ -6,7 +6,6 @@ use crate::fs::shell_quote;
 use crate::history::Vote;
 use crate::ops::status::{ChainStatus, DenialCode};
 use crate::ops::view::View;
-use crate::types::Round;
 
 /// After this long without a vote, the chain or its node has stopped. The alert
 /// `CosignerVotesStopped` uses the same limit.
@@ -43,8 +42,7 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
     let request_times: Vec<u64> = votes.iter().filter_map(|vote| vote.at).collect();
     // After a restart there may be no recorded vote. Measure from when a node last connected.
     let connected = || {
-        let all = view.statuses().flat_map(|status| &status.validators);
-        let since = all.filter(|node| node.chain_id == chain).filter_map(|node| node.since);
+        let since = view.nodes(chain).filter_map(|(_, node)| node.since);
         Some(since.max()?.saturating_mul(1000))
     };
     let quiet = view.now.0.saturating_sub(request_times.iter().copied().max().or_else(connected)?);
@@ -141,10 +139,9 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
     Some(finding.with_summary("a height was denied because it is too far ahead"))
 }
 
-/// Whether the watermark was raised above `height`. Only commands such as `state raise` leave a
-/// watermark at the maximum round.
+/// Whether the watermark was raised above `height`.
 fn is_ahead(chain: &ChainStatus, height: i64) -> bool {
-    chain.watermark.is_some_and(|mark| mark.round == Round::MAX.get() && mark.height > height)
+    chain.watermark.is_some_and(|mark| mark.is_raised() && mark.height > height)
 }
 
 /// Returns the highest height that a node has recently requested, and the members whose watermark

@@ -1,8 +1,15 @@
 //! Facts that follow from a single status.
 
-use super::{ChainStatus, CheckMode, KeyStateCode, Status, Stop};
-use crate::types::Height;
+use super::{ChainStatus, CheckMode, KeyStateCode, Status, Stop, WatermarkStatus};
+use crate::types::{Height, Round};
 use crate::watermark::KeyState;
+
+impl WatermarkStatus {
+    /// Whether a command such as `state raise` set the watermark, rather than a signature.
+    pub(crate) fn is_raised(&self) -> bool {
+        self.round == Round::MAX.get()
+    }
+}
 
 impl ChainStatus {
     /// The state of the key. A status does not distinguish an unconfigured key from one that was
@@ -24,7 +31,7 @@ impl ChainStatus {
 
         let is_staged = match &self.key_state {
             Some(code) => *code == KeyStateCode::Staged,
-            None => self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX),
+            None => self.watermark.is_some_and(|mark| mark.height == 1 && mark.is_raised()),
         };
         if is_staged { KeyState::Staged } else { KeyState::HandedOver }
     }

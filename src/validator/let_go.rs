@@ -25,7 +25,7 @@ pub enum Response {
     LetGo,
     /// The connection is closed because the node belongs to another chain.
     OtherChain {
-        /// Is sent first. See [`Self::other_chain`].
+        /// The reply to send before closing. See [`Self::other_chain`].
         error: Option<Vec<u8>>,
     },
 }

@@ -133,7 +133,7 @@ impl Serve for PassOn {
 
     fn on_waiting(&mut self) {
         self.log.waiting();
-        // The backlog of another chain's node is no path to the cosigners' own.
+        // Do not report `waiting` while the node at this address belongs to another chain.
         if !self.has_met_other_chain {
             let _ = self.activity.send(NodeActivity::Waiting);
         }

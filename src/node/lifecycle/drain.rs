@@ -11,7 +11,7 @@ use crate::ops::Source;
 use crate::raft::{Raft, RaftError};
 use crate::types::MemberId;
 
-/// How old a peer's report can be: it is polled each second, and cached for half of one.
+/// How old a peer's report can be: it is polled each second, and cached for 500 ms.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 /// How many times a successor is sought. On a busy machine, its answer can arrive too late.
 const MAX_TRANSFER_ATTEMPTS: usize = 3;

@@ -1,4 +1,4 @@
-//! Connects to a host name with several addresses, some of which may drop packets (RFC 8305).
+//! Connects without waiting for attempts whose packets are dropped.
 
 use std::future::Future;
 use std::io;
@@ -8,15 +8,17 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use tokio::net::{ToSocketAddrs, lookup_host};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How long an address may stay silent before the next one is tried too.
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// All attempts begin within this time, which is shorter than any caller's timeout.
 const MAX_TOTAL_DELAY: Duration = Duration::from_millis(750);
+/// No divisor of a second, so that a new attempt does not coincide with a retransmission.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(280);
 
-/// Resolves `name`, and returns the first connection that succeeds, or else the last error. The
-/// caller must apply a timeout.
+/// Resolves `name`, and returns the first connection that succeeds, or else the last error, as in
+/// RFC 8305. The caller must apply a timeout.
 pub(crate) async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     name: impl ToSocketAddrs,
     connect: impl Fn(SocketAddr) -> F,
@@ -37,6 +39,18 @@ pub(crate) async fn connect_any<T, F: Future<Output = io::Result<T>>>(
                 None => return Err(last_error),
             },
             () = sleep(delay), if untried.len() > 0 => {}
+        }
+    }
+}
+
+/// Adds attempts while none is answered, and returns the first result. Linux resends a lost SYN
+/// only after a second. The caller must apply a timeout.
+pub(crate) async fn connect_repeatedly<F: Future>(connect: impl Fn() -> F) -> F::Output {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(connect());
+        if let Ok(Some(result)) = timeout(REPEAT_INTERVAL, attempts.next()).await {
+            return result;
         }
     }
 }
@@ -67,6 +81,21 @@ mod tests {
 
         let began = Instant::now();
         (connect_any(addresses.as_slice(), connect).await.ok(), began.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_machine_is_reached_soon_after_it_comes_online() {
+        for (online_ms, connected_ms) in [(0, 400), (100, 680), (1100, 1520)] {
+            let began = Instant::now();
+            connect_repeatedly(|| async {
+                if began.elapsed().as_millis() < online_ms {
+                    std::future::pending::<()>().await;
+                }
+                sleep(Duration::from_millis(400)).await;
+            })
+            .await;
+            assert_eq!(began.elapsed().as_millis(), connected_ms);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -26,7 +26,7 @@ pub use control::{Connection, ConnectionState, Control};
 pub use fault::NodeFault;
 pub use let_go::Response;
 pub use pass_on::{NodeActivity, pass_on};
-pub use probe::{PROBE_PONG, ProbeResult, RelayDescription, probe};
+pub use probe::{ProbeResult, RelayDescription, probe};
 pub use relayed::{RelaySignal, Relayed};
 pub use run::run;
 use std::future::Future;

@@ -88,6 +88,21 @@ pub enum NoiseError {
     },
 }
 
+/// Why a signer connects. It says so in the handshake, because a starting node leaves its relay no
+/// time for a further round trip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Sign,
+    /// The signer only tests the path, and will answer no request.
+    Probe,
+}
+
+/// A signer that has proved its identity.
+pub(crate) struct Caller {
+    pub(crate) peer: PeerId,
+    pub(crate) purpose: Purpose,
+}
+
 /// A connection on which the peer has started to respond. The peer is not authenticated yet.
 #[derive(Debug)]
 pub struct Greeted<R, W> {
@@ -131,13 +146,23 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Greeted<R, W> {
         identity: &Identity,
         pinned: &PeerId,
     ) -> Result<(NoiseReader<R>, NoiseWriter<W>), NoiseError> {
+        self.authenticate_for(Purpose::Sign, identity, pinned).await
+    }
+
+    pub(crate) async fn authenticate_for(
+        self,
+        purpose: Purpose,
+        identity: &Identity,
+        pinned: &PeerId,
+    ) -> Result<(NoiseReader<R>, NoiseWriter<W>), NoiseError> {
         let Self { mut reader, mut writer, initiator, length } = self;
         handshake::check_length(length.into())?;
         let mut second = vec![0; length.into()];
         reader.read_exact(&mut second).await?;
 
-        let (third, sealer, opener) =
-            initiator.read_second_message(&second, pinned)?.write_third_message(identity)?;
+        let (third, sealer, opener) = initiator
+            .read_second_message(&second, pinned)?
+            .write_third_message(identity, purpose)?;
         write_message(&mut writer, &third).await?;
         Ok((NoiseReader::new(reader, opener), NoiseWriter::new(writer, sealer)))
     }
@@ -147,9 +172,22 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Greeted<R, W> {
 /// whether to accept that signer, and closes the connection if not.
 pub async fn accept<R, W>(
     reader: R,
-    mut writer: W,
+    writer: W,
     identity: &Identity,
 ) -> Result<(PeerId, NoiseReader<R>, NoiseWriter<W>), NoiseError>
+where
+    R: AsyncRead + Unpin,
+    W: AsyncWrite + Unpin,
+{
+    let (caller, reader, writer) = accept_caller(reader, writer, identity).await?;
+    Ok((caller.peer, reader, writer))
+}
+
+pub(crate) async fn accept_caller<R, W>(
+    reader: R,
+    mut writer: W,
+    identity: &Identity,
+) -> Result<(Caller, NoiseReader<R>, NoiseWriter<W>), NoiseError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -157,8 +195,8 @@ where
     let mut reader = BufReader::with_capacity(READ_BUFFER_BYTES, reader);
     let (responder, second) = handshake::respond(&read_message(&mut reader).await?, identity)?;
     write_message(&mut writer, &second).await?;
-    let (found, sealer, opener) = responder.finish(&read_message(&mut reader).await?)?;
-    Ok((found, NoiseReader::new(reader, opener), NoiseWriter::new(writer, sealer)))
+    let (caller, sealer, opener) = responder.finish(&read_message(&mut reader).await?)?;
+    Ok((caller, NoiseReader::new(reader, opener), NoiseWriter::new(writer, sealer)))
 }
 
 /// Reads a length-prefixed handshake message.

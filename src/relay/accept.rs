@@ -1,8 +1,8 @@
 //! Accepts cosigners, and carries the messages of their connections.
 //!
 //! Anyone who reaches the port can begin a handshake. Handshakes are therefore limited separately,
-//! and a connection reaches the dispatcher only after it has proved the pinned identity and
-//! answered a first ping. A probe by `doctor` ends there, so it cannot make the relay dial the node.
+//! and a connection reaches the dispatcher only after it has proved the pinned identity. A probe by
+//! `doctor` never reaches it, so it cannot make the relay dial the node.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -20,10 +20,12 @@ use tracing::{info, warn};
 
 use super::dispatcher::{Frame, LinkId};
 use super::metrics::Metrics;
-use crate::privval::noise::{self, Identity, NoiseError, NoiseReader, NoiseWriter, PeerId};
-use crate::privval::{MessageReader, delimited, write_message};
+use crate::privval::noise::{
+    self, Identity, NoiseError, NoiseReader, NoiseWriter, PeerId, Purpose,
+};
+use crate::privval::{MessageReader, write_message};
 use crate::types::{Line, LineLimit};
-use crate::validator::{PROBE_PONG, RelayDescription, RelaySignal};
+use crate::validator::RelayDescription;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// At this limit, a new connection closes the oldest handshake of the address that has the most.
@@ -72,8 +74,6 @@ enum HandshakeError {
     Timeout,
     #[error("its peer ID is {0}, which is not the one given to `cosigner relay init --signer`")]
     OtherSigner(PeerId),
-    #[error("it did not answer the first ping")]
-    NoPong,
 }
 
 type Channel = (MessageReader<NoiseReader<OwnedReadHalf>>, NoiseWriter<OwnedWriteHalf>);
@@ -149,17 +149,13 @@ impl Greeter {
     async fn greet(&self, stream: TcpStream) -> Result<Option<Channel>, HandshakeError> {
         stream.set_nodelay(true).map_err(NoiseError::Io)?;
         let (reader, writer) = stream.into_split();
-        let (peer, reader, mut writer) = noise::accept(reader, writer, &self.identity).await?;
-        if peer != self.signer {
-            return Err(HandshakeError::OtherSigner(peer));
+        let (caller, reader, mut writer) =
+            noise::accept_caller(reader, writer, &self.identity).await?;
+        if caller.peer != self.signer {
+            return Err(HandshakeError::OtherSigner(caller.peer));
         }
-
-        // The first message tells the cosigner that this is a relay.
-        let ping = delimited(&RelaySignal::Standby.encode());
-        write_message(&mut writer, &ping).await.map_err(NoiseError::Io)?;
-        let mut reader = MessageReader::new(reader, MAX_REPLY_BYTES);
-        if reader.read().await.ok().flatten().ok_or(HandshakeError::NoPong)? != PROBE_PONG {
-            return Ok(Some((reader, writer)));
+        if caller.purpose == Purpose::Sign {
+            return Ok(Some((MessageReader::new(reader, MAX_REPLY_BYTES), writer)));
         }
 
         let description = self.description.encode_length_delimited_to_vec();

@@ -9,9 +9,8 @@ use tokio::net::{TcpSocket, TcpStream, UnixStream};
 use tokio::time::{Instant, timeout};
 
 use super::Address;
-use crate::connect::connect_any;
+use crate::connect::{connect_any, connect_repeatedly};
 use crate::privval::noise::PeerId;
-use crate::types::HostPort;
 
 /// Timeout for name resolution and TCP connect together. A starting node waits 3 s for its signer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,16 +41,18 @@ pub(super) enum DialledSocket {
 
 /// Returns the socket and the distance to the node, which is the round-trip time of the TCP
 /// handshake. A standby has no other way to measure it, because the node is silent until it accepts
-/// the connection.
+/// the connection. The name is resolved each time, because the node may have moved.
 pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration), DialError> {
     let connect = async {
         Ok(match address {
-            Address::Tcp(host_port) => {
-                let (stream, distance) = connect_tcp(host_port).await?;
+            Address::Tcp(at) => {
+                let (stream, distance) = connect_any((at.host(), at.port()), connect_to).await?;
                 (DialledSocket::Tcp(stream), distance)
             }
             Address::Noise { peer, at } => {
-                let (stream, distance) = connect_tcp(at).await?;
+                // After a reboot of its machine, a relay needs a cosigner within the node's 3 s.
+                let connect = |address| connect_repeatedly(move || connect_to(address));
+                let (stream, distance) = connect_any((at.host(), at.port()), connect).await?;
                 (DialledSocket::Noise(stream, *peer), distance)
             }
             Address::Unix(path) => {
@@ -60,11 +61,6 @@ pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration),
         })
     };
     timeout(CONNECT_TIMEOUT, connect).await.unwrap_or(Err(DialError::Timeout))
-}
-
-/// Resolves the name each time, because the node may have moved.
-async fn connect_tcp(at: &HostPort) -> io::Result<(TcpStream, Duration)> {
-    connect_any((at.host(), at.port()), connect_to).await
 }
 
 async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {

@@ -1,8 +1,8 @@
 //! Tests a node's address without becoming its signer.
 //!
 //! A node leaves further connections in its backlog, so a probe displaces no signer. A relay
-//! completes the handshake at once, and learns from the reply to its first ping that this is a
-//! probe. It then describes itself, and does not count the connection as a cosigner.
+//! completes the handshake at once, and learns from it that this is a probe. It then describes
+//! itself, and does not count the connection as a cosigner.
 
 use std::io;
 use std::os::unix::fs::FileTypeExt as _;
@@ -15,18 +15,14 @@ use tokio::time::timeout;
 
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
-use super::serve::{first_request_after_noise, request_reader, write};
+use super::serve::{first_request_after_noise, request_reader};
 use super::{Address, NodeFault, RelaySignal};
-use crate::privval::delimited;
-use crate::privval::noise::{Identity, PeerId, greet};
+use crate::privval::noise::{Identity, PeerId, Purpose, greet};
 
-/// Enough for three round trips, and for the second ping of a relay that ignores [`PROBE_PONG`].
+/// Enough for two round trips and a few lost packets.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Encodes `Message { ping_response: { 1000: 1 } }`, without a length prefix.
-pub const PROBE_PONG: [u8; 5] = [0x42, 3, 0xc0, 0x3e, 1];
-
-/// A relay's answer to [`PROBE_PONG`]. No privval message has these tags.
+/// A relay's only message to a probe. No privval message has these tags.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct RelayDescription {
     #[prost(string, tag = "1000")]
@@ -82,18 +78,16 @@ async fn shake_hands(
 ) -> Result<ProbeResult, ConnectionError> {
     let at = stream.peer_addr().map_err(DialError::from)?;
     let (reader, writer) = tokio::io::split(stream);
-    let (reader, mut writer) = greet(reader, writer).await?.authenticate(identity, peer).await?;
+    let greeted = greet(reader, writer).await?;
+    let (reader, _writer) = greeted.authenticate_for(Purpose::Probe, identity, peer).await?;
 
     let mut reader = request_reader(reader);
     let first = first_request_after_noise(&mut reader, *identity.peer_id(), at).await?;
-    if RelaySignal::parse(&first).is_none() {
-        return Ok(ProbeResult::Node);
-    }
-
-    write(&mut writer, &delimited(&PROBE_PONG)).await?;
-    let answer = reader.read().await?.ok_or(ConnectionError::Closed)?;
-    let description = RelayDescription::decode(answer.as_slice()).ok();
-    Ok(ProbeResult::Relay(description.filter(|description| !description.chain.is_empty())))
+    Ok(match RelayDescription::decode(first.as_slice()) {
+        Ok(description) if !description.chain.is_empty() => ProbeResult::Relay(Some(description)),
+        _ if RelaySignal::parse(&first).is_some() => ProbeResult::Relay(None),
+        _ => ProbeResult::Node,
+    })
 }
 
 fn find_socket(path: &Path) -> io::Result<()> {

@@ -11,7 +11,7 @@ use snow::HandshakeState;
 use zeroize::Zeroizing;
 
 use super::frames::{Opener, Sealer, pair};
-use super::{Identity, NoiseError, PeerId};
+use super::{Caller, Identity, NoiseError, PeerId, Purpose};
 
 const PROTOCOL: &str = "Noise_XX_25519_ChaChaPoly_SHA256";
 /// An identity signs this prefix followed by the 32-byte static key that it vouches for.
@@ -34,6 +34,13 @@ pub(super) struct Payload {
     pub(super) identity_key: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "2")]
     pub(super) identity_sig: Option<Vec<u8>>,
+}
+
+/// Our own field in the same message as [`Payload`]. Nodes and relays of version 0.3.0 skip it.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+struct PurposeField {
+    #[prost(bool, tag = "1000")]
+    is_probe: bool,
 }
 
 /// The initiator's state after it has written the first message.
@@ -87,13 +94,16 @@ pub(super) struct Responder(HandshakeState);
 
 impl Responder {
     /// Reads the third message, and returns the initiator's verified identity and both directions.
-    pub(super) fn finish(self, third: &[u8]) -> Result<(PeerId, Sealer, Opener), NoiseError> {
+    pub(super) fn finish(self, third: &[u8]) -> Result<(Caller, Sealer, Opener), NoiseError> {
         let Self(mut state) = self;
         let payload = read(&mut state, third)?;
-        let found = verify_identity(&state, &payload)?;
+        let peer = verify_identity(&state, &payload)?;
+        let is_probe = PurposeField::decode(payload.as_slice()).is_ok_and(|field| field.is_probe);
+        let purpose = if is_probe { Purpose::Probe } else { Purpose::Sign };
+
         let transport = state.into_stateless_transport_mode().map_err(NoiseError::Engine)?;
         let (sealer, opener) = pair(transport);
-        Ok((found, sealer, opener))
+        Ok((Caller { peer, purpose }, sealer, opener))
     }
 }
 
@@ -177,10 +187,13 @@ impl VerifiedInitiator {
     pub(super) fn write_third_message(
         self,
         identity: &Identity,
+        purpose: Purpose,
     ) -> Result<(Vec<u8>, Sealer, Opener), NoiseError> {
         let Self { mut state, static_key } = self;
-        let third =
-            write(&mut state, &identity_payload(identity, &static_key), MAX_THIRD_MESSAGE_BYTES)?;
+        let mut payload = identity_payload(identity, &static_key);
+        payload.extend(PurposeField { is_probe: purpose == Purpose::Probe }.encode_to_vec());
+        let third = write(&mut state, &payload, MAX_THIRD_MESSAGE_BYTES)?;
+
         let transport = state.into_stateless_transport_mode().map_err(NoiseError::Engine)?;
         let (sealer, opener) = pair(transport);
         Ok((third, sealer, opener))

@@ -14,6 +14,7 @@ mod control;
 mod dial;
 mod error;
 mod fault;
+mod give_way;
 mod let_go;
 mod pass_on;
 mod probe;

@@ -2,7 +2,7 @@
 
 use std::fs::DirBuilder;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -75,15 +75,8 @@ fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
 }
 
 impl Settings {
-    /// The node's IP address and port, if they are known without a name lookup.
-    fn node_socket(&self) -> Option<SocketAddr> {
-        let (Address::Tcp(at) | Address::Noise { at, .. }) = &self.node else { return None };
-        let ip = at.loopback().or_else(|| at.host().parse::<IpAddr>().ok())?;
-        Some(SocketAddr::new(ip, at.port()))
-    }
-
     pub fn shares_node_with(&self, other: &Self) -> bool {
-        let sockets = self.node_socket().zip(other.node_socket());
+        let sockets = self.node.socket_address().zip(other.node.socket_address());
         self.node == other.node || sockets.is_some_and(|(one, other)| overlap(one, other))
     }
 
@@ -103,7 +96,7 @@ impl Settings {
             Err("the cosigners need a fixed port, but --listen has port 0".to_owned())
         } else if overlap(listen, ops_listen) {
             Err(format!("--listen {listen} and --ops-listen {ops_listen} need different ports"))
-        } else if self.node_socket().is_some_and(|node| self.occupies(node)) {
+        } else if self.node.socket_address().is_some_and(|node| self.occupies(node)) {
             Err(format!(
                 "the node and the relay cannot both listen on {}. Give --listen another IP address \
                  or port",

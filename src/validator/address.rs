@@ -69,6 +69,13 @@ impl Address {
             Self::Tcp(_) | Self::Noise { .. } => self,
         }
     }
+
+    /// The IP address and port, if they are known without a name lookup.
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        let (Self::Tcp(at) | Self::Noise { at, .. }) = self else { return None };
+        let ip = at.loopback().or_else(|| at.host().parse().ok())?;
+        Some(SocketAddr::new(ip, at.port()))
+    }
 }
 
 impl FromStr for Address {

@@ -63,11 +63,15 @@ pub(super) async fn dial(address: &Address) -> Result<(DialledSocket, Duration),
     timeout(CONNECT_TIMEOUT, connect).await.unwrap_or(Err(DialError::Timeout))
 }
 
+pub(super) fn tcp_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
+    }
+}
+
 async fn connect_to(address: SocketAddr) -> io::Result<(TcpStream, Duration)> {
-    let socket = match address {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
+    let socket = tcp_socket(address)?;
     socket.set_nodelay(true)?;
 
     // While a handshake waits in the backlog, only keepalive notices a dead machine. With the

@@ -4,18 +4,11 @@
 //!
 //! A cosigner and a relay each decide on a [`Response`], and this module carries it out.
 
-use std::time::Duration;
-
 use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
 use super::error::ConnectionError;
 use super::serve::{REPLY_LINGER, write};
-
-/// The further delay before each dial, after the node has turned out to belong to another chain. A
-/// starting node exits if it accepts the wrong signer, so its own signer gets a head start. If the
-/// right node takes over the address, it is still reached within its 3 s.
-pub(super) const OTHER_CHAIN_DELAY: Duration = Duration::from_millis(1200);
 
 /// What becomes of a node's request. Messages have their length prefix.
 #[derive(Debug, PartialEq, Eq)]

@@ -58,7 +58,7 @@ pub async fn pass_on(
         }
 
         let log = ConnectionLog::new(chain.clone(), address.clone());
-        let server = PassOn { log, activity: activity.clone(), has_met_other_chain: false };
+        let server = PassOn { log, activity: activity.clone(), node: KnownNode::Unknown };
         let identity = Some(Arc::clone(&identity));
         tokio::select! {
             () = maintain(&chain, address.clone(), identity, server, &control) => {}
@@ -72,7 +72,17 @@ pub async fn pass_on(
 struct PassOn {
     log: ConnectionLog,
     activity: UnboundedSender<NodeActivity>,
-    has_met_other_chain: bool,
+    node: KnownNode,
+}
+
+/// What the relay has learned about the node at its address. It outlasts a restart of the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum KnownNode {
+    Unknown,
+    /// The node was using another signer, and has not named its chain.
+    Occupied,
+    OtherChain,
+    Own,
 }
 
 impl PassOn {
@@ -110,7 +120,11 @@ impl PassOn {
             },
         };
         let response = answer.map_err(|_| ConnectionError::Shutdown)?;
-        self.has_met_other_chain = matches!(response, Response::OtherChain { .. });
+        match response {
+            Response::OtherChain { .. } => self.node = KnownNode::OtherChain,
+            Response::Reply(_) if names_own_chain => self.node = KnownNode::Own,
+            Response::Reply(_) | Response::LetGo => {}
+        }
         Ok(response)
     }
 }
@@ -127,14 +141,18 @@ impl Serve for PassOn {
         }
     }
 
-    fn has_met_other_chain(&self) -> bool {
-        self.has_met_other_chain
+    fn must_give_way(&self) -> bool {
+        matches!(self.node, KnownNode::Occupied | KnownNode::OtherChain)
     }
 
     fn on_waiting(&mut self) {
         self.log.waiting();
+        if self.node == KnownNode::Unknown {
+            self.node = KnownNode::Occupied;
+        }
+
         // Do not report `waiting` while the node at this address belongs to another chain.
-        if !self.has_met_other_chain {
+        if self.node != KnownNode::OtherChain {
             let _ = self.activity.send(NodeActivity::Waiting);
         }
     }

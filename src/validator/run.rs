@@ -15,7 +15,7 @@ use super::control::{Commands, Entry, wait_for_shutdown};
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
 use super::fault::{NodeFault, Stage};
-use super::let_go::OTHER_CHAIN_DELAY;
+use super::give_way::give_way;
 use super::serve::{Responder, Serve, first_request, first_request_after_noise, request_reader};
 use super::{Address, ConnectionState, Control, Sign};
 use crate::privval::MessageReader;
@@ -71,12 +71,12 @@ pub(super) async fn maintain(
             link.responder.report(NodeEvent::Closed);
         }
 
-        let head_start =
-            if link.responder.has_met_other_chain() { OTHER_CHAIN_DELAY } else { Duration::ZERO };
+        let must_give_way = link.responder.must_give_way();
         let is_shutting_down = tokio::select! {
             biased;
             () = wait_for_shutdown(&mut link.commands.shutdown) => true,
-            () = sleep(redial_delay() + head_start) => false,
+            () = give_way(&link.address), if must_give_way => false,
+            () = sleep(redial_delay()), if !must_give_way => false,
         };
         if is_shutting_down {
             return;

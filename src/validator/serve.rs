@@ -44,8 +44,8 @@ pub(super) trait Serve {
 
     fn report(&self, event: NodeEvent);
 
-    /// Whether the last node that named its chain belonged to another one.
-    fn has_met_other_chain(&self) -> bool;
+    /// Whether the node at this address seems to belong to another signer.
+    fn must_give_way(&self) -> bool;
 
     /// The connection has been in the backlog for longer than a handshake takes.
     fn on_waiting(&mut self) {
@@ -109,7 +109,7 @@ impl<S: Sign> Serve for Responder<S> {
         self.signer.report_connection(&self.chain, &self.address, event);
     }
 
-    fn has_met_other_chain(&self) -> bool {
+    fn must_give_way(&self) -> bool {
         self.has_met_other_chain
     }
 

@@ -10,9 +10,11 @@ use serde_json::Value;
 
 use crate::support::cli::{output_of, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command};
+use crate::support::comet::{Comet, Signer};
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::MockNode;
 use crate::support::paced_node::{Pace, PacedNode};
+use crate::support::ports;
 use crate::support::relay::Relay;
 use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
@@ -83,14 +85,45 @@ fn relay_leaves_the_node_when_its_last_cosigner_has_gone() {
     assert_eq!(relay.metric("node_connected", ""), 0);
 }
 
-#[test]
-fn relay_of_another_chain_returns_the_node_without_losing_a_vote() {
-    let (mut own_signer, mut node) = started(ClusterSpec::file(1));
+/// Starts a signer and a relay for another chain than that of the node.
+fn other_chain_dials(node: &str) -> (Cluster, Relay) {
     let mut other = Cluster::new(ClusterSpec::file(1).chain("other-1"));
-    let mut relay = Relay::init(&other, "other-1", &node.address(), Ipv4Addr::LOCALHOST.into());
+    let mut relay = Relay::init(&other, "other-1", node, Ipv4Addr::LOCALHOST.into());
     other.add_validator_for("other-1", &[1], &relay.address);
     relay.start();
     other.start(1);
+    (other, relay)
+}
+
+/// If both signers raced, one of them would win each start about half of the time.
+#[test]
+#[ignore = "needs Go; step: node"]
+fn node_restarts_with_its_own_signer_although_a_relay_of_another_chain_dials_it() {
+    let mut node = Comet::init(false);
+    node.set_genesis(CHAIN, 1);
+    node.pace_blocks("200ms");
+    let address = format!("tcp://127.0.0.1:{}", ports::free());
+    let spec = ClusterSpec::file(1).key_file(node.take_key()).shared_node(&address);
+    let mut own_signer = Cluster::new(spec);
+    own_signer.start(1);
+    own_signer.wait_ready(1);
+    node.start(&Signer::Remote(address.clone()));
+    node.wait_blocks(2, TIMEOUT);
+
+    let (_other, relay) = other_chain_dials(&address);
+    wait::until(TIMEOUT, || relay.log(), || relay.log().contains("waiting for the node"));
+    for _ in 0..10 {
+        let height = node.height();
+        node.stop();
+        node.start(&Signer::Remote(address.clone()));
+        node.wait_height(height + 3, TIMEOUT);
+    }
+}
+
+#[test]
+fn relay_of_another_chain_returns_the_node_without_losing_a_vote() {
+    let (mut own_signer, mut node) = started(ClusterSpec::file(1));
+    let (other, relay) = other_chain_dials(&node.address());
     let is_in_backlog = || {
         node.ask_public_key(TIMEOUT).unwrap();
         relay.log().contains("waiting for the node")

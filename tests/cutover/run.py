@@ -233,10 +233,11 @@ def remote_signer(kind: str) -> None:
         world.changes_nothing(1, "stop it NOW")
 
 
-def standalone_keeps_key(chain: str, flags: str) -> None:
+def standalone_keeps_key(chain: str, flags: str, config_file: str = "app.toml", content: str = "") -> None:
     with Cluster(size=1) as cluster:
         cluster.start(chain)
         world = World(cluster, chain, "node")
+        world.write(f"{NODE}/.gaia/config/{config_file}", content)
         (world.dir / "10.0.0.11/doctor.reply").unlink()
         world.retype(f"--cosigner root@10.0.0.12 {LAST_COSIGNER}", flags)
         world.changes_nothing(1, "not verified")
@@ -268,6 +269,8 @@ TESTS: dict[str, Callable[[], None]] = {
     "later_pause": partial(later_stop, "chain pause --at-height 200"),
     "later_handover": partial(later_stop, "chain export"),
     "standalone_story": partial(standalone_keeps_key, "story-1", ""),
+    "standalone_story_testnet": partial(standalone_keeps_key, "devnet-1", "", "story.toml"),
+    "standalone_beacon_kit": partial(standalone_keeps_key, "devnet-1", "", "app.toml", "[beacon-kit.engine]\n"),
     "standalone_keep_key": partial(standalone_keeps_key, "devnet-1", "--keep-key --sudo"),
 }
 

@@ -193,6 +193,7 @@ fn init_keeps_its_settings_and_shares_no_node_or_port_silently() {
     relay(first, 2, "pass --listen");
     relay(&format!("{first} --listen 10.0.0.1:1"), 0, "--validator noise://");
     relay("start --config a.toml", 2, "with --signer");
+    relay("init --config a-2.toml --chain-id a-2", 2, "--chain-id a --config a.toml");
 
     let second = r#"init --config b.toml --chain-id b"$1"#;
     relay(&format!("{second} --listen 10.0.0.1:2"), 2, "already dials the node");

@@ -78,12 +78,7 @@ pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
 
 impl Args {
     fn defaults(&self, path: &Path) -> Result<Settings, Failure> {
-        let listen = self.listen.ok_or_else(|| {
-            Failure::usage(format!(
-                "{} does not exist. Check the chain ID, or pass --listen to create a relay",
-                path.display()
-            ))
-        })?;
+        let listen = self.listen.ok_or_else(|| unknown_relay(path))?;
         Ok(Settings {
             chain: self.chain_id.clone(),
             node: DEFAULT_NODE.parse().map_err(Failure::failed)?,
@@ -122,6 +117,28 @@ fn neighbours(path: &Path) -> impl Iterator<Item = (PathBuf, Settings)> {
     files
         .filter(move |file| file != path && file.extension() == Some("toml".as_ref()))
         .filter_map(|file| Config::read(&file).ok().map(|config| (file, config.settings)))
+}
+
+/// A cosigner's remedies name its current chain ID, which may not be that of the relay's file.
+fn unknown_relay(path: &Path) -> Failure {
+    let describe = |(file, Settings { chain, listen, .. }): (PathBuf, Settings)| {
+        let flags = format!("--chain-id {}{}", shell_quote(chain.as_str()), config_flag(&file));
+        format!("\n    {flags}    # listens on {listen}")
+    };
+    let mut existing: Vec<String> = neighbours(path).map(describe).collect();
+    existing.sort();
+
+    let mut text = format!("{} does not exist. To create a relay, pass --listen", path.display());
+    if !existing.is_empty() {
+        text += ". A relay keeps its chain ID when the chain is renamed. For an existing relay, \
+                 repeat the command with its flags:\n";
+        text.extend(existing);
+    }
+    Failure::usage(text)
+}
+
+fn config_flag(path: &Path) -> String {
+    format!(" --config {}", shell_quote(&path.display().to_string()))
 }
 
 /// Refuses a default that leads to another relay's node. An address that the operator has chosen
@@ -178,7 +195,7 @@ fn next_steps(args: &Args, path: &Path, config: &Config) -> String {
     };
     let address = format!("noise://{}@{at}", config.identity.peer_id());
 
-    let config_flag = format!(" --config {}", shell_quote(&path.display().to_string()));
+    let config_flag = config_flag(path);
     if signer.is_none() {
         let file = if args.config.is_some() { config_flag.as_str() } else { "" };
         return format!(

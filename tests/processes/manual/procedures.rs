@@ -37,6 +37,20 @@ fn documented_backup_and_restore_lose_no_vote() {
 }
 
 #[test]
+fn documented_addition_of_a_relay_loses_no_vote() {
+    add_relay(&mut Validator::new(Machines::new(), MOCK_CHAIN, setup::without_relay));
+}
+
+#[test]
+#[ignore = "needs Go and network namespaces; step: changes"]
+fn documented_addition_of_a_relay_loses_no_vote_of_a_real_node_at_a_distance() {
+    namespaces::isolated(|| {
+        let machines = Machines::distant(Duration::from_millis(100));
+        add_relay(&mut Validator::new(machines, REAL_CHAIN, setup::without_relay));
+    });
+}
+
+#[test]
 fn documented_chain_commands_lose_no_vote_on_another_chain() {
     let mut validator = Validator::with_mock_nodes();
     add_chain(&mut validator);
@@ -54,7 +68,7 @@ fn documented_chain_commands_lose_no_vote_on_another_chain() {
 fn documented_procedures_lose_no_vote_of_real_nodes_at_a_distance() {
     namespaces::isolated(|| {
         let machines = Machines::distant(Duration::from_millis(100));
-        let mut validator = Validator::new(machines, |id, ip| Box::new(RealChain::new(id, ip)));
+        let mut validator = Validator::new(machines, REAL_CHAIN, set_up_with_relay);
         add_chain(&mut validator);
         change_members(&mut validator);
         operate(&mut validator);
@@ -66,6 +80,13 @@ fn documented_procedures_lose_no_vote_of_real_nodes_at_a_distance() {
 
 type NewChain = fn(&str, Ipv4Addr) -> Box<dyn Chain>;
 
+const MOCK_CHAIN: NewChain = |id, ip| Box::new(MockChain::new(id, ip));
+const REAL_CHAIN: NewChain = |id, ip| Box::new(RealChain::new(id, ip));
+
+fn set_up_with_relay(machines: &mut Machines) {
+    setup::with_relay(machines, |_| {});
+}
+
 /// Three cosigners, and the chains for which they sign.
 struct Validator {
     /// Declared before the machines, so that the nodes stop while they still have a signer.
@@ -76,17 +97,17 @@ struct Validator {
 
 impl Validator {
     fn with_mock_nodes() -> Self {
-        Self::new(Machines::new(), |id, ip| Box::new(MockChain::new(id, ip)))
+        Self::new(Machines::new(), MOCK_CHAIN, set_up_with_relay)
     }
 
     /// Follows `docs/setup.md` and `docs/migrate.md`.
-    fn new(mut machines: Machines, new_chain: NewChain) -> Self {
+    fn new(mut machines: Machines, new_chain: NewChain, set_up: fn(&mut Machines)) -> Self {
         let mut chain = new_chain(CHAIN, machines.node_ip());
         machines.map_address("10.0.0.1:26659", &chain.signer_address());
         machines.map_address("10.0.0.2:26657", &chain.rpc_address());
         machines.write("10.0.0.1", "root/.gaia/config/priv_validator_key.json", &chain.key_file());
 
-        setup::with_relay(&mut machines, |_| {});
+        set_up(&mut machines);
         move_in(&mut machines, chain.as_mut());
         Self { chains: vec![chain], machines, new_chain }
     }
@@ -140,6 +161,44 @@ fn add_chain(validator: &mut Validator) {
     validator.on_last_chain("add a chain", |machines, chain| {
         import_osmosis_key(machines, &page::block("docs/chains.md", "cosigner split-key"));
         move_in(machines, chain);
+    });
+}
+
+/// The four steps of `docs/relay.md`.
+fn add_relay(validator: &mut Validator) {
+    let section =
+        |address: &str| format!("[[validator]]\nchain_id = \"{CHAIN}\"\naddress = \"{address}\"\n");
+    let direct = section(&format!("tcp://{}", validator.chains[0].signer_address()));
+    let replace_direct = |machines: &mut Machines, machine, sections: &str| {
+        let path = machines.path(machine, "var/lib/cosigner/cosigner.toml");
+        let settings = fs::read_to_string(&path).unwrap();
+        assert!(settings.contains(&direct), "{settings}");
+        fs::write(path, settings.replace(&direct, sections)).unwrap();
+        machines.run(machine, RELOAD);
+    };
+
+    validator.without_lost_votes("add a relay", |machines| {
+        let relay = section(&setup::relay_for_running_cluster(machines));
+        for machine in COSIGNERS {
+            replace_direct(machines, machine, &format!("{direct}\n{relay}"));
+        }
+
+        let [others @ .., last] = COSIGNERS;
+        others.into_iter().for_each(|machine| replace_direct(machines, machine, ""));
+        machines.run(last, "systemctl restart cosigner");
+        machines.wait_ready(last);
+
+        let uses_relay = |line: &str| line.contains("noise://") && line.contains(" connected");
+        wait::until(
+            TIMEOUT,
+            || "the node to take the relay".to_owned(),
+            || {
+                let screens =
+                    COSIGNERS.map(|it| machines.run(it, "sudo -u cosigner cosigner status"));
+                screens.concat().lines().any(uses_relay)
+            },
+        );
+        replace_direct(machines, last, "");
     });
 }
 

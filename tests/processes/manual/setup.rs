@@ -21,7 +21,7 @@ const CLUSTER_STEPS: [&str; 3] = ["scp -p", "umask 077", "chown"];
 /// Calls `after_step` after each step that changes a machine.
 pub fn with_relay(machines: &mut Machines, mut after_step: impl FnMut(&mut Machines)) {
     let mut page = Page::open("docs/setup.md");
-    machines.map_address("10.0.0.1:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
+    map_relay_address(machines);
 
     // The default ports may be in use on the machine that runs the test.
     let flags = "--node tcp://10.0.0.1:26659 --ops-listen 127.0.0.1:2223";
@@ -52,6 +52,19 @@ pub fn without_relay(machines: &mut Machines) {
         block.replace("noise://RELAY_ID@10.0.0.1:26661", "tcp://10.0.0.1:26659")
     };
     create_cluster(machines, CLUSTER_STEPS.map(direct));
+}
+
+/// Follows step 1 of `docs/relay.md`, and returns the relay's address.
+pub fn relay_for_running_cluster(machines: &mut Machines) -> String {
+    map_relay_address(machines);
+    let signer = machines.run(COSIGNERS[0], "sudo -u cosigner cosigner peer-id 2>/dev/null");
+    let flags = format!("{} --ops-listen 127.0.0.1:2223", signer.trim());
+    let block = Page::open("docs/relay.md").take(INIT).replace("SIGNER_ID", &flags);
+    between(&init_relay(machines, &block), "address = \"", '"').to_owned()
+}
+
+fn map_relay_address(machines: &mut Machines) {
+    machines.map_address("10.0.0.1:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
 }
 
 /// Returns the output of `split-key`.

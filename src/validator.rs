@@ -16,6 +16,7 @@ mod error;
 mod fault;
 mod give_way;
 mod let_go;
+mod messages;
 mod pass_on;
 mod probe;
 mod relayed;

@@ -8,7 +8,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::sleep;
 
 use super::error::ConnectionError;
-use super::serve::{REPLY_LINGER, write};
+use super::messages::{REPLY_LINGER, write};
 
 /// What becomes of a node's request. Messages have their length prefix.
 #[derive(Debug, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::dial::{DialError, DialledSocket, dial};
 use super::error::ConnectionError;
-use super::serve::{first_request_after_noise, request_reader};
+use super::messages::{first_request_after_noise, request_reader};
 use super::{Address, NodeFault, RelaySignal};
 use crate::privval::noise::{Identity, PeerId, Purpose, greet};
 

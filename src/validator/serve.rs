@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -14,16 +13,15 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::trace;
 
 use super::connection_log::ConnectionLog;
-use super::control::{Commands, Entry, wait_for_shutdown};
-use super::error::{ConnectionError, IDLE_TIMEOUT, WRITE_TIMEOUT};
+use super::control::{Commands, Entry};
+use super::error::ConnectionError;
 use super::fault::{NodeFault, Stage};
 use super::let_go::{NodeChain, Response};
+use super::messages::{REPLY_LINGER, read, write};
 use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
-use crate::privval::noise::PeerId;
 use crate::privval::{
-    Dialect, Echo, Extension, FramingError, InvalidRequest, MAX_REQUEST_BYTES, MessageReader,
-    RawAllowed, RawMessage, RawRefused, Reply, ReplyKind, Request, RequestError, SignRequest,
-    VoteEncoding, parse_for, write_message,
+    Dialect, Echo, Extension, InvalidRequest, MessageReader, RawAllowed, RawMessage, RawRefused,
+    Reply, ReplyKind, Request, RequestError, SignRequest, VoteEncoding, parse_for,
 };
 use crate::protocol::Signed;
 use crate::signing::{LetGoPace, NodeEvent, RawVerdict, SignVerdict};
@@ -32,11 +30,6 @@ use crate::wire_text;
 
 /// CometBFT closes the connection when it has no reply after 5 s.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
-/// A node that pins another signer closes the connection within this time. A later close means that
-/// the node is stopping.
-const IDENTITY_REJECTION_WINDOW: Duration = Duration::from_secs(2);
-/// How long a reply may take to arrive before the connection is reset.
-pub(super) const REPLY_LINGER: Duration = Duration::from_millis(50);
 
 /// Answers the requests on a node's connection.
 pub(super) trait Serve {
@@ -500,66 +493,6 @@ fn named_chain(request: &Request) -> Option<(ReplyKind, &str)> {
     }
 }
 
-/// Waits for the first request, without a deadline. Only a request shows that the node is using
-/// this connection: at some starts, CometBFT also accepts a second signer, and holds it in reserve
-/// until the first one fails.
-pub(super) async fn first_request<R: AsyncRead + Unpin>(
-    reader: &mut MessageReader<R>,
-) -> Result<Vec<u8>, ConnectionError> {
-    if !reader.begun().await? {
-        return Err(ConnectionError::Closed);
-    }
-    // The deadline begins with the first byte of the request.
-    timeout(IDLE_TIMEOUT, reader.read())
-        .await
-        .map_err(|_| ConnectionError::Silent)??
-        .ok_or(ConnectionError::Closed)
-}
-
-/// Like [`first_request`], after a Noise handshake. An early close means that the node has rejected
-/// this cosigner's identity.
-pub(super) async fn first_request_after_noise<R: AsyncRead + Unpin>(
-    reader: &mut MessageReader<R>,
-    ours: PeerId,
-    at: SocketAddr,
-) -> Result<Vec<u8>, ConnectionError> {
-    let started = Instant::now();
-    match first_request(reader).await {
-        Err(ConnectionError::Closed | ConnectionError::Framing(FramingError::Io(_)))
-            if started.elapsed() < IDENTITY_REJECTION_WINDOW =>
-        {
-            Err(ConnectionError::IdentityRejected { ours, at })
-        }
-        other => other,
-    }
-}
-
-pub(super) fn request_reader<R: AsyncRead + Unpin>(reader: R) -> MessageReader<R> {
-    MessageReader::new(reader, MAX_REQUEST_BYTES)
-}
-
-pub(super) async fn write<W: AsyncWrite + Unpin>(
-    writer: &mut W,
-    reply: &[u8],
-) -> Result<(), ConnectionError> {
-    let written = timeout(WRITE_TIMEOUT, write_message(writer, reply)).await;
-    written.map_err(|_| ConnectionError::WriteTimeout)?.map_err(ConnectionError::Write)
-}
-
-pub(super) async fn read<R: AsyncRead + Unpin>(
-    commands: &mut Commands,
-    reader: &mut MessageReader<R>,
-) -> Result<Vec<u8>, ConnectionError> {
-    tokio::select! {
-        biased;
-        () = wait_for_shutdown(&mut commands.shutdown) => Err(ConnectionError::Shutdown),
-        message = timeout(IDLE_TIMEOUT, reader.read()) => match message {
-            Ok(message) => message?.ok_or(ConnectionError::Closed),
-            Err(_) => Err(ConnectionError::Silent),
-        },
-    }
-}
-
 /// How many refusals are sent without delay after a quiet second. CometBFT needs fewer when it
 /// replays its log.
 const MAX_REFUSAL_BURST: u32 = 20;
@@ -613,6 +546,7 @@ mod tests {
     use super::*;
     use crate::types::PublicKey;
     use crate::validator::Control;
+    use crate::validator::messages::{first_request, request_reader};
 
     /// A signer that knows its key but never reaches a verdict.
     #[derive(Clone)]
@@ -781,23 +715,6 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_request_has_no_deadline_until_it_has_begun() {
-        let (mut node, signer) = duplex(4096);
-        let first = tokio::spawn(async move {
-            let mut reader = request_reader(signer);
-            first_request(&mut reader).await
-        });
-
-        sleep(Duration::from_secs(100_000)).await;
-        assert!(!first.is_finished());
-
-        let began = Instant::now();
-        node.write_all(&PING[..1]).await.unwrap();
-        assert!(matches!(first.await.unwrap(), Err(ConnectionError::Silent)));
-        assert_eq!(began.elapsed(), IDLE_TIMEOUT);
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn shutdown_lingers_so_the_last_reply_can_arrive() {
         let control = Control::new();
         let (mut node, served) = spawn_responder(&control);
@@ -809,32 +726,6 @@ mod tests {
         control.shut_down();
         assert!(matches!(served.await.unwrap(), ConnectionError::Shutdown));
         assert!(began.elapsed() >= REPLY_LINGER);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn close_after_the_noise_handshake_reports_the_signer_peer_id() {
-        let ours: PeerId = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB".parse().unwrap();
-        let at = "10.0.0.1:26659".parse().unwrap();
-        let (mut node, signer) = duplex(4096);
-        let mut reader = request_reader(signer);
-
-        node.write_all(&PING).await.unwrap();
-        let first = first_request_after_noise(&mut reader, ours, at).await;
-        assert_eq!(first.unwrap(), PING[1..]);
-
-        drop(node);
-        let loss = first_request_after_noise(&mut reader, ours, at).await.unwrap_err();
-        let setting = format!("priv_validator_laddr = \"noise://{ours}@10.0.0.1:26659\"");
-        assert!(loss.to_string().contains(&setting), "{loss}");
-
-        // A node that held the connection in reserve, and then stops.
-        let (node, signer) = duplex(4096);
-        let waiting =
-            async move { first_request_after_noise(&mut request_reader(signer), ours, at).await };
-        let waiting = tokio::spawn(waiting);
-        sleep(Duration::from_secs(100)).await;
-        drop(node);
-        assert!(matches!(waiting.await.unwrap(), Err(ConnectionError::Closed)));
     }
 
     /// Measures how long a future takes.

@@ -9,19 +9,40 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use tokio::net::TcpSocket;
-use tokio::time::{Instant, sleep};
+use tokio::net::{TcpSocket, lookup_host};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Address;
 use super::dial::tcp_socket;
+use crate::types::HostPort;
 
-/// How long a node that has begun to listen is left to other signers.
-const HEAD_START: Duration = Duration::from_millis(2200);
 /// The delay while no listener is visible. It leaves time for a distant node's handshake.
 const BLIND_DELAY: Duration = Duration::from_millis(1400);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A node's 3 s may already be running during the lookup.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Why a node seems to belong to another signer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Doubt {
+    /// The node has kept this signer in its backlog, and has not named its chain.
+    Occupied,
+    OtherChain,
+}
+
+impl Doubt {
+    /// How long a node that has begun to listen is left to other signers. The node's own relay can
+    /// find it occupied too, and must still come before a signer that is known to be wrong.
+    const fn head_start(self) -> Duration {
+        Duration::from_millis(match self {
+            Self::Occupied => 2200,
+            Self::OtherChain => 2400,
+        })
+    }
+}
 
 /// A listening socket on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,14 +54,24 @@ enum Listener {
     },
 }
 
-/// Waits until it is this signer's turn to dial.
-pub(super) async fn give_way(address: &Address) {
-    wait_for_turn(|| find_listener(address)).await;
+/// Waits until it is this signer's turn to dial, and it `is_ready` to do so.
+pub(super) async fn give_way(address: &Address, doubt: Doubt, is_ready: impl Fn() -> bool) {
+    match address {
+        Address::Unix(path) => wait_for_turn(|| unix_listener(path), doubt, is_ready).await,
+        Address::Tcp(at) | Address::Noise { at, .. } => {
+            let addresses = resolve(at).await;
+            wait_for_turn(|| tcp_listener(&addresses), doubt, is_ready).await;
+        }
+    }
 }
 
-async fn wait_for_turn(observe: impl Fn() -> Option<Listener>) {
+async fn wait_for_turn(
+    observe: impl Fn() -> Option<Listener>,
+    doubt: Doubt,
+    is_ready: impl Fn() -> bool,
+) {
     let (mut listener, mut since) = (observe(), Instant::now());
-    while since.elapsed() < listener.map_or(BLIND_DELAY, |_| HEAD_START) {
+    while !is_ready() || since.elapsed() < listener.map_or(BLIND_DELAY, |_| doubt.head_start()) {
         sleep(POLL_INTERVAL).await;
         let current = observe();
         if current != listener {
@@ -49,17 +80,20 @@ async fn wait_for_turn(observe: impl Fn() -> Option<Listener>) {
     }
 }
 
+/// Returns nothing if the lookup fails. The dial reports that.
+async fn resolve(at: &HostPort) -> Vec<SocketAddr> {
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host((at.host(), at.port()))).await;
+    found.into_iter().flatten().flatten().collect()
+}
+
+fn unix_listener(path: &Path) -> Option<Listener> {
+    Some(Listener::Unix { created: path.metadata().ok()?.modified().ok()? })
+}
+
 /// Does not connect, because the node would take that for its signer.
-fn find_listener(address: &Address) -> Option<Listener> {
-    match address {
-        Address::Unix(path) => {
-            Some(Listener::Unix { created: path.metadata().ok()?.modified().ok()? })
-        }
-        Address::Tcp(_) | Address::Noise { .. } => {
-            let error = bind_shared(address.socket_address()?).err()?;
-            (error.kind() == ErrorKind::AddrInUse).then_some(Listener::Tcp)
-        }
-    }
+fn tcp_listener(addresses: &[SocketAddr]) -> Option<Listener> {
+    let mut errors = addresses.iter().filter_map(|address| bind_shared(*address).err());
+    errors.any(|error| error.kind() == ErrorKind::AddrInUse).then_some(Listener::Tcp)
 }
 
 /// With `SO_REUSEADDR`, which nodes set too, Linux refuses a bind only if a socket is listening
@@ -81,7 +115,7 @@ mod tests {
     /// `listener` says what is visible after so many milliseconds. Returns the time of the dial.
     async fn dials_at(listener: impl Fn(u128) -> Option<Listener>) -> u128 {
         let began = Instant::now();
-        wait_for_turn(|| listener(began.elapsed().as_millis())).await;
+        wait_for_turn(|| listener(began.elapsed().as_millis()), Doubt::Occupied, || true).await;
         began.elapsed().as_millis()
     }
 
@@ -104,27 +138,35 @@ mod tests {
         assert_eq!(dials_at(|_| None).await, 1400);
     }
 
-    #[test]
-    fn looking_for_a_listener_neither_connects_nor_takes_its_port() {
+    /// Returns the time of the dial, for a signer that is ready after `ready_ms`.
+    async fn turn(address: &Address, doubt: Doubt, ready_ms: u128) -> u128 {
+        let began = Instant::now();
+        give_way(address, doubt, || began.elapsed().as_millis() >= ready_ms).await;
+        began.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn named_node_is_seen_without_connecting_or_taking_its_port() {
         let held = bind_shared(([127, 0, 0, 1], 0).into()).unwrap();
         let at = held.local_addr().unwrap();
-        let address = format!("tcp://localhost:{}", at.port()).parse().unwrap();
-        assert_eq!(find_listener(&address), None);
+        assert_eq!(tcp_listener(&[at]), None);
 
         let node = TcpListener::bind(at).unwrap();
-        assert_eq!(find_listener(&address), Some(Listener::Tcp));
+        let address = format!("tcp://localhost:{}", at.port()).parse().unwrap();
+        assert_eq!(turn(&address, Doubt::Occupied, 0).await, 2200);
         node.set_nonblocking(true).unwrap();
         assert_eq!(node.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     }
 
-    #[test]
-    fn unix_socket_is_seen_once_it_exists() {
+    #[tokio::test(start_paused = true)]
+    async fn wrong_signer_comes_last_and_the_wait_for_a_cosigner_counts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("privval.sock");
-        let address = Address::Unix(path.clone());
-        assert_eq!(find_listener(&address), None);
+        let _node = UnixListener::bind(&path).unwrap();
+        let address = Address::Unix(path);
 
-        let _node = UnixListener::bind(path).unwrap();
-        assert!(find_listener(&address).is_some());
+        assert_eq!(turn(&address, Doubt::Occupied, 1000).await, 2200);
+        assert_eq!(turn(&address, Doubt::OtherChain, 1000).await, 2400);
+        assert_eq!(turn(&address, Doubt::OtherChain, 2600).await, 2600);
     }
 }

@@ -13,6 +13,7 @@ use tracing::info;
 use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry};
 use super::error::ConnectionError;
+use super::give_way::{Doubt, give_way};
 use super::let_go::{NodeChain, Response};
 use super::messages::read;
 use super::run::maintain;
@@ -52,21 +53,24 @@ pub async fn pass_on(
     activity: UnboundedSender<NodeActivity>,
 ) {
     let control = Control::new();
+    let new_log = || ConnectionLog::new(chain.clone(), address.clone());
+    let mut server = PassOn { log: new_log(), activity, node: KnownNode::Unknown };
     loop {
         info!(%chain, validator = %address, "not dialling the node until a cosigner is connected");
+        if let Some(doubt) = server.doubt() {
+            give_way(&address, doubt, || *is_wanted.borrow()).await;
+        }
         if is_wanted.wait_for(|is_wanted| *is_wanted).await.is_err() {
             return;
         }
 
-        let log = ConnectionLog::new(chain.clone(), address.clone());
-        let server = PassOn { log, activity: activity.clone(), node: KnownNode::Unknown };
+        server.log = new_log();
         let identity = Some(Arc::clone(&identity));
         tokio::select! {
-            () = maintain(&chain, address.clone(), identity, server, &control) => {}
+            () = maintain(&chain, address.clone(), identity, &mut server, &control) => {}
             _ = is_wanted.wait_for(|is_wanted| !is_wanted) => {}
         }
-        // The receiver is gone if the relay is stopping.
-        let _ = activity.send(NodeActivity::Disconnected);
+        server.report(NodeEvent::Closed);
     }
 }
 
@@ -76,13 +80,11 @@ struct PassOn {
     node: KnownNode,
 }
 
-/// What the relay has learned about the node at its address. It outlasts a restart of the node.
+/// What the relay has learned about the node at its address. It lasts until the relay restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum KnownNode {
     Unknown,
-    /// The node was using another signer, and has not named its chain.
-    Occupied,
-    OtherChain,
+    Doubtful(Doubt),
     Own,
 }
 
@@ -122,7 +124,7 @@ impl PassOn {
         };
         let response = answer.map_err(|_| ConnectionError::Shutdown)?;
         match response {
-            Response::OtherChain { .. } => self.node = KnownNode::OtherChain,
+            Response::OtherChain { .. } => self.node = KnownNode::Doubtful(Doubt::OtherChain),
             Response::Reply(_) if names_own_chain => self.node = KnownNode::Own,
             Response::Reply(_) | Response::LetGo => {}
         }
@@ -142,18 +144,21 @@ impl Serve for PassOn {
         }
     }
 
-    fn must_give_way(&self) -> bool {
-        matches!(self.node, KnownNode::Occupied | KnownNode::OtherChain)
+    fn doubt(&self) -> Option<Doubt> {
+        match self.node {
+            KnownNode::Doubtful(doubt) => Some(doubt),
+            KnownNode::Unknown | KnownNode::Own => None,
+        }
     }
 
     fn on_waiting(&mut self) {
         self.log.waiting();
         if self.node == KnownNode::Unknown {
-            self.node = KnownNode::Occupied;
+            self.node = KnownNode::Doubtful(Doubt::Occupied);
         }
 
         // Do not report `waiting` while the node at this address belongs to another chain.
-        if self.node != KnownNode::OtherChain {
+        if self.node != KnownNode::Doubtful(Doubt::OtherChain) {
             let _ = self.activity.send(NodeActivity::Waiting);
         }
     }

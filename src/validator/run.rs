@@ -48,15 +48,15 @@ pub async fn run<S: Sign>(
     signer: S,
     control: Control,
 ) {
-    let responder = Responder::new(chain.clone(), address.clone(), signer);
-    maintain(&chain, address, identity, responder, &control).await;
+    let mut responder = Responder::new(chain.clone(), address.clone(), signer);
+    maintain(&chain, address, identity, &mut responder, &control).await;
 }
 
 pub(super) async fn maintain(
     chain: &ChainId,
     address: Address,
     identity: Option<Arc<Identity>>,
-    mut responder: impl Serve,
+    responder: &mut impl Serve,
     control: &Control,
 ) {
     let (entry, commands) = control.register(chain, &address, responder.log().lines_left_out());
@@ -72,12 +72,17 @@ pub(super) async fn maintain(
             link.responder.report(NodeEvent::Closed);
         }
 
-        let must_give_way = link.responder.must_give_way();
+        let doubt = link.responder.doubt();
+        let pause = async {
+            match doubt {
+                Some(doubt) => give_way(&link.address, doubt, || true).await,
+                None => sleep(redial_delay()).await,
+            }
+        };
         let is_shutting_down = tokio::select! {
             biased;
             () = wait_for_shutdown(&mut link.commands.shutdown) => true,
-            () = give_way(&link.address), if must_give_way => false,
-            () = sleep(redial_delay()), if !must_give_way => false,
+            () = pause => false,
         };
         if is_shutting_down {
             return;
@@ -91,15 +96,15 @@ fn redial_delay() -> Duration {
     Duration::from_millis(u64::from(MIN_REDIAL_DELAY_MS) + u64::from(jitter))
 }
 
-struct Link<S> {
+struct Link<'r, S> {
     address: Address,
     identity: Option<Arc<Identity>>,
-    responder: S,
+    responder: &'r mut S,
     commands: Commands,
     entry: Entry,
 }
 
-impl<S: Serve> Link<S> {
+impl<S: Serve> Link<'_, S> {
     /// Dials once, and serves the connection until it is lost.
     async fn connect_and_serve(&mut self) -> Result<Infallible, ConnectionError> {
         let dialled = tokio::select! {

@@ -16,6 +16,7 @@ use super::connection_log::ConnectionLog;
 use super::control::{Commands, Entry};
 use super::error::ConnectionError;
 use super::fault::{NodeFault, Stage};
+use super::give_way::Doubt;
 use super::let_go::{NodeChain, Response};
 use super::messages::{REPLY_LINGER, read, write};
 use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
@@ -37,8 +38,7 @@ pub(super) trait Serve {
 
     fn report(&self, event: NodeEvent);
 
-    /// Whether the node at this address seems to belong to another signer.
-    fn must_give_way(&self) -> bool;
+    fn doubt(&self) -> Option<Doubt>;
 
     /// The connection has been in the backlog for longer than a handshake takes.
     fn on_waiting(&mut self) {
@@ -102,8 +102,8 @@ impl<S: Sign> Serve for Responder<S> {
         self.signer.report_connection(&self.chain, &self.address, event);
     }
 
-    fn must_give_way(&self) -> bool {
-        self.has_met_other_chain
+    fn doubt(&self) -> Option<Doubt> {
+        self.has_met_other_chain.then_some(Doubt::OtherChain)
     }
 
     /// Also clears a reported mismatch. The signer that is in use reports it if it persists.

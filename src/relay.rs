@@ -50,7 +50,9 @@ pub fn run(config: Config) -> Result<(), RelayError> {
     Builder::new_current_thread().enable_all().build()?.block_on(serve(config))
 }
 
-async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> {
+async fn serve(config: Config) -> Result<(), RelayError> {
+    let node_laddr = config.node_laddr();
+    let Config { settings, identity } = config;
     let Settings { chain, node, listen, signer, ops_listen } = settings;
     let signer = signer.ok_or(RelayError::NoSigner)?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -74,7 +76,7 @@ async fn serve(Config { settings, identity }: Config) -> Result<(), RelayError> 
     let address = format!("noise://{}@{listen}", identity.peer_id());
     info!(version = VERSION, %chain, %node, %address, "relay started");
 
-    let description = RelayDescription { chain: chain.to_string(), node: node.to_string() };
+    let description = RelayDescription { chain: chain.to_string(), node: node_laddr };
     let greeter = Arc::new(Greeter { identity: Arc::clone(&identity), signer, description });
     tokio::spawn(accept::accept(listener, greeter, events, metrics.clone()));
     let wants_node = watch::Sender::new(false);

@@ -26,7 +26,7 @@ pub struct StagedNode<'s> {
 pub struct VerifiedRelay {
     chain_id: ChainId,
     address: String,
-    /// Where the relay will dial the node.
+    /// The `priv_validator_laddr` that the relay's node needs.
     node: String,
 }
 

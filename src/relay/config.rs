@@ -37,7 +37,7 @@ pub enum ConfigError {
 pub struct Settings {
     /// For the log, the metrics and `doctor`. The cosigners check the chain of each request.
     pub chain: ChainId,
-    /// The node's `priv_validator_laddr`.
+    /// Where the relay dials the node.
     pub node: Address,
     /// Where the cosigners connect.
     pub listen: SocketAddr,
@@ -109,6 +109,14 @@ impl Settings {
 }
 
 impl Config {
+    /// The `priv_validator_laddr` that the node needs. On `noise://`, each side names the other.
+    pub fn node_laddr(&self) -> String {
+        match &self.settings.node {
+            Address::Noise { at, .. } => format!("noise://{}@{at}", self.identity.peer_id()),
+            other => other.to_string(),
+        }
+    }
+
     /// Refuses a file that other users can read or modify.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let text = read_secret_file(path, "relay's configuration", MAX_FILE_BYTES);

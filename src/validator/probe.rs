@@ -27,7 +27,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct RelayDescription {
     #[prost(string, tag = "1000")]
     pub chain: String,
-    /// The address at which the relay dials its node.
+    /// The `priv_validator_laddr` that the relay's node needs.
     #[prost(string, tag = "1001")]
     pub node: String,
 }

@@ -50,6 +50,13 @@ fn doctor_verifies_the_relay_of_a_staged_key_and_the_node_is_never_dialled() {
         report.contains("unverified: the relay will dial") && report.contains("\nok "),
         "{report}"
     );
+
+    // The cutover writes this address into the node's settings, where it must name the relay.
+    let at = node.local_addr().unwrap();
+    relay.change(CHAIN, &["--node", &format!("noise://{OTHER_ID}@{at}")]);
+    let laddr = relay.address.replace(&relay.listen.to_string(), &at.to_string());
+    assert!(doctor(&cluster).contains(&laddr));
+
     for (chain, flags, named) in [
         ("other-1", &[][..], "is set up for chain \"other-1\""),
         (CHAIN, &["--signer", OTHER_ID], "refuses the cosigner's identity"),

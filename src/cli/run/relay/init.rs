@@ -227,12 +227,8 @@ fn next_steps(args: &Args, path: &Path, config: &Config) -> String {
     )
 }
 
-fn node_step(Config { settings, identity }: &Config) -> String {
-    let address = match &settings.node {
-        Address::Noise { at, .. } => format!("noise://{}@{at}", identity.peer_id()),
-        other => other.to_string(),
-    };
-    let allowlist = match (&settings.node, identity.ed25519()) {
+fn node_step(config: &Config) -> String {
+    let allowlist = match (&config.settings.node, config.identity.ed25519()) {
         (Address::Tcp(_), Some(key)) => format!(
             "\n   On gno.land, that setting is listen_addr, and the node also needs:\n\n    \
              allowed_kms_pubkeys = [\"ed25519:{}\"]\n",
@@ -244,6 +240,6 @@ fn node_step(Config { settings, identity }: &Config) -> String {
         "3. The node needs this in its config.toml. If the key is staged, change nothing there \
          before\n   the cutover, and run `cosigner doctor` on each cosigner now.\n\n    \
          priv_validator_laddr = {}\n{allowlist}",
-        quoted(address)
+        quoted(config.node_laddr())
     )
 }

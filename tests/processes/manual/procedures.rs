@@ -185,7 +185,8 @@ fn add_relay(validator: &mut Validator) {
 
         let [others @ .., last] = COSIGNERS;
         others.into_iter().for_each(|machine| replace_direct(machines, machine, ""));
-        machines.run(last, "systemctl restart cosigner");
+        machines.wait_all_can_sign(last);
+        machines.run(last, "sudo -u cosigner cosigner drain\nsystemctl start cosigner");
         machines.wait_ready(last);
 
         let uses_relay = |line: &str| line.contains("noise://") && line.contains(" connected");

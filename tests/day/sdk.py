@@ -227,7 +227,9 @@ def jail(day: Operator) -> None:
     chain.start()
     create_validator(day)
 
-    stopped = chain.height()
+    # The other node commits alone, so only the next block shows that our vote has arrived.
+    last_voted = chain.height()
+    chain.reach(last_voted + 1)
     chain.ours.stop()
     day.check_standing("active", "jail_near")
     wait_until("the validator is jailed", lambda: chain.other.query("/validators")["total"] != "1", 120)
@@ -243,7 +245,7 @@ def jail(day: Operator) -> None:
     expect(unjailed["code"] == 0, f"the validator is unjailed: {unjailed['log']}")
     chain.reach(unjailed["height"] + 3 + STEADY_BLOCKS)
 
-    charged = day.check_misses("jail", 1, outage=range(stopped + 1, left + 1))
+    charged = day.check_misses("jail", 1, outage=range(last_voted + 1, left + 1))
     expect(len(charged) > chain.allowed_misses, "the outage has used up the allowance")
     day.check_misses("unjail", unjailed["height"])
     day.check_counter(0)

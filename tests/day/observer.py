@@ -12,11 +12,11 @@ from collections import namedtuple
 
 from tools import READ_ERRORS, get
 
-# `uptime` is that of the member's process. `concerns` leaves out missed votes, which stay for 100 heights.
+# `uptime` is that of the member's process. `concerns` leaves out missed and unconfirmed votes, which outlast a fault.
 Reading = namedtuple("Reading", "began ended member pid uptime surface well concerns text")
 # Lines of the page that do not report a problem.
 HEALTHY_PREFIXES = (" ", "all is well", "the cluster can lose", "no redundancy left")
-MISSED_VOTES = re.compile(r"^\w*missed\w*\b|of the last \d+ \w+ were missed")
+PAST_VOTES = re.compile(r"^\w*missed\w*\b|of the last \d+ \w+ were missed|: votes were missed\b|cannot confirm that they signed")
 
 def page(machine):
     text = get(machine.ops, "/")[1]
@@ -57,7 +57,7 @@ def read(machine, surface):
         well, lines, text = SURFACES[surface](machine)
     except READ_ERRORS as error:
         return False, [], f"no answer: {error!r}"
-    return well, [line for line in lines if not MISSED_VOTES.search(line)], text
+    return well, [line for line in lines if not PAST_VOTES.search(line)], text
 
 def observe(machines, readings):
     """One thread for each surface of each member, so that a slow one does not delay the others."""

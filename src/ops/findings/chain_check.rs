@@ -131,8 +131,12 @@ fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
         "the cosigners cannot confirm that they signed the vote in block {height}, \
          and are signing only above it"
     );
-    let remedy = "this is expected after several cosigners have restarted, or while one runs an \
-                  earlier release. Otherwise make sure that no other signer uses this key";
+    let remedy = format!(
+        "this is normal after several cosigners have restarted, because each then remembers only \
+         its last vote. It clears after ten minutes. If none has restarted, run `cosigner explain \
+         {height} --chain-id {}`",
+        shell_quote(chain)
+    );
     Some(
         Finding::warning(Code::VoteUnconfirmed, text, remedy)
             .with_summary("the cosigners cannot confirm that they signed a vote"),

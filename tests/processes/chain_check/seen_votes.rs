@@ -173,7 +173,9 @@ fn restarted_signers_cannot_tell_so_the_cluster_reports_and_signs_above() {
     network.heal(1);
     rig.cluster.start(2);
 
-    assert!(wait_finding(&rig.cluster, 2, "vote_unconfirmed").contains("block 4"));
+    let finding = wait_finding(&rig.cluster, 2, "vote_unconfirmed");
+    assert!(finding.contains("block 4") && finding.contains("cosigner explain 4"), "{finding}");
+    assert!(!finding.contains("other signer"), "{finding}");
     rig.sign(6);
     rig.wait_state("active");
 }

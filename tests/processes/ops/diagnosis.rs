@@ -4,6 +4,7 @@
 
 mod faults;
 
+use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use serde_json::Value;
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
 use crate::support::findings::{command_in, get, wait_finding};
+use crate::support::key;
 use crate::support::mock_node::MockNode;
 use crate::support::network::Network;
 use crate::support::paced_node::{Pace, PacedNode};
@@ -47,6 +49,16 @@ fn starts_with(cluster: &Cluster, id: usize, code: &str) -> bool {
     findings(cluster, id).first().is_some_and(|first| first["word"] == code)
 }
 
+/// The chains whose remedy for a `placement` finding is a restart of their node.
+fn nodes_to_restart(status: &Value) -> impl Iterator<Item = String> {
+    let asks_for_restart = |found: &&Value| {
+        found["word"] == "placement"
+            && found["remedy"].as_str().unwrap().starts_with("restart the node")
+    };
+    let findings = status["findings"].as_array().unwrap().iter().filter(asks_for_restart);
+    findings.map(|found| found["chain_id"].as_str().unwrap().to_owned())
+}
+
 impl Site {
     fn start() -> Self {
         let mut first = MockNode::listen();
@@ -59,7 +71,7 @@ impl Site {
 
         let pace = Pace::new(1, BLOCK_INTERVAL);
         let nodes = nodes.into_iter().map(|(id, node)| (id, Ok(PacedNode::start(node, pace))));
-        let site = Self { nodes: nodes.collect(), pace, cluster, network };
+        let mut site = Self { nodes: nodes.collect(), pace, cluster, network };
         site.wait_healthy();
         site
     }
@@ -68,8 +80,22 @@ impl Site {
         &mut self.nodes.iter_mut().find(|(id, _)| id == chain).unwrap().1
     }
 
+    fn stop_node(&mut self, chain: &str) {
+        let address = self.node(chain).as_ref().unwrap().address().to_owned();
+        *self.node(chain) = Err(address);
+    }
+
+    fn start_node(&mut self, chain: &str) {
+        let mut node = MockNode::listen_as(self.node(chain).as_ref().err().unwrap(), chain);
+        node.verify_with(match chain {
+            CHAIN => self.cluster.public_key(),
+            _ => key::public_of(&self.cluster.directory().join(format!("{chain}.json"))),
+        });
+        *self.node(chain) = Ok(PacedNode::start(node, self.pace));
+    }
+
     /// Waits until all chains sign again. The votes that a fault has cost stay a warning.
-    fn wait_healthy(&self) {
+    fn wait_healthy(&mut self) {
         let signed = |node: &PacedNode| node.votes().iter().filter(|it| it.took.is_some()).count();
         let nodes = || self.nodes.iter().map(|(id, node)| (id, node.as_ref().unwrap()));
         let before: Vec<usize> = nodes().map(|(_, node)| signed(node)).collect();
@@ -78,16 +104,31 @@ impl Site {
             wait::until(TIMEOUT, describe, || signed(node) > before);
         }
 
+        let chains = self.nodes.len();
         let is_past =
             |found: &Value| found["word"] == "votes_missed" && found["level"] == "warning";
         let is_healthy = |status: Value| {
             status["ready"] == true
-                && status["chains"].as_array().unwrap().len() == self.nodes.len()
+                && status["chains"].as_array().unwrap().len() == chains
                 && status["findings"].as_array().unwrap().iter().all(is_past)
         };
+
+        // A fault during a handover can leave a node misplaced until it restarts.
+        let mut restarted = BTreeSet::new();
         for id in self.cluster.ids() {
-            let holds = || self.cluster.try_status(id).is_some_and(is_healthy);
-            wait::until(TIMEOUT, || get(&self.cluster, id, "/"), holds);
+            while let Some(chain) = wait::some(
+                TIMEOUT,
+                || get(&self.cluster, id, "/"),
+                || {
+                    let status = self.cluster.try_status(id)?;
+                    let chain = nodes_to_restart(&status).find(|chain| !restarted.contains(chain));
+                    (chain.is_some() || is_healthy(status)).then_some(chain)
+                },
+            ) {
+                self.stop_node(&chain);
+                self.start_node(&chain);
+                restarted.insert(chain);
+            }
         }
     }
 

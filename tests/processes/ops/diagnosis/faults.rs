@@ -10,9 +10,6 @@ use crate::support::cli::{run, run_ok};
 use crate::support::cluster::edit;
 use crate::support::disk;
 use crate::support::findings::{command_in, get};
-use crate::support::key;
-use crate::support::mock_node::MockNode;
-use crate::support::paced_node::PacedNode;
 use crate::support::script::{at_once, changes_all};
 use crate::support::wait::{self, TIMEOUT};
 
@@ -117,10 +114,7 @@ impl Fault {
                     wait::until(TIMEOUT, || approve().1, || approve().0 == 0);
                 });
             }
-            Self::NodeDown => {
-                let address = site.node(chain).as_ref().unwrap().address().to_owned();
-                *site.node(chain) = Err(address);
-            }
+            Self::NodeDown => site.stop_node(chain),
             Self::StaleShare => {
                 site.restart_second(|| disk::copy(&home, &saved));
                 run_ok(site.cluster.home(1), &["reshare", "--chain-id", chain], "");
@@ -170,11 +164,7 @@ impl Fault {
             }
             Self::NodeDown => {
                 says("start it");
-                let address = site.node(chain).as_ref().err().unwrap().clone();
-                let mut node = MockNode::listen_as(&address, chain);
-                let file = site.cluster.directory().join(format!("{chain}.json"));
-                node.verify_with(key::public_of(&file));
-                *site.node(chain) = Ok(PacedNode::start(node, site.pace));
+                site.start_node(chain);
             }
             Self::StaleShare => site.run(1, remedy, "reshare"),
             Self::ChainDropped => {

@@ -7,6 +7,9 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use cosigner::config::validator_table;
+use cosigner::types::ChainId;
+
 use super::chain::{Chain, MockChain, RealChain};
 use super::machines::Machines;
 use super::page::{self, Page};
@@ -166,8 +169,8 @@ fn add_chain(validator: &mut Validator) {
 
 /// The four steps of `docs/relay.md`.
 fn add_relay(validator: &mut Validator) {
-    let section =
-        |address: &str| format!("[[validator]]\nchain_id = \"{CHAIN}\"\naddress = \"{address}\"\n");
+    let chain = ChainId::new(CHAIN).unwrap();
+    let section = |address: &str| validator_table(&chain, &address);
     let direct = section(&format!("tcp://{}", validator.chains[0].signer_address()));
     let replace_direct = |machines: &mut Machines, machine, sections: &str| {
         let path = machines.path(machine, "var/lib/cosigner/cosigner.toml");
@@ -180,7 +183,7 @@ fn add_relay(validator: &mut Validator) {
     validator.without_lost_votes("add a relay", |machines| {
         let relay = section(&setup::relay_for_running_cluster(machines));
         for machine in COSIGNERS {
-            replace_direct(machines, machine, &format!("{direct}\n{relay}"));
+            replace_direct(machines, machine, &format!("{direct}{relay}"));
         }
 
         let [others @ .., last] = COSIGNERS;

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// All attempts begin within this time, which is shorter than any caller's timeout.
 const MAX_TOTAL_DELAY: Duration = Duration::from_millis(750);
-/// No divisor of a second, so that a new attempt does not coincide with a retransmission.
+/// Chosen so that no new attempt coincides with Linux's SYN retransmission after one second.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(280);
 
 /// Resolves `name`, and returns the first connection that succeeds, or else the last error, as in

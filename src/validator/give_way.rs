@@ -48,13 +48,13 @@ impl Doubt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Listener {
     Tcp,
-    /// The file outlives its node, so only its time shows a restart.
+    /// The file outlives its node, so only its modification time shows a restart.
     Unix {
         created: SystemTime,
     },
 }
 
-/// Waits until it is this signer's turn to dial, and it `is_ready` to do so.
+/// Waits until it is this signer's turn to dial, and `is_ready` returns true.
 pub(super) async fn give_way(address: &Address, doubt: Doubt, is_ready: impl Fn() -> bool) {
     match address {
         Address::Unix(path) => wait_for_turn(|| unix_listener(path), doubt, is_ready).await,

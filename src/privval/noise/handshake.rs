@@ -36,7 +36,7 @@ pub(super) struct Payload {
     pub(super) identity_sig: Option<Vec<u8>>,
 }
 
-/// Our own field in the same message as [`Payload`]. Nodes and relays of version 0.3.0 skip it.
+/// Our own field in the same message as [`Payload`]. Nodes skip it, and so do 0.3.0 relays.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 struct PurposeField {
     #[prost(bool, tag = "1000")]

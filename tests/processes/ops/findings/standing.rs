@@ -57,8 +57,13 @@ fn every_cosigner_follows_the_validator_into_jail_and_back() {
     wait::until(TIMEOUT, finding, || finding().contains("jailed until 2100-01-01 00:00:00 UTC"));
     assert!(output_of(&rig.cluster, 3, &["chain", "list"]).contains("not_in_set (jailed)"));
 
-    // The standing affects neither readiness nor signing.
-    assert_eq!(rig.cluster.status(3)["ready"], true);
+    // The standing affects neither readiness nor signing. The mock node has been silent for about
+    // 8 s by now, so its cosigner may be reconnecting.
+    let is_ready_in_jail = || {
+        let status = rig.cluster.status(3);
+        status["ready"] == true && status["chains"][0]["standing"]["state"] == "jailed"
+    };
+    wait::until(TIMEOUT, || get(&rig.cluster, 3, "/status"), is_ready_in_jail);
     let vote = rig.sign(24);
     rig.chain().letters.push('-');
     advance(&rig, Slashing { start_height: 24, ..Slashing::default() }, "");

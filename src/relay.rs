@@ -9,11 +9,13 @@ mod config;
 mod dispatcher;
 mod link;
 mod metrics;
+mod node_record;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -28,6 +30,7 @@ use crate::ops::{VERSION, serve_router};
 use crate::validator::{NodeActivity, RelayDescription, Response, pass_on};
 use accept::{Connection, ConnectionEvent, Greeter};
 use metrics::Metrics;
+use node_record::NodeRecord;
 
 pub use config::{Config, ConfigError, Settings};
 pub use dispatcher::{Action, Answer, Dispatcher, LinkId, Outcome, Request};
@@ -46,11 +49,11 @@ pub enum RelayError {
 }
 
 /// Runs a relay until SIGTERM or SIGINT. It uses one thread, so a request wakes no other.
-pub fn run(config: Config) -> Result<(), RelayError> {
-    Builder::new_current_thread().enable_all().build()?.block_on(serve(config))
+pub fn run(config: Config, state_directory: &Path) -> Result<(), RelayError> {
+    Builder::new_current_thread().enable_all().build()?.block_on(serve(config, state_directory))
 }
 
-async fn serve(config: Config) -> Result<(), RelayError> {
+async fn serve(config: Config, state_directory: &Path) -> Result<(), RelayError> {
     let node_laddr = config.node_laddr();
     let Config { settings, identity } = config;
     let Settings { chain, node, listen, signer, ops_listen } = settings;
@@ -79,8 +82,12 @@ async fn serve(config: Config) -> Result<(), RelayError> {
     let description = RelayDescription { chain: chain.to_string(), node: node_laddr };
     let greeter = Arc::new(Greeter { identity: Arc::clone(&identity), signer, description });
     tokio::spawn(accept::accept(listener, greeter, events, metrics.clone()));
+
+    let record = NodeRecord::new(state_directory, identity.peer_id(), &node);
+    let doubt = watch::Sender::new(record.read());
+    tokio::spawn(record.follow(doubt.subscribe()));
     let wants_node = watch::Sender::new(false);
-    tokio::spawn(pass_on(chain, node, identity, wants_node.subscribe(), activity));
+    tokio::spawn(pass_on(chain, node, identity, wants_node.subscribe(), doubt, activity));
 
     let connections = BTreeMap::new();
     let relay = Relay {

@@ -31,6 +31,8 @@ spec:
           # Makes this a sidecar, which starts before the node and stops after it. Needs Kubernetes 1.29.
           restartPolicy: Always
           args: [relay, start, --config, /etc/cosigner-relay/relay.toml]
+          env:
+            - { name: STATE_DIRECTORY, value: /var/lib/cosigner-relay }
           ports:
             - { name: cosigners, containerPort: 26660 }
             - { name: relay-ops, containerPort: 2224 }
@@ -51,6 +53,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           volumeMounts:
             - { name: relay, mountPath: /etc/cosigner-relay, readOnly: true }
+            - { name: relay-state, mountPath: /var/lib/cosigner-relay }
       containers:
         - name: node
           image: REGISTRY/NODE:VERSION
@@ -58,3 +61,5 @@ spec:
       volumes:
         - name: relay
           secret: { secretName: cosigner-relay, defaultMode: 0400 }
+        - name: relay-state
+          emptyDir: {}

@@ -1,4 +1,4 @@
-//! The relay's only file, which holds its settings and its Noise identity.
+//! The relay's configuration file, which holds its settings and its Noise identity.
 
 use std::fs::DirBuilder;
 use std::io;

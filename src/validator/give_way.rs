@@ -2,7 +2,7 @@
 //!
 //! A starting node accepts the first signer that dials, and exits if that is the wrong one, or if
 //! none has dialled within 3 s. It names its chain only after it has accepted. A signer with a
-//! reason to doubt that the node is its own therefore dials late in those 3 s.
+//! [`Doubt`] that the node is its own therefore dials late in those 3 s.
 //!
 //! It can time that only on the node's machine, where it sees the socket appear. From elsewhere it
 //! merely dials less often. It never stops dialling, because the right node may take the address.
@@ -19,28 +19,36 @@ use super::Address;
 use super::dial::tcp_socket;
 use crate::types::HostPort;
 
-/// The delay while no listener is visible. It leaves time for a distant node's handshake.
+/// The delay if the node's start was not seen. It leaves time for a distant node's handshake.
 const BLIND_DELAY: Duration = Duration::from_millis(1400);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A node's 3 s may already be running during the lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Why a node seems to belong to another signer.
+/// Why a node may belong to another signer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Doubt {
-    /// The node has kept this signer in its backlog, and has not named its chain.
-    Occupied,
+pub enum Doubt {
+    NeverServed,
     OtherChain,
 }
 
 impl Doubt {
-    /// How long a node that has begun to listen is left to other signers. The node's own relay can
-    /// find it occupied too, and must still come before a signer that is known to be wrong.
+    /// How long a node that has begun to listen is left to other signers. The node's own new relay
+    /// must still come before a signer that is known to be wrong.
     const fn head_start(self) -> Duration {
         Duration::from_millis(match self {
-            Self::Occupied => 2200,
+            Self::NeverServed => 2200,
             Self::OtherChain => 2400,
         })
+    }
+
+    /// The delay for a node that is already listening. It may have started just before its new
+    /// relay, and have only a part of its 3 s left.
+    const fn initial_delay(self) -> Duration {
+        match self {
+            Self::NeverServed => BLIND_DELAY,
+            Self::OtherChain => self.head_start(),
+        }
     }
 }
 
@@ -70,12 +78,14 @@ async fn wait_for_turn(
     doubt: Doubt,
     is_ready: impl Fn() -> bool,
 ) {
-    let (mut listener, mut since) = (observe(), Instant::now());
-    while !is_ready() || since.elapsed() < listener.map_or(BLIND_DELAY, |_| doubt.head_start()) {
+    let mut listener = observe();
+    let mut turn = Instant::now() + listener.map_or(BLIND_DELAY, |_| doubt.initial_delay());
+    while !is_ready() || Instant::now() < turn {
         sleep(POLL_INTERVAL).await;
         let current = observe();
         if current != listener {
-            (listener, since) = (current, Instant::now());
+            listener = current;
+            turn = Instant::now() + listener.map_or(BLIND_DELAY, |_| doubt.head_start());
         }
     }
 }
@@ -115,13 +125,13 @@ mod tests {
     /// `listener` says what is visible after so many milliseconds. Returns the time of the dial.
     async fn dials_at(listener: impl Fn(u128) -> Option<Listener>) -> u128 {
         let began = Instant::now();
-        wait_for_turn(|| listener(began.elapsed().as_millis()), Doubt::Occupied, || true).await;
+        wait_for_turn(|| listener(began.elapsed().as_millis()), Doubt::NeverServed, || true).await;
         began.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_is_dialled_late_in_its_first_three_seconds_whenever_it_restarts() {
-        for start in (141..=1500).step_by(7).chain([1500]) {
+        for start in (141..=1400).step_by(7).chain([1400]) {
             let tcp = |now| (!(100..start).contains(&now)).then_some(Listener::Tcp);
             let unix = |now| {
                 let age = Duration::from_secs(u64::from(now >= start));
@@ -136,6 +146,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn invisible_node_is_still_dialled() {
         assert_eq!(dials_at(|_| None).await, 1400);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_that_starts_with_its_new_relay_is_dialled_in_time() {
+        assert_eq!(dials_at(|now| (now >= 1000).then_some(Listener::Tcp)).await, 1000 + 2200);
+        assert_eq!(dials_at(|_| Some(Listener::Tcp)).await, 1400);
     }
 
     /// Returns the time of the dial, for a signer that is ready after `ready_ms`.
@@ -153,7 +169,7 @@ mod tests {
 
         let node = TcpListener::bind(at).unwrap();
         let address = format!("tcp://localhost:{}", at.port()).parse().unwrap();
-        assert_eq!(turn(&address, Doubt::Occupied, 0).await, 2200);
+        assert_eq!(turn(&address, Doubt::OtherChain, 0).await, 2400);
         node.set_nonblocking(true).unwrap();
         assert_eq!(node.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     }
@@ -165,7 +181,7 @@ mod tests {
         let _node = UnixListener::bind(&path).unwrap();
         let address = Address::Unix(path);
 
-        assert_eq!(turn(&address, Doubt::Occupied, 1000).await, 2200);
+        assert_eq!(turn(&address, Doubt::NeverServed, 1000).await, 1400);
         assert_eq!(turn(&address, Doubt::OtherChain, 1000).await, 2400);
         assert_eq!(turn(&address, Doubt::OtherChain, 2600).await, 2600);
     }

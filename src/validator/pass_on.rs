@@ -44,17 +44,18 @@ pub enum NodeActivity {
 }
 
 /// Maintains a connection to a node as `run` does, but only while `is_wanted`. Reports to
-/// `activity`.
+/// `activity`, and updates `doubt` whenever the cosigners show whose node it is.
 pub async fn pass_on(
     chain: ChainId,
     address: Address,
     identity: Arc<Identity>,
     mut is_wanted: watch::Receiver<bool>,
+    doubt: watch::Sender<Option<Doubt>>,
     activity: UnboundedSender<NodeActivity>,
 ) {
     let control = Control::new();
     let new_log = || ConnectionLog::new(chain.clone(), address.clone());
-    let mut server = PassOn { log: new_log(), activity, node: KnownNode::Unknown };
+    let mut server = PassOn { log: new_log(), activity, doubt };
     loop {
         info!(%chain, validator = %address, "not dialling the node until a cosigner is connected");
         if let Some(doubt) = server.doubt() {
@@ -77,18 +78,14 @@ pub async fn pass_on(
 struct PassOn {
     log: ConnectionLog,
     activity: UnboundedSender<NodeActivity>,
-    node: KnownNode,
-}
-
-/// What the relay has learned about the node at its address. It lasts until the relay restarts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum KnownNode {
-    Unknown,
-    Doubtful(Doubt),
-    Own,
+    doubt: watch::Sender<Option<Doubt>>,
 }
 
 impl PassOn {
+    fn set_doubt(&self, doubt: Option<Doubt>) {
+        self.doubt.send_if_modified(|old| std::mem::replace(old, doubt) != doubt);
+    }
+
     async fn answer<R: AsyncRead + Unpin>(
         &mut self,
         message: Vec<u8>,
@@ -124,8 +121,8 @@ impl PassOn {
         };
         let response = answer.map_err(|_| ConnectionError::Shutdown)?;
         match response {
-            Response::OtherChain { .. } => self.node = KnownNode::Doubtful(Doubt::OtherChain),
-            Response::Reply(_) if names_own_chain => self.node = KnownNode::Own,
+            Response::OtherChain { .. } => self.set_doubt(Some(Doubt::OtherChain)),
+            Response::Reply(_) if names_own_chain => self.set_doubt(None),
             Response::Reply(_) | Response::LetGo => {}
         }
         Ok(response)
@@ -145,20 +142,14 @@ impl Serve for PassOn {
     }
 
     fn doubt(&self) -> Option<Doubt> {
-        match self.node {
-            KnownNode::Doubtful(doubt) => Some(doubt),
-            KnownNode::Unknown | KnownNode::Own => None,
-        }
+        *self.doubt.borrow()
     }
 
     fn on_waiting(&mut self) {
         self.log.waiting();
-        if self.node == KnownNode::Unknown {
-            self.node = KnownNode::Doubtful(Doubt::Occupied);
-        }
 
         // Do not report `waiting` while the node at this address belongs to another chain.
-        if self.node != KnownNode::Doubtful(Doubt::OtherChain) {
+        if self.doubt() != Some(Doubt::OtherChain) {
             let _ = self.activity.send(NodeActivity::Waiting);
         }
     }

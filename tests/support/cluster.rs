@@ -94,7 +94,7 @@ pub fn command() -> Command {
 pub fn command_of(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_remove("RUNTIME_DIRECTORY").env("XDG_RUNTIME_DIR", own_memory());
-    command.envs([isolated_root()]);
+    command.env_remove("STATE_DIRECTORY").envs([isolated_root()]);
     for (name, _) in env::vars_os() {
         if ["COSIGNER_", "AWS_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

@@ -2,7 +2,8 @@
 
 mod init;
 
-use std::path::PathBuf;
+use std::env;
+use std::path::{Path, PathBuf};
 
 use crate::cli::{Failure, Outcome};
 use crate::config::{LogFormat, LogLevel};
@@ -52,11 +53,18 @@ fn config_failure(error: ConfigError) -> Failure {
     }
 }
 
+/// systemd sets the variable, and lists several directories as in `PATH`.
+fn state_directory(config: &Path) -> PathBuf {
+    let listed = env::var_os("STATE_DIRECTORY").filter(|list| !list.is_empty());
+    let first = listed.and_then(|list| env::split_paths(&list).next());
+    first.unwrap_or_else(|| config.with_file_name("."))
+}
+
 fn start(args: &StartArgs) -> Result<(), Failure> {
     survive_hangup();
     let config = Config::read(&args.config).map_err(config_failure)?;
     super::start::start_log(&args.log_level, args.log_format)?;
-    relay::run(config).map_err(|error| match error {
+    relay::run(config, &state_directory(&args.config)).map_err(|error| match error {
         RelayError::NoSigner => Failure::usage(error),
         _ => Failure::failed(error),
     })

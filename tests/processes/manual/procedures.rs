@@ -180,10 +180,21 @@ fn add_relay(validator: &mut Validator) {
         machines.run(machine, RELOAD);
     };
 
+    let status = "sudo -u cosigner cosigner status";
+    let is_relay_in_state =
+        |line: &str, state| line.contains("noise://") && line.split(' ').any(|word| word == state);
+
     validator.without_lost_votes("add a relay", |machines| {
         let relay = section(&setup::relay_for_running_cluster(machines));
         for machine in COSIGNERS {
             replace_direct(machines, machine, &format!("{direct}{relay}"));
+        }
+
+        let reaches_node =
+            |line: &str| is_relay_in_state(line, "waiting") || is_relay_in_state(line, "connected");
+        for machine in COSIGNERS {
+            let what = || "the relay to reach the node".to_owned();
+            wait::until(TIMEOUT, what, || machines.run(machine, status).lines().any(reaches_node));
         }
 
         let [others @ .., last] = COSIGNERS;
@@ -192,13 +203,12 @@ fn add_relay(validator: &mut Validator) {
         machines.run(last, "sudo -u cosigner cosigner drain\nsystemctl start cosigner");
         machines.wait_ready(last);
 
-        let uses_relay = |line: &str| line.contains("noise://") && line.contains(" connected");
+        let uses_relay = |line: &str| is_relay_in_state(line, "connected");
         wait::until(
             TIMEOUT,
             || "the node to take the relay".to_owned(),
             || {
-                let screens =
-                    COSIGNERS.map(|it| machines.run(it, "sudo -u cosigner cosigner status"));
+                let screens = COSIGNERS.map(|it| machines.run(it, status));
                 screens.concat().lines().any(uses_relay)
             },
         );

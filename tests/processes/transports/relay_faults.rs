@@ -110,18 +110,29 @@ fn node_restarts_with_its_own_signer_although_a_relay_of_another_chain_dials_it(
     node.set_genesis(CHAIN, 1);
     node.pace_blocks("200ms");
     let address = format!("tcp://127.0.0.1:{}", ports::free());
-    let spec = ClusterSpec::file(1).key_file(node.take_key()).shared_node(&address);
-    let mut own_signer = Cluster::new(spec);
+    let mut own_signer = Cluster::new(ClusterSpec::file(1).key_file(node.take_key()));
+    let mut own_relay = Relay::start_for(&own_signer, &address);
     own_signer.start(1);
-    own_signer.wait_ready(1);
+    own_relay.wait_cosigners(1);
     node.start(&Signer::Remote(address.clone()));
     node.wait_blocks(2, TIMEOUT);
 
-    let (_other, relay) = other_chain_dials(&address);
-    wait::until(TIMEOUT, || relay.log(), || relay.log().contains("waiting for the node"));
-    for _ in 0..10 {
+    let (_other, mut other_relay) = other_chain_dials(&address);
+    for is_reboot in [true, false].repeat(8) {
+        let log = || other_relay.log();
+        let is_in_backlog = |line: &str| line.contains("waiting for the node");
+        let is_current = |line: &&str| !line.contains("relay started");
+        wait::until(TIMEOUT, log, || log().lines().rev().take_while(is_current).any(is_in_backlog));
+
         let height = node.height();
         node.stop();
+        if is_reboot {
+            for relay in [&mut other_relay, &mut own_relay] {
+                relay.process().kill();
+                relay.start();
+                relay.wait_cosigners(1);
+            }
+        }
         node.start(&Signer::Remote(address.clone()));
         node.wait_height(height + 3, TIMEOUT);
     }

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -100,7 +99,8 @@ pub(crate) fn key_file() -> String {
 
 impl Ceremony {
     pub(crate) fn new() -> Self {
-        let ceremony = Self { root: tempfile::tempdir().unwrap(), ports: free_ports(3) };
+        let ports = (0..3).map(|_| super::ports::free()).collect();
+        let ceremony = Self { root: tempfile::tempdir().unwrap(), ports };
         ceremony.write("key.json", &key_file());
         ceremony.write("state.json", r#"{"height":"12345","round":2,"step":3}"#);
         ceremony
@@ -240,11 +240,6 @@ pub(crate) fn modes(path: &Path) -> Vec<(PathBuf, bool, u32)> {
 
 pub(crate) fn run(args: &[String]) -> CommandOutput {
     cosigner(&args.iter().map(String::as_str).collect::<Vec<_>>())
-}
-
-pub(crate) fn free_ports(count: usize) -> Vec<u16> {
-    let listeners: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
 }
 
 /// Creates three homes whose watermarks start at 12345/2/3, with unknown content.

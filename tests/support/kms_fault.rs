@@ -83,12 +83,12 @@ pub enum Call {
 impl MockKms {
     /// Serves the Ed25519 key of `seed`.
     pub fn start(seed: [u8; 32]) -> Self {
-        Self::start_on(seed, "127.0.0.1:0".parse().unwrap())
+        Self::start_on(seed, super::ports::free_address())
     }
 
     /// Serves the key of `seed` for `algorithm`.
     pub fn start_of(algorithm: Algorithm, seed: [u8; 32]) -> Self {
-        Self::serve(algorithm, seed, "127.0.0.1:0".parse().unwrap())
+        Self::serve(algorithm, seed, super::ports::free_address())
     }
 
     /// Serves the Ed25519 key of `seed` on a given address, such as that of a previous mock.

@@ -82,7 +82,7 @@ pub struct MockNode {
 impl MockNode {
     /// Listens on a free loopback port.
     pub fn listen() -> Self {
-        Self::listen_as("tcp://127.0.0.1:0", CHAIN)
+        Self::listen_for(CHAIN)
     }
 
     /// Listens on a `tcp://` or `unix://` address.
@@ -92,7 +92,7 @@ impl MockNode {
 
     /// Listens on a free loopback port, for a chain other than [`CHAIN`].
     pub fn listen_for(chain: &str) -> Self {
-        Self::listen_as("tcp://127.0.0.1:0", chain)
+        Self::listen_as(&format!("tcp://{}", super::ports::free_address()), chain)
     }
 
     /// Listens on an address, for any chain.

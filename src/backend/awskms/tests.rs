@@ -6,6 +6,8 @@ mod keys;
 #[path = "../../../tests/support/kms_fault.rs"]
 mod kms_fault;
 mod pace;
+#[path = "../../../tests/support/ports.rs"]
+mod ports;
 mod searches;
 
 use std::sync::Arc;

@@ -6,8 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::ceremony::{self, Ceremony, free_ports, modes, run, with};
+use crate::support::ceremony::{self, Ceremony, modes, run, with};
 use crate::support::cluster::command;
+use crate::support::ports;
 use crate::support::process::{Process, tail};
 use crate::support::wait;
 
@@ -68,7 +69,7 @@ fn kubernetes_group_permissions_are_accepted_but_world_access_is_not() {
 #[test]
 fn cosigner_starts_before_its_listen_addresses_are_assigned() {
     let ceremony = ceremony::split();
-    let port = free_ports(1)[0];
+    let port = ports::free();
     ceremony.edit(1, "cosigner.toml", &ceremony.address(0), &format!("203.0.113.1:{port}"));
 
     let mut command = command();

@@ -310,7 +310,7 @@ fn start_names_the_setting_of_a_listen_address_in_use() {
 fn status_reports_that_the_cosigner_is_not_running() {
     let ceremony = split(1);
     let home = ceremony.home(1).display().to_string();
-    let port = ceremony::free_ports(1)[0];
+    let port = crate::support::ports::free();
     let address = format!("127.0.0.1:{port}");
     let expected = ["no answer", address.as_str(), "not running"];
     for form in [&["--json"][..], &[]] {

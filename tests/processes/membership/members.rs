@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::ceremony::{CommandOutput, cosigner, cosigner_with_stdin, free_ports, modes};
+use crate::support::ceremony::{CommandOutput, cosigner, cosigner_with_stdin, modes};
 use crate::support::cluster::{CHAIN, command};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::Process;
@@ -34,7 +34,7 @@ impl Members {
         Self {
             processes: (0..3).map(|_| None).collect(),
             ops: (0..3).map(|_| ports::free()).collect(),
-            addresses: free_ports(3).iter().map(|port| format!("127.0.0.1:{port}")).collect(),
+            addresses: (0..3).map(|_| ports::free_address().to_string()).collect(),
             root: tempfile::tempdir().unwrap(),
             runtime_dir: tempfile::tempdir_in("/dev/shm").unwrap(),
         }

@@ -65,6 +65,15 @@ pub struct Placement {
     /// An operator has just made the receiver the leader.
     #[prost(bool, tag = "3")]
     pub holds_leader: bool,
+    /// The time of a watermark write.
+    #[prost(uint32, tag = "4")]
+    pub disk_delay: u32,
+    /// The wait for a CPU.
+    #[prost(uint32, tag = "5")]
+    pub cpu_delay: u32,
+    /// At most 15: how much longer than the distance a typical ping takes.
+    #[prost(message, repeated, tag = "6")]
+    pub link_delays: ::prost::alloc::vec::Vec<Distance>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Distance {

@@ -17,13 +17,15 @@
 //! - [`Engine`]: one cosigner's participant and coordinator, and their messages to and from peers.
 
 mod coordinator;
+mod cost;
 mod distance;
 mod engine;
-mod latency_estimator;
+mod local_delays;
 mod placement;
 mod recovery;
 mod request_trace;
 mod requests;
+mod samples;
 mod task;
 mod verified;
 mod whole_keys;
@@ -37,11 +39,11 @@ pub use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 pub use cosigner_core::state_current::{
     DiskAtStart, Holders, PlannedStop, Start, StateCurrent, StopRecord,
 };
+pub(crate) use cost::is_clear_gain;
 pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
     RecoverySnapshot, Replica, Snapshot,
 };
-pub(crate) use placement::is_clear_gain;
 pub use placement::{Misplacement, NodeEvent, Obstacle};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;

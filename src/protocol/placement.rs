@@ -11,11 +11,12 @@ use sha2::{Digest as _, Sha256};
 
 use crate::types::{ChainId, MemberId};
 
-/// Sent to every peer once a second. Earlier releases take it for a ping.
+/// Sent to every peer once a second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacementReport {
     /// The round trip to each peer that the sender has measured for long enough.
     pub distances: BTreeMap<MemberId, Duration>,
+    pub delays: Delays,
     pub chains: BTreeMap<ChainId, ChainReport>,
     /// An operator has just made the receiver the leader, so the receiver should not transfer
     /// leadership to a faster peer for a while.
@@ -30,10 +31,20 @@ impl PlacementReport {
     pub const MAX_NODES: usize = 16;
 }
 
+/// What the sender's machine and links add to a vote, beyond the distances. 0.3.0 reports none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Delays {
+    /// The time of a watermark write.
+    pub disk: Duration,
+    /// The wait for a CPU.
+    pub cpu: Duration,
+    /// How much longer than the distance a typical ping to each peer takes.
+    pub links: BTreeMap<MemberId, Duration>,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChainReport {
-    /// Whether the sender can sign and coordinate for the chain, and has not recently given up
-    /// leadership because of a slow disk.
+    /// Whether the sender can sign and coordinate for the chain.
     pub is_fit: bool,
     /// The cosigner to which the leader has assigned the chain.
     pub assigned: Option<MemberId>,

@@ -23,6 +23,7 @@ mod raw;
 pub(crate) mod raw_session;
 mod refusals;
 mod share_sets;
+mod signer_cost;
 pub(crate) mod signing_session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -296,8 +297,8 @@ impl Coordinator {
         event: EventContext<'_>,
     ) {
         let Answer { session: id, sets, body } = answer;
-        self.record_activity(member);
-        self.record_latency(member, id, event.now);
+        let took = self.take_answer_time(member, id, event.now);
+        self.member_table.record_answer(member, &body, took);
 
         // Ignore answers to ended sessions, and report those that were never asked for.
         let chain = self.chain_queues.iter().find_map(|(chain, queue)| {
@@ -341,24 +342,24 @@ impl Coordinator {
         }
     }
 
-    pub(crate) fn record_activity(&mut self, member: MemberId) {
-        self.member_table.record_activity(member);
+    /// Stops relying on a signer that was late in another role, until it has sent a share.
+    pub(crate) fn suspect(&mut self, member: MemberId) {
+        self.member_table.suspect(member);
     }
 
     pub(crate) fn record_distance(&mut self, member: MemberId, distance: Duration) {
         self.member_table.record_distance(member, distance);
     }
 
-    /// Whether this cosigner's disk is slow while a peer's disk is not.
-    pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
-        self.member_table.has_slow_disk(now)
-    }
-
-    fn record_latency(&mut self, member: MemberId, id: SessionId, now: Instant) {
-        let sent = self.sent.iter_mut().rev().find(|(sent, _)| *sent == id);
-        if let Some(at) = sent.and_then(|(_, times)| times.remove(&member)) {
-            self.member_table.sample(member, now.saturating_duration_since(at), now);
-        }
+    /// How long ago the member was asked in this session. Each request is timed only once.
+    fn take_answer_time(
+        &mut self,
+        member: MemberId,
+        id: SessionId,
+        now: Instant,
+    ) -> Option<Duration> {
+        let mut entries = self.sent.iter_mut().rev().filter(|(sent, _)| *sent == id);
+        Some(now.saturating_duration_since(entries.find_map(|(_, times)| times.remove(&member))?))
     }
 
     /// Accepts the packages that a task has computed for signing sets without this cosigner.

@@ -1,10 +1,9 @@
 //! The network distance to a peer, measured with pings.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How many pings are remembered. A longer route shows after this many seconds.
-const WINDOW: usize = 10;
+use super::samples::Samples;
+
 /// How many pings a distance needs before anything is moved because of it. The first ones compete
 /// with the work of a new link.
 const MIN_PINGS: usize = 5;
@@ -14,23 +13,30 @@ const MAX_NOISE: Duration = Duration::from_millis(5);
 /// The round-trip times of the latest pings on one link.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrips {
-    pings: VecDeque<Duration>,
+    pings: Samples,
     settled: Option<Duration>,
 }
 
 impl RoundTrips {
+    /// Starts a link with the settled distance of the previous link to the same peer.
+    pub(crate) fn resume(settled: Option<Duration>) -> Self {
+        Self { pings: Samples::default(), settled }
+    }
+
     pub(crate) fn record(&mut self, round_trip: Duration) {
-        if self.pings.len() >= WINDOW {
-            self.pings.pop_front();
-        }
-        self.pings.push_back(round_trip);
+        self.pings.record(round_trip);
         self.settled = self.settle();
     }
 
     /// The shortest recent round trip, or zero before the first. Jitter, lost packets and a busy
     /// CPU only add to a round trip, so the minimum is the steadiest estimate.
     pub(crate) fn distance(&self) -> Duration {
-        self.pings.iter().copied().min().unwrap_or_default()
+        self.pings.lowest().unwrap_or_default()
+    }
+
+    /// How much queues and lost packets add to a typical ping.
+    pub(crate) fn delay(&self) -> Duration {
+        self.pings.median().unwrap_or_default().saturating_sub(self.distance())
     }
 
     /// The distance for placement, once there are enough pings. It changes only as far as the pings
@@ -42,14 +48,13 @@ impl RoundTrips {
     /// Keeps the previous estimate as long as the recent pings allow it. The estimate is at most
     /// the shortest ping, and at least the shortest ping minus twice the spread of the pings.
     fn settle(&self) -> Option<Duration> {
-        if self.pings.len() < MIN_PINGS {
-            return None;
+        let sorted = self.pings.sorted();
+        if sorted.len() < MIN_PINGS {
+            return self.settled.min(self.pings.lowest());
         }
 
-        let mut sorted: Vec<Duration> = self.pings.iter().copied().collect();
-        sorted.sort_unstable();
         // The longest ping is ignored, because it may include a retransmission.
-        let [shortest, .., second_longest, _] = *sorted.as_slice() else { return None };
+        let [shortest, .., second_longest, _] = *sorted else { return None };
         let median = *sorted.get(sorted.len() / 2)?;
 
         // If the pings vary, even the shortest has probably waited for a CPU.
@@ -68,6 +73,7 @@ pub(crate) fn travel_allowance(distance: Duration) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::signing::samples::WINDOW;
 
     #[test]
     fn settled_distance_leaves_out_the_delay_of_a_busy_cpu() {

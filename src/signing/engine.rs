@@ -23,7 +23,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rand_core::TryCryptoRng;
-use tracing::{error, warn};
+use tracing::error;
 
 use crate::privval::SignRequest;
 use crate::protocol::{
@@ -33,6 +33,7 @@ use crate::protocol::{
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin};
+use crate::signing::local_delays::LocalDelays;
 use crate::signing::placement::Placement;
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
@@ -62,9 +63,6 @@ pub use io::{
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Minimum time between two transfers of leadership because of a slow disk.
-const MIN_STEP_DOWN_INTERVAL: Duration = Duration::from_secs(60);
-
 /// The maximum number of open forwarded requests per peer.
 const MAX_FORWARDED_REQUESTS: usize = 64;
 
@@ -84,6 +82,8 @@ pub struct Engine<R> {
     /// The number of raw-bytes requests that are being computed off the signing thread.
     raw_tasks_running: usize,
     placement: Placement,
+    /// The distances of disconnected peers, so that placement continues as soon as they return.
+    last_distances: BTreeMap<MemberId, Duration>,
     next_ping: Instant,
     pings: u64,
 }
@@ -144,6 +144,7 @@ impl<R: TryCryptoRng> Engine<R> {
             raw_work: VecDeque::new(),
             raw_tasks_running: 0,
             placement: Placement::default(),
+            last_distances: BTreeMap::new(),
             next_ping: now,
             pings: 0,
             cx: Context {
@@ -157,7 +158,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 leader: None,
                 last_leader: None,
                 leader_lost: Some(now),
-                stepped_down_at: None,
+                delays: LocalDelays::new(now),
                 routes: BTreeMap::new(),
                 key_faults: BTreeMap::new(),
                 mismatches: SettingsMismatches::default(),
@@ -197,6 +198,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Down { peer, link } => self.on_link_down(peer, link),
             Input::Message { peer, link, message } => self.on_message(peer, link, message),
             Input::Written { chain, receipt } => {
+                cx.delays.end_write(&chain, now);
                 self.recovery.file_written(cx, &receipt);
                 let ready = cx.participant.written(&chain, receipt);
                 cx.respond_all(ready);
@@ -204,6 +206,7 @@ impl<R: TryCryptoRng> Engine<R> {
             }
             Input::WriteFailed { chain } => {
                 error!(%chain, "cannot write the watermark; signing has stopped for this chain");
+                cx.delays.end_write(&chain, now);
                 let refused = cx.participant.write_failed(&chain);
                 cx.respond_all(refused);
                 self.recovery.write_failed();
@@ -393,7 +396,7 @@ impl<R: TryCryptoRng> Engine<R> {
         }
 
         let cx = &mut self.cx;
-        cx.peers.insert(peer, Peer::new(link));
+        cx.peers.insert(peer, Peer::new(link, self.last_distances.remove(&peer)));
         cx.participant.open_pool(Caller::Link(link));
 
         let (coordinator, event) = cx.coordinating();
@@ -414,7 +417,8 @@ impl<R: TryCryptoRng> Engine<R> {
             return;
         }
 
-        cx.peers.remove(&peer);
+        let distance = cx.peers.remove(&peer).and_then(|old| old.round_trips.settled_distance());
+        self.last_distances.extend(distance.map(|distance| (peer, distance)));
         self.placement.on_link_down(peer, cx.now);
         let (coordinator, event) = cx.coordinating();
         coordinator.link_down(peer, event);
@@ -441,6 +445,7 @@ impl<R: TryCryptoRng> Engine<R> {
         cx.participant.forget_incarnations(&changed);
         cx.coordinator.set_members(&members);
         self.recovery.forget(&changed);
+        self.last_distances.retain(|member, _| !changed.contains(member));
         cx.members = members;
         cx.effects.push(Effect::ForgetMembers(changed));
     }
@@ -450,7 +455,6 @@ impl<R: TryCryptoRng> Engine<R> {
         if cx.peers.get(&peer).is_none_or(|known| known.link != link) {
             return;
         }
-        cx.coordinator.record_activity(peer);
 
         match message {
             // The peer is coordinating, and asks this cosigner to take part.
@@ -525,6 +529,7 @@ impl<R: TryCryptoRng> Engine<R> {
         match cx.participant.admit(caller, request, cx.wall) {
             Ok(Admission { write, work }) => {
                 if let Some(transition) = write {
+                    cx.delays.begin_write(&chain, cx.now);
                     cx.effects.push(Effect::Write { chain, transition });
                 }
                 self.work.push_back(work);
@@ -571,6 +576,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
         let approving = cx.participant.approval(caller, from, request, cx.wall);
         if let Some(transition) = approving.write {
+            cx.delays.begin_write(&chain, cx.now);
             cx.effects.push(Effect::Write { chain, transition });
         }
         cx.respond_all(approving.ready);
@@ -771,21 +777,6 @@ impl<R: TryCryptoRng> Engine<R> {
         }
     }
 
-    /// Transfers leadership if this leader's disk stays slow while a peer's disk is fast. Until
-    /// then, signing sets leave this cosigner out.
-    fn step_down_if_disk_is_slow(&mut self) {
-        let cx = &mut self.cx;
-        let may_step_down =
-            cx.stepped_down_at.is_none_or(|at| cx.now >= at + MIN_STEP_DOWN_INTERVAL);
-        if may_step_down && cx.leader == Some(cx.me) && cx.coordinator.has_slow_disk(cx.now) {
-            cx.stepped_down_at = Some(cx.now);
-            warn!(
-                "this leader's disk is much slower than another cosigner's; transferring leadership"
-            );
-            cx.effects.push(Effect::StepDown);
-        }
-    }
-
     // ---- time -----------------------------------------------------------------------------------
 
     pub fn next_timer(&self) -> Instant {
@@ -793,11 +784,14 @@ impl<R: TryCryptoRng> Engine<R> {
             self.requests.next_timer(),
             self.cx.coordinator.next_timer(),
             self.whole_keys.next_timer(),
+            Some(self.cx.delays.next_timer()),
         ];
         timers.into_iter().flatten().fold(self.next_ping, Instant::min)
     }
 
     fn timer(&mut self) {
+        self.cx.delays.timer(self.cx.now);
+
         let (coordinator, event) = self.cx.coordinating();
         coordinator.timer(event);
         self.run_actions();
@@ -818,7 +812,6 @@ impl<R: TryCryptoRng> Engine<R> {
         self.next_ping = self.cx.now + PING_INTERVAL;
 
         self.cx.faults.log_suppressed(self.cx.now);
-        self.step_down_if_disk_is_slow();
 
         let cx = &mut self.cx;
         self.recovery.ask_again(cx, None);

@@ -1,6 +1,6 @@
 //! Moves leadership and the nodes' connections to where votes are fastest.
 //!
-//! Once a second, each cosigner sends its peers a report of its round-trip times (*distances*) and
+//! Once a second, each cosigner sends its peers a report of its distances, its delays and
 //! its connections to the nodes. From these reports, the leader chooses the coordinator of each
 //! chain ([`leadership`]). The holder of a node's connection, which is the cosigner that the node
 //! is using, decides whether to hand it over to a faster one ([`handover`]). Both use the estimates
@@ -21,22 +21,17 @@ use std::time::{Duration, Instant};
 
 use tracing::info;
 
-use crate::protocol::{ChainReport, Message, NodeId, PlacementReport};
+use crate::protocol::{ChainReport, Delays, Message, NodeId, PlacementReport};
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::Effect;
 use crate::types::{ChainId, Height, MemberId};
-use costs::{Layout, Move};
+use costs::{Layout, Move, Quorum, SlowMachines};
 use handover::{Node, Situation};
 use leadership::Leadership;
 use survey::{LinkState, LocalNode, PeerReport, Survey};
 
 pub use backlog::Obstacle;
-pub(crate) use costs::is_clear_gain;
 pub use handover::{Misplacement, NodeEvent};
-
-/// How long a cosigner is not chosen after it gave up leadership because of its disk. It cannot
-/// measure that disk while it does not coordinate.
-const SLOW_DISK_PERIOD: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(crate) struct Placement {
@@ -57,14 +52,11 @@ struct BlockClock {
 impl Placement {
     pub(crate) fn on_node_event(
         &mut self,
-        cx: &mut Context,
+        cx: &Context,
         chain: ChainId,
         address: String,
         event: NodeEvent,
     ) {
-        if matches!(event, NodeEvent::Relayed { .. }) {
-            cx.routes.entry(chain.clone()).or_default().is_relayed = true;
-        }
         self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, cx.now);
     }
 
@@ -195,16 +187,24 @@ impl Placement {
         let reports = current.map(|(&member, peer)| (member, &peer.report));
         let survey = Survey(reports.chain([(cx.me, &own)]).collect());
         let distances = survey.distances();
+        let slow = survey.slow_machines();
 
         let mut coordinators = BTreeMap::new();
         let mut moves = Moves::new();
         for (chain, key) in &cx.keys {
-            // A peer that runs an earlier release sends no reports, but signs.
-            let mut signers = survey.fit(chain);
-            signers.extend(cx.others_ready(chain).filter(|peer| !survey.0.contains_key(peer)));
-            signers.retain(|member| key.members.contains(member));
-            let layout = Layout::new(&distances, &signers, key.threshold.t().into());
-            cx.routes.entry(chain.clone()).or_default().costs = layout.costs_from(cx.me);
+            let quorum = Quorum {
+                signers: &survey.fit(chain) & &key.members,
+                threshold: key.threshold.t().into(),
+                needs_coordinator: key.is_whole(),
+            };
+            let layout = Layout::new(&distances, &slow, &quorum);
+            let route = cx.routes.entry(chain.clone()).or_default();
+            route.costs = layout.costs_from(cx.me);
+            route.distances = if slow.is_empty() {
+                route.costs.clone()
+            } else {
+                Layout::new(&distances, SlowMachines::NONE, &quorum).costs_from(cx.me)
+            };
 
             let (ids, nodes) = survey.held_nodes(chain);
             let assigned = self.leadership.assigned.get(chain).copied();
@@ -251,11 +251,10 @@ impl Placement {
             .iter()
             .filter_map(|(&member, peer)| Some((member, peer.round_trips.settled_distance()?)));
 
-        let has_slow_disk = cx.stepped_down_at.is_some_and(|at| cx.now < at + SLOW_DISK_PERIOD);
         let chain_report = |chain: &ChainId| {
             let nodes = self.nodes.get(chain).into_iter().flatten();
             let report = ChainReport {
-                is_fit: !has_slow_disk && can_coordinate(cx, chain),
+                is_fit: can_coordinate(cx, chain),
                 assigned: self.leadership.assigned.get(chain).copied(),
                 nodes: nodes
                     .map(|(address, node)| (NodeId::from_address(address), node.report(cx.now)))
@@ -266,6 +265,11 @@ impl Placement {
 
         PlacementReport {
             distances: distances.collect(),
+            delays: Delays {
+                disk: cx.delays.disk(cx.now),
+                cpu: cx.delays.cpu(),
+                links: cx.peers.iter().map(|(&id, peer)| (id, peer.round_trips.delay())).collect(),
+            },
             chains: cx.keys.keys().map(chain_report).collect(),
             holds_leader: false,
         }

@@ -37,16 +37,12 @@ use failure_timer::FailureTimer;
 pub(crate) use let_go::LetGoPace;
 
 /// The lower bound of the forward timeout, after which a forwarded request goes to another
-/// coordinator. The timeout is twice the time within which the coordinator usually answers, but at
-/// least this, because disks and schedulers stall occasionally. Both bounds grow with the distance.
+/// coordinator. The timeout is twice the coordinator's usual delay, but at least this, because
+/// disks and schedulers stall occasionally. The distance is added to it.
 const MIN_FORWARD_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The upper bound. It also applies to a coordinator that has not signed any request yet.
+/// The upper bound. It also applies until a delay has been measured.
 const MAX_FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// The upper bound if the node is behind a relay. It is short because the relay asks a second
-/// cosigner only when the first is already late, and the late one is often the coordinator.
-const MAX_RELAYED_FORWARD_TIMEOUT: Duration = Duration::from_millis(75);
 
 /// The upper bound for a whole key, whose backend may be far away.
 const MAX_WHOLE_KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
@@ -329,21 +325,14 @@ impl Requests {
     }
 
     fn forward_timeout(&self, cx: &Context, chain: &ChainId, to: MemberId) -> Duration {
-        let max_timeout = if cx.is_whole(chain) {
-            MAX_WHOLE_KEY_FORWARD_TIMEOUT
-        } else if cx.routes.get(chain).is_some_and(|route| route.is_relayed) {
-            MAX_RELAYED_FORWARD_TIMEOUT
-        } else {
-            MAX_FORWARD_TIMEOUT
-        };
-        // Until they are measured, the coordinator's signers count as being as far from it as this
-        // cosigner is.
-        let measured = cx.routes.get(chain).and_then(|route| route.costs.get(&to).copied());
-        let travel = travel_allowance(measured.unwrap_or_else(|| cx.distance(to) * 2));
-        let (min_timeout, max_timeout) = (travel + MIN_FORWARD_TIMEOUT, travel + max_timeout);
+        let max_timeout =
+            if cx.is_whole(chain) { MAX_WHOLE_KEY_FORWARD_TIMEOUT } else { MAX_FORWARD_TIMEOUT };
 
-        let latency = self.health.get(&to).and_then(|health| health.usually_answers_within(chain));
-        latency.map_or(max_timeout, |latency| (latency * 2).clamp(min_timeout, max_timeout))
+        // A new coordinator is expected to be as fast as this cosigner was.
+        let usual_delay = |member| self.health.get(&member)?.usual_delay(chain);
+        let delay = usual_delay(to).or_else(|| usual_delay(cx.me));
+        travel_allowance(route_distance(cx, chain, to))
+            + delay.map_or(max_timeout, |delay| (delay * 2).clamp(MIN_FORWARD_TIMEOUT, max_timeout))
     }
 
     fn try_elsewhere(&mut self, cx: &mut Context, ticket: u64, instead_of: MemberId) {
@@ -356,7 +345,7 @@ impl Requests {
     /// Clears a peer's late flag, after it has answered a ping or its link has closed. A late peer
     /// was either offline or is ignoring requests, and the next request shows which.
     pub(crate) fn clear_late(&mut self, member: MemberId) {
-        self.health.entry(member).or_default().late_since = None;
+        self.health.entry(member).or_default().is_late = false;
     }
 
     /// Reroutes the requests that were forwarded to a peer whose link has closed.
@@ -581,6 +570,13 @@ impl Requests {
 
         let Some(mut pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
+        if matches!(verdict, SignVerdict::Signed(_))
+            && coordinator == cx.me
+            && pending.tried.is_empty()
+        {
+            let step = pending.fields.hrs().step;
+            self.record_success(cx, cx.me, pending.chain.clone(), step, pending.received);
+        }
 
         let is_conclusive = match &verdict {
             SignVerdict::Denied(denial) if pending.may_be_local(cx, denial) => {
@@ -734,6 +730,7 @@ impl Requests {
             let outstanding = OverdueRequest { sent: sent.at, chain: chain.clone(), fields };
             self.health.entry(sent.to).or_default().record_late(sent.id, outstanding, cx.now);
             self.record_late(cx, sent.to, chain, hrs);
+            cx.coordinator.suspect(sent.to);
             self.try_elsewhere(cx, ticket, sent.to);
         }
     }
@@ -759,7 +756,7 @@ impl Requests {
 
     // ---- health of coordinators -----------------------------------------------------------------
 
-    /// Records that a peer has signed a request that was forwarded at `sent`.
+    /// Records that a coordinator has signed a request that it was given at `sent`.
     fn record_success(
         &mut self,
         cx: &Context,
@@ -768,8 +765,8 @@ impl Requests {
         step: Step,
         sent: Instant,
     ) {
-        let took = cx.now.saturating_duration_since(sent);
-        self.health.entry(member).or_default().record_success(chain, step, took, cx.now);
+        let delay = cx.now.saturating_duration_since(sent + route_distance(cx, &chain, member));
+        self.health.entry(member).or_default().record_success(chain, step, delay);
     }
 
     fn record_failure(&mut self, cx: &Context, member: MemberId, chain: ChainId, hrs: Hrs) {
@@ -799,7 +796,7 @@ impl Requests {
     fn on_late_answer(&mut self, cx: &Context, member: MemberId, answer: &Forwarded) {
         let Some(health) = self.health.get_mut(&member) else { return };
         let Some(outstanding) = health.outstanding.remove(&answer.id) else { return };
-        health.late_since = None;
+        health.is_late = false;
 
         // If the request is still open, its own answer is counted instead.
         if self.forwards.contains_key(&answer.id) {
@@ -818,6 +815,13 @@ impl Requests {
             self.record_success(cx, member, chain, fields.hrs().step, sent);
         }
     }
+}
+
+/// How long a request spends on the network with this coordinator. Until they are measured, its
+/// signers count as being as far from it as this cosigner is.
+fn route_distance(cx: &Context, chain: &ChainId, coordinator: MemberId) -> Duration {
+    let measured = cx.routes.get(chain).and_then(|route| route.distances.get(&coordinator));
+    measured.copied().unwrap_or_else(|| cx.distance(coordinator) * 2)
 }
 
 fn reply(

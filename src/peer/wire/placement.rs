@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{MAX_SIGNERS, WireError, check_limit, pb};
-use crate::protocol::{ChainReport, ConnectionReport, NodeId, NodeReport, PlacementReport};
+use crate::protocol::{ChainReport, ConnectionReport, Delays, NodeId, NodeReport, PlacementReport};
 use crate::types::{ChainId, MemberId};
 
 pub(super) fn encode(report: PlacementReport) -> pb::Placement {
@@ -25,6 +25,9 @@ pub(super) fn encode(report: PlacementReport) -> pb::Placement {
         distances: report.distances.into_iter().map(distance).collect(),
         chains: report.chains.into_iter().take(PlacementReport::MAX_CHAINS).map(chain).collect(),
         holds_leader: report.holds_leader,
+        disk_delay: short_micros(report.delays.disk),
+        cpu_delay: short_micros(report.delays.cpu),
+        link_delays: report.delays.links.into_iter().map(distance).collect(),
     }
 }
 
@@ -56,6 +59,11 @@ pub(super) fn decode(report: pb::Placement) -> Result<PlacementReport, WireError
 
     Ok(PlacementReport {
         distances: decode_map("distances", MAX_SIGNERS, report.distances, distance)?,
+        delays: Delays {
+            disk: Duration::from_micros(report.disk_delay.into()),
+            cpu: Duration::from_micros(report.cpu_delay.into()),
+            links: decode_map("link_delays", MAX_SIGNERS, report.link_delays, distance)?,
+        },
         chains: decode_map("chains", PlacementReport::MAX_CHAINS, report.chains, chain)?,
         holds_leader: report.holds_leader,
     })
@@ -122,8 +130,10 @@ mod tests {
             ChainReport { is_fit: true, assigned: members().next(), nodes: nodes.collect() };
         let name = |number| ChainId::new(format!("{number:050}")).unwrap();
 
+        let distances: BTreeMap<_, _> = members().map(|member| (member, distance)).collect();
         PlacementReport {
-            distances: members().map(|member| (member, distance)).collect(),
+            delays: Delays { disk: distance, cpu: distance, links: distances.clone() },
+            distances,
             chains: (0..PlacementReport::MAX_CHAINS).map(|n| (name(n), chain.clone())).collect(),
             holds_leader: true,
         }
@@ -139,7 +149,8 @@ mod tests {
 
     #[test]
     fn report_beyond_its_limits_is_refused() {
-        let changes: [fn(&mut pb::Placement); 4] = [
+        let changes: [fn(&mut pb::Placement); 5] = [
+            |report| report.link_delays.push(report.link_delays[0]),
             |report| report.chains.push(report.chains[0].clone()),
             |report| report.chains[0].nodes.push(pb::NodePlacement::default()),
             |report| report.chains[0].assigned = 16,

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tracing::debug;
 
-use super::signing_session::{OpenApprovals, measures_latency};
+use super::signing_session::OpenApprovals;
 use super::{Action, Content, Coordinator, EventContext, backoff_factor, find_session};
 use crate::backend::{ApprovalSet, ApprovalSubject, KeyFault};
 use crate::protocol::{
@@ -122,9 +122,7 @@ impl Coordinator {
             (to, ApprovalRequest { session: id, chain, key, setup, fields, extension, asked })
         });
         for (to, request) in requests.collect::<Vec<_>>() {
-            if request.extension.as_ref().is_none_or(measures_latency) {
-                self.note_sent(id, to, now);
-            }
+            self.note_sent(id, to, request.extension.as_ref(), now);
             self.actions.push(Action::Send { to, message: Message::ApprovalRequest(request) });
         }
     }
@@ -144,7 +142,7 @@ impl Coordinator {
             return self.open_session(chain, id, now);
         }
 
-        self.member_table.suspect(me, now);
+        self.member_table.suspect(me);
         self.end_as_unavailable(chain, id, "its disk is too slow to write the watermark in time");
     }
 

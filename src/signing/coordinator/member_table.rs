@@ -2,7 +2,7 @@
 //! commitments are available.
 //!
 //! A member is asked only once its disk is known not to be rolled back. A process with a superseded
-//! [incarnation] is not asked, because its watermark may be stale. A member that was recently late
+//! [incarnation] is not asked, because its watermark may be stale. A member that is late
 //! or has misbehaved is never relied on alone.
 //!
 //! [incarnation]: crate::types::Incarnation
@@ -11,28 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::commitments::{Commitments, DecodeOutcome, SeenCommitments};
+use super::signer_cost::SignerCost;
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::frost::{NonceCommitment, RawCommitment};
-use crate::protocol::Misbehaviour;
-use crate::signing::distance::travel_allowance;
-use crate::signing::latency_estimator::LatencyEstimator;
+use crate::protocol::{AnswerBody, Failure, Misbehaviour};
+use crate::signing::cost::{MAX_NORMAL_DELAY, is_clear_gain};
 use crate::types::{Incarnation, MemberId};
 
-/// A member becomes suspect if an answer takes at least this long, and longer than its answers
-/// usually do.
-pub(crate) const SUSPECT_LATENCY: Duration = Duration::from_millis(50);
-/// An answer from the leader's own participant that takes at least this long indicates a slow disk.
-const SLOW_DISK_LATENCY: Duration = Duration::from_millis(150);
-/// The number of consecutive slow answers at which a disk counts as slow. One short stall is no
-/// reason to give up leadership.
-const SLOW_ANSWER_THRESHOLD: u32 = 2;
-/// A disk also counts as slow if no answer comes for this long.
-const DISK_HANG_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a suspect member is avoided before it is tried again.
-const SUSPICION_PERIOD: Duration = Duration::from_secs(2);
-/// A suspect peer is asked first only if it is normally faster than the others by this much. A
-/// second signing set without it is then opened at once.
-const SUSPECT_HANDICAP: Duration = Duration::from_millis(10);
 /// How long a member is ranked last after it has sent an invalid share or commitment.
 const PENALTY_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_delay: Duration::from_secs(2),
@@ -58,18 +43,9 @@ struct Entry {
     /// The member has not reported yet that its disk is current.
     is_recovering: bool,
     commitments: Commitments,
-    /// The network round trip to the member.
-    distance: Duration,
-    /// How much longer than `distance` its answers take.
-    latency: LatencyEstimator,
-    /// The number of consecutive answers that took at least [`SLOW_DISK_LATENCY`].
-    slow_answers: u32,
-    /// When the last of the `slow_answers` arrived.
-    slow_answer_at: Option<Instant>,
-    suspect_until: Option<Instant>,
-    /// Since when the member has been late without sending any message. It stays suspect meanwhile,
-    /// even if its link is up.
-    silent_since: Option<Instant>,
+    cost: SignerCost,
+    /// The member was late or has kept refusing, and has sent no share since.
+    is_unreliable: bool,
     /// The penalty for invalid shares or commitments. It survives reconnects.
     penalty: Backoff,
     /// How many times in a row the member has refused what others signed.
@@ -87,8 +63,16 @@ pub(crate) struct SetRequirements<'a> {
     pub(crate) holders: &'a BTreeSet<MemberId>,
     /// Members that can no longer take part.
     pub(crate) excluded: &'a BTreeSet<MemberId>,
-    /// Members that were asked and have not answered in time.
-    pub(crate) late: &'a BTreeSet<MemberId>,
+    pub(crate) role: SetRole<'a>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum SetRole<'a> {
+    /// The set that is expected to finish first. It avoids the `late` members, which were asked
+    /// and have not answered.
+    Reliable { late: &'a BTreeSet<MemberId> },
+    /// A set that could be faster than the reliable one, and whose members are measured meanwhile.
+    Spare { beside: &'a BTreeSet<MemberId> },
 }
 
 impl MemberTable {
@@ -126,15 +110,9 @@ impl MemberTable {
             // would be refused.
             entry.is_recovering = true;
             entry.commitments.clear();
-            entry.suspect_until = None;
-            entry.silent_since = None;
+            entry.is_unreliable = false;
+            entry.cost.stop_waiting();
             entry.shortage_reported = false;
-        }
-    }
-
-    pub(crate) fn record_activity(&mut self, member: MemberId) {
-        if let Some(entry) = self.entries.get_mut(&member) {
-            entry.silent_since = None;
         }
     }
 
@@ -260,27 +238,41 @@ impl MemberTable {
 
     pub(crate) fn record_distance(&mut self, member: MemberId, distance: Duration) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.distance = distance;
+            entry.cost.distance = distance;
         }
     }
 
-    pub(crate) fn sample(&mut self, member: MemberId, took: Duration, now: Instant) {
+    pub(crate) fn record_request(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            let took = took.saturating_sub(entry.distance);
-            // A member that is always slow is not suspect for that reason.
-            let usual = entry.latency.usually_within().unwrap_or_default();
-            entry.latency.sample(took, now);
-            entry.count_slow_answer(took, now);
-            let late = took >= SUSPECT_LATENCY && took > usual;
-            entry.suspect_until = late.then(|| now + SUSPICION_PERIOD);
+            entry.cost.record_request(now);
+        }
+    }
+
+    /// `took` is `None` if the request was not timed. A refusal says nothing about the member's
+    /// speed, because it needs no write.
+    pub(crate) fn record_answer(
+        &mut self,
+        member: MemberId,
+        answer: &AnswerBody,
+        took: Option<Duration>,
+    ) {
+        let Some(entry) = self.entries.get_mut(&member) else { return };
+        match answer {
+            // Earlier requests are still open there.
+            AnswerBody::Failed(Failure::Busy) => {}
+            AnswerBody::Failed(_) | AnswerBody::Denied(_) => entry.cost.stop_waiting(),
+            AnswerBody::Shares(_) | AnswerBody::BlsShares(_) | AnswerBody::Approval(_) => {
+                entry.is_unreliable = false;
+                entry.cost.stop_waiting();
+                took.into_iter().for_each(|took| entry.cost.record_share(took));
+            }
         }
     }
 
     /// Marks a member that has not answered in time as suspect.
-    pub(crate) fn suspect(&mut self, member: MemberId, now: Instant) {
+    pub(crate) fn suspect(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.suspect_until = Some(now + SUSPICION_PERIOD);
-            entry.silent_since.get_or_insert(now);
+            entry.is_unreliable = true;
         }
     }
 
@@ -292,13 +284,11 @@ impl MemberTable {
     }
 
     /// Counts a refusal of something that others signed. A member that keeps refusing becomes
-    /// suspect for a while, even if it is the fastest.
-    pub(crate) fn record_refusal(&mut self, member: MemberId, now: Instant) {
+    /// suspect, even if it is the fastest.
+    pub(crate) fn record_refusal(&mut self, member: MemberId) {
         let Some(entry) = self.entries.get_mut(&member) else { return };
         entry.refusals = entry.refusals.saturating_add(1);
-        if entry.refusals >= MAX_CONSECUTIVE_REFUSALS {
-            entry.suspect_until = Some(now + SUSPICION_PERIOD);
-        }
+        entry.is_unreliable |= entry.refusals >= MAX_CONSECUTIVE_REFUSALS;
     }
 
     /// Resets the refusal count of a member that has contributed to a signature.
@@ -308,44 +298,70 @@ impl MemberTable {
         }
     }
 
-    /// Whether the member is *suspect*: it was recently late, has misbehaved or is silent. A
+    /// Whether the member is *suspect*: it is late, keeps refusing or has misbehaved. A
     /// suspect member is never relied on alone.
     pub(crate) fn is_suspect(&self, member: MemberId, now: Instant) -> bool {
-        self.entries.get(&member).is_some_and(|entry| entry.is_suspect(now))
-    }
-
-    /// Whether this cosigner's disk is slow: its own answers stay slow or are missing, while an
-    /// available peer is fast.
-    pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
-        let Some(own) = self.entries.get(&self.me) else { return false };
-
-        let mut fast_peers = self.entries.iter().filter(|&(&member, entry)| {
-            let is_slow = entry.is_suspect(now) || entry.expected(now) >= SUSPECT_LATENCY;
-            member != self.me && entry.available_incarnation().is_some() && !is_slow
-        });
-
-        let stays_slow = own.slow_answers >= SLOW_ANSWER_THRESHOLD
-            && own.latency.is_at_least(SUSPECT_LATENCY, now);
-        let hangs = own.silent_since.is_some_and(|since| now >= since + DISK_HANG_TIMEOUT);
-        (stays_slow || hangs) && fast_peers.next().is_some()
+        self.entries
+            .get(&member)
+            .is_some_and(|entry| entry.is_unreliable || entry.penalty.is_paused(now))
     }
 
     /// How long a signing set of these members may take before another is opened.
     pub(crate) fn timeout(&self, members: &BTreeSet<MemberId>) -> Duration {
-        let entries = members.iter().filter_map(|member| self.entries.get(member));
-        let timeouts =
-            entries.map(|entry| travel_allowance(entry.distance) + entry.latency.timeout());
-        timeouts.max().unwrap_or_default()
+        self.slowest(members, SignerCost::timeout)
     }
 
-    /// The members of the best signing set that can be opened now. Members rank in this order: not
-    /// late, not penalised, the local cosigner unless its disk is slow, then the fastest. A suspect
-    /// peer counts as `SUSPECT_HANDICAP` slower, and a suspect local cosigner ranks below all
-    /// peers.
-    pub(crate) fn choose(
+    fn slowest(
+        &self,
+        members: &BTreeSet<MemberId>,
+        time: impl Fn(&SignerCost) -> Duration,
+    ) -> Duration {
+        let entries = members.iter().filter_map(|member| self.entries.get(member));
+        entries.map(|entry| time(&entry.cost)).max().unwrap_or_default()
+    }
+
+    /// The members of the signing set to open now. The local cosigner takes part unless it is slow,
+    /// because its watermark then denies a conflicting request before any peer is asked.
+    fn choose(
         &self,
         requirements: &SetRequirements<'_>,
         now: Instant,
+    ) -> Option<BTreeSet<MemberId>> {
+        let by_cost = |member, cost| (member != self.me || cost >= MAX_NORMAL_DELAY, cost);
+        match requirements.role {
+            SetRole::Reliable { late } => self.lowest(requirements, |member, entry| {
+                let doubts =
+                    (late.contains(&member), entry.penalty.is_paused(now), entry.is_unreliable);
+                (doubts, by_cost(member, entry.cost.expected(now)))
+            }),
+            SetRole::Spare { beside } => {
+                let spare = self.lowest(requirements, |member, entry| {
+                    let cost = by_cost(member, entry.cost.best_case(now));
+                    (entry.penalty.is_paused(now), cost, !beside.contains(&member))
+                })?;
+                self.is_worth_asking(&spare, beside, now).then_some(spare)
+            }
+        }
+    }
+
+    fn is_worth_asking(
+        &self,
+        spare: &BTreeSet<MemberId>,
+        reliable: &BTreeSet<MemberId>,
+        now: Instant,
+    ) -> bool {
+        let known =
+            |cost: &SignerCost| if cost.is_measured() { cost.expected(now) } else { cost.distance };
+        let best_case = self.slowest(spare, |cost| cost.best_case(now));
+        is_clear_gain(self.slowest(reliable, known), best_case)
+            || (spare.contains(&self.me) && !reliable.contains(&self.me))
+    }
+
+    /// The members with the lowest ranks among those that meet the requirements.
+    fn lowest<Rank: Ord>(
+        &self,
+        requirements: &SetRequirements<'_>,
+        rank: impl Fn(MemberId, &Entry) -> Rank,
     ) -> Option<BTreeSet<MemberId>> {
         let candidates = self.entries.iter().filter(|(member, entry)| {
             entry.available_incarnation().is_some()
@@ -354,27 +370,10 @@ impl MemberTable {
                 && entry.commitments.len() >= requirements.nonces
         });
 
-        let mut ranked: Vec<_> = candidates
-            .map(|(&member, entry)| {
-                let late = requirements.late.contains(&member);
-                let is_penalised = entry.penalty.is_paused(now);
-                let slow = entry.is_suspect(now) || entry.latency.is_at_least(SUSPECT_LATENCY, now);
-                let is_peer_or_slow = member != self.me || slow;
-                let expected = match entry.is_suspect(now) {
-                    false => entry.expected(now),
-                    true if member == self.me => Duration::MAX,
-                    true => entry.expected(now) + SUSPECT_HANDICAP,
-                };
-                let rank = (late, is_penalised, is_peer_or_slow, expected);
-                (rank, member)
-            })
-            .collect();
+        let mut ranked: Vec<_> =
+            candidates.map(|(&member, entry)| (rank(member, entry), member)).collect();
         ranked.sort_unstable();
-
-        if ranked.len() < requirements.signers {
-            return None;
-        }
-        Some(ranked.into_iter().take(requirements.signers).map(|(_, member)| member).collect())
+        Some(ranked.get(..requirements.signers)?.iter().map(|(_, member)| *member).collect())
     }
 
     /// As [`Self::choose`], and decodes `spent` commitments of each member. `None` also if a set of
@@ -422,21 +421,12 @@ impl Entry {
             latest_incarnation: None,
             is_recovering: true,
             commitments: Commitments::default(),
-            distance: Duration::ZERO,
-            latency: LatencyEstimator::default(),
-            slow_answers: 0,
-            slow_answer_at: None,
-            suspect_until: None,
-            silent_since: None,
+            cost: SignerCost::default(),
+            is_unreliable: false,
             penalty: Backoff::default(),
             refusals: 0,
             shortage_reported: false,
         }
-    }
-
-    /// The expected answer time.
-    fn expected(&self, now: Instant) -> Duration {
-        self.distance + self.latency.expected(now)
     }
 
     /// Starts a penalty. Further offences during a penalty do not extend it.
@@ -452,27 +442,8 @@ impl Entry {
         if self.is_recovering || self.is_superseded() { None } else { self.incarnation }
     }
 
-    /// Counts slow answers in a row. Answers that waited for the same stall count as one.
-    fn count_slow_answer(&mut self, took: Duration, now: Instant) {
-        if took < SLOW_DISK_LATENCY {
-            self.slow_answers = 0;
-            self.slow_answer_at = None;
-        } else if self.slow_answer_at.is_none_or(|last| last + took <= now) {
-            self.slow_answers = self.slow_answers.saturating_add(1);
-            self.slow_answer_at = Some(now);
-        }
-    }
-
     fn is_superseded(&self) -> bool {
         let latest = self.latest_incarnation;
         self.incarnation.is_some_and(|incarnation| Some(incarnation) < latest)
-    }
-
-    /// Whether the member cannot be relied on alone: it is penalised, was recently late, or is
-    /// silent.
-    fn is_suspect(&self, now: Instant) -> bool {
-        self.suspect_until.is_some_and(|until| until > now)
-            || self.silent_since.is_some()
-            || self.penalty.is_paused(now)
     }
 }

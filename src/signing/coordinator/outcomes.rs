@@ -62,7 +62,7 @@ impl Coordinator {
 
         session.trace.settled = Some(event.now);
         let refused = session.refusers(self.member_table.me());
-        self.update_refusal_counts(&refused, &session.trace.signers, event.now);
+        self.update_refusal_counts(&refused, &session.trace.signers);
 
         for (index, request) in session.requests.iter().enumerate() {
             // Return all signatures of an extension or none.
@@ -181,7 +181,7 @@ impl Coordinator {
                 // choice.
                 session.retry_later.clear();
                 for late in session.late() {
-                    self.member_table.suspect(late, now);
+                    self.member_table.suspect(late);
                     self.actions.push(Action::Blame { member: late, kind: Misbehaviour::Late });
                 }
                 self.open_set(&chain, id, now);

@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 
 use super::bls_collector::BlsCollector;
-use super::member_table::{MemberTable, SetRequirements};
+use super::member_table::{MemberTable, SetRequirements, SetRole};
 use super::open_sets::OpenSets;
 use super::raw_session::{
     RawReply, RawRequestTrace, RawSigningRequest, RawSigningSession, RawVerdict,
@@ -446,7 +446,7 @@ fn open(
         nonces: COMMITMENTS_RESERVED_FOR_VOTES + 1,
         holders: &session.key.members,
         excluded: &session.excluded,
-        late: &late,
+        role: SetRole::Reliable { late: &late },
     };
 
     // The wire format has no separate part for raw bytes. `Part::Vote` stands for a request's main

@@ -140,18 +140,13 @@ impl Coordinator {
 
     /// Updates the refusal counts after a request was signed. Cosigners that keep refusing or
     /// failing are ranked below the others.
-    pub(super) fn update_refusal_counts(
-        &mut self,
-        refused: &[MemberId],
-        signers: &[MemberId],
-        now: Instant,
-    ) {
+    pub(super) fn update_refusal_counts(&mut self, refused: &[MemberId], signers: &[MemberId]) {
         for &member in signers {
             self.member_table.record_contribution(member);
         }
         for &member in refused {
             self.actions.push(Action::Blame { member, kind: Misbehaviour::Refusal });
-            self.member_table.record_refusal(member, now);
+            self.member_table.record_refusal(member);
         }
     }
 

@@ -1,22 +1,24 @@
 //! Opens, sends, ends and replaces the [signing sets] of a FROST key.
 //!
 //! A set ends when one of its members refuses, fails or disconnects. A further set is opened if one
-//! is late, or if it would rely on a [suspect] peer. Whole keys and split BLS keys use no sets, and
-//! are passed on to their own modules.
+//! is late, if it would rely on a [suspect] peer, or as a [spare]. Whole keys and split BLS keys use
+//! no sets, and are passed on to their own modules.
 //!
 //! [signing sets]: super::open_sets::OpenSet
+//! [spare]: super::signer_cost
 //! [suspect]: super::member_table::MemberTable::is_suspect
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::member_table::{MemberTable, SUSPECT_LATENCY, SetRequirements};
+use super::member_table::{MemberTable, SetRequirements, SetRole};
+use super::signer_cost::MAX_HEDGE_TIMEOUT;
 use super::signing_session::{SigningSession, measures_latency, transfer_allowance};
 use super::{Action, Coordinator, EventContext, NEED_COMMITMENTS, backoff_factor, find_session};
 use crate::frost::{NonceCommitment, RawCommitment};
-use crate::protocol::{Message, Misbehaviour, SessionId, ShareRequest};
+use crate::protocol::{CarriedExtension, Message, Misbehaviour, SessionId, ShareRequest};
+use crate::signing::cost::MAX_NORMAL_DELAY;
 use crate::signing::engine::io::Effect;
-use crate::signing::latency_estimator::MAX_HEDGE_TIMEOUT;
 use crate::signing::task::{PackageJob, Task};
 use crate::types::{ChainId, MemberId};
 
@@ -35,7 +37,8 @@ const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Opens the best available signing set. Opens a second one at once if the first needs a
-    /// suspect peer, or if its members are far away and an earlier set was late.
+    /// suspect peer, if its members are far away and an earlier set was late, or if other members
+    /// could be faster.
     pub(crate) fn open_set(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let Some(session) = find_session(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
@@ -46,7 +49,7 @@ impl Coordinator {
         }
 
         let mut opened = Vec::with_capacity(2);
-        if let Some(first) = open(&mut self.member_table, session, now) {
+        if let Some(first) = open_reliable(&mut self.member_table, session, now) {
             opened.push(first);
             let me = self.member_table.me();
             let members = session.sets.get(first).map(|set| set.members.clone());
@@ -58,11 +61,12 @@ impl Coordinator {
 
             // Distant cosigners may fail together, and replacing them one at a time would take too
             // long.
-            let far = session.hedges > 0 && timeout >= SUSPECT_LATENCY;
-            if (suspect || far)
-                && let Some(second) = open(&mut self.member_table, session, now)
-            {
-                opened.push(second);
+            let far = session.hedges > 0 && timeout >= MAX_NORMAL_DELAY;
+            if suspect || far {
+                opened.extend(open_reliable(&mut self.member_table, session, now));
+            } else if session.trace.sets == 1 {
+                let role = SetRole::Spare { beside: &members };
+                opened.extend(open(&mut self.member_table, session, role, now));
             }
 
             let max_timeout = timeout.max(MAX_HEDGE_TIMEOUT);
@@ -106,15 +110,24 @@ impl Coordinator {
         let (own, others): (Vec<_>, Vec<_>) =
             share_requests.into_iter().partition(|(to, _)| *to == me);
         for (to, request) in others.into_iter().chain(own) {
-            if request.extension.as_ref().is_none_or(measures_latency) {
-                self.note_sent(id, to, now);
-            }
+            self.note_sent(id, to, request.extension.as_ref(), now);
             self.actions.push(Action::Send { to, message: Message::ShareRequest(request) });
         }
     }
 
     /// Records when a request was sent, to measure the latency of its answer.
-    pub(crate) fn note_sent(&mut self, id: SessionId, to: MemberId, now: Instant) {
+    pub(crate) fn note_sent(
+        &mut self,
+        id: SessionId,
+        to: MemberId,
+        extension: Option<&CarriedExtension>,
+        now: Instant,
+    ) {
+        self.member_table.record_request(to, now);
+        if !extension.is_none_or(measures_latency) {
+            return;
+        }
+
         if self.sent.back().is_none_or(|(last, _)| *last != id) {
             self.sent.push_back((id, BTreeMap::new()));
             if self.sent.len() > MAX_TIMED_SESSIONS {
@@ -275,9 +288,19 @@ impl Coordinator {
     }
 }
 
+fn open_reliable(
+    member_table: &mut MemberTable,
+    session: &mut SigningSession,
+    now: Instant,
+) -> Option<usize> {
+    let late = session.late();
+    open(member_table, session, SetRole::Reliable { late: &late }, now)
+}
+
 fn open(
     member_table: &mut MemberTable,
     session: &mut SigningSession,
+    role: SetRole<'_>,
     now: Instant,
 ) -> Option<usize> {
     if session.trace.sets >= MAX_SETS {
@@ -285,14 +308,13 @@ fn open(
     }
 
     let parts = session.wanted();
-    let late = session.late();
     let excluded = session.excluded.union(&session.retry_later).copied().collect();
     let wanted = SetRequirements {
         signers: usize::from(session.key.threshold.t()),
         nonces: parts.len(),
         holders: &session.key.members,
         excluded: &excluded,
-        late: &late,
+        role,
     };
 
     let opened = session.sets.open(member_table, &wanted, parts, now)?;

@@ -15,6 +15,7 @@ use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
 use crate::signing::distance::RoundTrips;
+use crate::signing::local_delays::LocalDelays;
 use crate::signing::placement::route::ChainRoute;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
@@ -22,6 +23,9 @@ use crate::watermark::KeyState;
 use crate::watermark::{Mark, Record, Transition};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
+
+/// A failed request is blamed on a disk whose writes take this long.
+const SLOW_DISK_DELAY: Duration = Duration::from_millis(150);
 
 /// Status text for a cosigner that missed a reshare, or whose `keys/` was restored from before one.
 const STALE_SHARE_REASON: &str = "its share does not match the other cosigners' shares: run \
@@ -64,8 +68,7 @@ pub(crate) struct Context {
     pub(crate) last_leader: Option<MemberId>,
     /// Since when there has been no leader.
     pub(crate) leader_lost: Option<Instant>,
-    /// When leadership was last transferred because of a slow disk.
-    pub(crate) stepped_down_at: Option<Instant>,
+    pub(in crate::signing) delays: LocalDelays,
     pub(crate) routes: BTreeMap<ChainId, ChainRoute>,
     /// Why a whole key cannot be used here, and since when.
     pub(crate) key_faults: BTreeMap<ChainId, (KeyFault, Instant)>,
@@ -89,12 +92,12 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(super) fn new(link: LinkId) -> Self {
+    pub(super) fn new(link: LinkId, last_distance: Option<Duration>) -> Self {
         Self {
             link,
             forwarded: 0,
             ping: None,
-            round_trips: RoundTrips::default(),
+            round_trips: RoundTrips::resume(last_distance),
             confirms_stops: false,
             status: PeerSnapshot::default(),
         }
@@ -256,7 +259,9 @@ impl Context {
     pub(crate) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
         if self.quorum_shortfall_of(chain).is_some() {
             Cause::NoQuorum
-        } else if self.participant.has_stopped(chain) || self.coordinator.has_slow_disk(self.now) {
+        } else if self.participant.has_stopped(chain)
+            || self.delays.disk(self.now) >= SLOW_DISK_DELAY
+        {
             Cause::Disk
         } else if self.key_faults.contains_key(chain) {
             Cause::Key

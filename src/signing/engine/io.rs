@@ -258,8 +258,7 @@ pub enum Effect {
     /// Run a task, on another thread if there is one, and return its result through
     /// [`Input::Computed`].
     Compute(Box<Task>),
-    /// Give up leadership: a peer has a faster disk, or can use a whole key that this cosigner
-    /// cannot.
+    /// Give up leadership: a peer can use a whole key that this cosigner cannot.
     StepDown,
     /// Transfer leadership to a peer with which votes are faster.
     TransferLeadership(MemberId),

@@ -1,28 +1,15 @@
 //! Estimates how long a vote takes with each choice of coordinator and of holder (the cosigner that
-//! the node is using), and chooses the fastest. These are pure functions of round-trip times.
+//! the node is using), and chooses the fastest. These are pure functions of measured times.
 //!
 //! A vote travels from the node to the holder of its connection, on to the coordinator, and from
-//! there to the nearest t − 1 other signers. Its *cost* is the sum of those three round trips. Disks
-//! and CPUs are left out, because they take about as long in every placement.
+//! there to the fastest t signers. Its [cost](crate::signing::cost) is the sum of those three hops.
+//! Healthy disks and CPUs are left out, because they take about as long in every placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::signing::cost::{is_clear_gain, tolerated};
 use crate::types::MemberId;
-
-/// A move must save this much, plus the new cost divided by `MIN_GAIN_DIVISOR`. Less would be
-/// within the noise of the measurements.
-const MIN_GAIN: Duration = Duration::from_millis(2);
-const MIN_GAIN_DIVISOR: u32 = 20;
-
-/// The highest cost that is not worth a move to a placement with the cost `best`.
-fn tolerated(best: Duration) -> Duration {
-    best + MIN_GAIN + best / MIN_GAIN_DIVISOR
-}
-
-pub(crate) fn is_clear_gain(current: Duration, best: Duration) -> bool {
-    current > tolerated(best)
-}
 
 /// The round trips between cosigners.
 #[derive(Debug, Default)]
@@ -43,11 +30,44 @@ impl Distances {
     }
 }
 
+/// The delays of the cosigners whose disk or CPU is much slower than another's.
+#[derive(Debug, Default)]
+pub(super) struct SlowMachines {
+    pub(super) disks: BTreeMap<MemberId, Duration>,
+    pub(super) cpus: BTreeMap<MemberId, Duration>,
+}
+
+impl SlowMachines {
+    pub(super) const NONE: &Self = &Self { disks: BTreeMap::new(), cpus: BTreeMap::new() };
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.disks.is_empty() && self.cpus.is_empty()
+    }
+
+    fn forwarding(&self, member: MemberId) -> Duration {
+        self.cpus.get(&member).copied().unwrap_or_default()
+    }
+
+    fn signing(&self, member: MemberId) -> Duration {
+        self.forwarding(member).max(self.disks.get(&member).copied().unwrap_or_default())
+    }
+}
+
+/// Who must take part in a chain's signature.
+pub(super) struct Quorum {
+    /// The cosigners that can sign for the chain. Each of them can also coordinate.
+    pub(super) signers: BTreeSet<MemberId>,
+    pub(super) threshold: usize,
+    /// A whole key needs the coordinator's own approval.
+    pub(super) needs_coordinator: bool,
+}
+
 /// The cosigners of one chain. A cost is `None` if it needs a link that is down or unmeasured.
 pub(super) struct Layout<'d> {
     distances: &'d Distances,
-    /// For each possible coordinator, the round trip to the farthest signer that it needs.
-    quorum_distances: BTreeMap<MemberId, Duration>,
+    slow: &'d SlowMachines,
+    /// For each possible coordinator, the cost of the slowest signer that it needs.
+    quorum_costs: BTreeMap<MemberId, Duration>,
 }
 
 /// One node, and the cosigners that could hold its connection.
@@ -66,35 +86,37 @@ pub(super) struct Move {
 }
 
 impl<'d> Layout<'d> {
-    /// `signers` are the cosigners that can sign for the chain. Each of them can also coordinate.
-    pub(super) fn new(
-        distances: &'d Distances,
-        signers: &BTreeSet<MemberId>,
-        threshold: usize,
-    ) -> Self {
-        let quorum_distance = |&coordinator: &MemberId| {
-            let mut sorted: Vec<Duration> = signers
-                .iter()
-                .filter_map(|&signer| distances.between(coordinator, signer))
-                .collect();
+    pub(super) fn new(distances: &'d Distances, slow: &'d SlowMachines, quorum: &Quorum) -> Self {
+        let quorum_cost = |&coordinator: &MemberId| {
+            let cost = |&signer: &MemberId| {
+                Some(distances.between(coordinator, signer)? + slow.signing(signer))
+            };
+            let mut sorted: Vec<Duration> = quorum.signers.iter().filter_map(cost).collect();
             sorted.sort_unstable();
-            Some((coordinator, *sorted.get(threshold.checked_sub(1)?)?))
+
+            let slowest = *sorted.get(quorum.threshold.checked_sub(1)?)?;
+            let own =
+                if quorum.needs_coordinator { slow.signing(coordinator) } else { Duration::ZERO };
+            Some((coordinator, slowest.max(own) + slow.forwarding(coordinator)))
         };
-        Self { distances, quorum_distances: signers.iter().filter_map(quorum_distance).collect() }
+        Self {
+            distances,
+            slow,
+            quorum_costs: quorum.signers.iter().filter_map(quorum_cost).collect(),
+        }
     }
 
     /// The cost of a vote from its holder onwards.
     fn cost(&self, holder: MemberId, coordinator: MemberId) -> Option<Duration> {
-        Some(
-            self.distances.between(holder, coordinator)?
-                + *self.quorum_distances.get(&coordinator)?,
-        )
+        let forwarding =
+            self.slow.forwarding(holder) + self.distances.between(holder, coordinator)?;
+        Some(forwarding + *self.quorum_costs.get(&coordinator)?)
     }
 
     /// The cost from `holder` onwards with each possible coordinator.
     pub(super) fn costs_from(&self, holder: MemberId) -> BTreeMap<MemberId, Duration> {
         let cost = |&coordinator: &MemberId| Some((coordinator, self.cost(holder, coordinator)?));
-        self.quorum_distances.keys().filter_map(cost).collect()
+        self.quorum_costs.keys().filter_map(cost).collect()
     }
 
     /// The cosigner that should coordinate for nodes with these holders. That is the leader, unless
@@ -118,7 +140,7 @@ impl<'d> Layout<'d> {
             return leader;
         };
 
-        let best = self.quorum_distances.keys().copied().filter_map(mean_cost).min();
+        let best = self.quorum_costs.keys().copied().filter_map(mean_cost).min();
         best.filter(|(best, _)| is_clear_gain(cost, *best)).map_or(incumbent, |(_, member)| member)
     }
 
@@ -186,7 +208,7 @@ impl<'d> Layout<'d> {
 
     fn moves(&self, node: &NodeOptions, cost: Duration) -> impl Iterator<Item = Move> {
         let is_standby = move |member: &MemberId| {
-            *member != node.holder && self.quorum_distances.contains_key(member)
+            *member != node.holder && self.quorum_costs.contains_key(member)
         };
         node.distances.iter().filter(move |(member, _)| is_standby(member)).filter_map(
             move |(&successor, &distance)| {

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::backlog::{Backlog, Obstacle, standbys_ahead, waiting_since};
-use super::costs::{Move, is_clear_gain};
+use super::costs::Move;
 use super::hysteresis::{MOVE_BACKOFF, Streak};
 use super::survey::{LocalNode, MAX_REPORT_AGE, PeerReport};
 use crate::backoff::Backoff;
 use crate::protocol::{ConnectionReport, NodeReport};
+use crate::signing::cost::is_clear_gain;
 use crate::types::MemberId;
 
 /// Votes count as being lost if one takes more than this fraction of the block interval. A height

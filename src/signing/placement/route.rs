@@ -11,8 +11,9 @@ use crate::types::MemberId;
 pub(crate) struct ChainRoute {
     /// The cosigner that coordinates in place of the leader, by the leader's choice.
     pub(crate) assigned: Option<MemberId>,
-    /// How long a request from here spends on the network with each coordinator.
+    /// The cost of a request from here with each coordinator.
     pub(crate) costs: BTreeMap<MemberId, Duration>,
-    /// Whether a relay has connected for the chain.
-    pub(crate) is_relayed: bool,
+    /// The same if no disk or CPU were slow. Timeouts use these, so that a coordinator cannot
+    /// extend its own by reporting a delay.
+    pub(crate) distances: BTreeMap<MemberId, Duration>,
 }

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::costs::{Distances, NodeOptions};
-use crate::protocol::{ChainReport, NodeId, NodeReport, PlacementReport};
+use super::costs::{Distances, NodeOptions, SlowMachines};
+use crate::protocol::{ChainReport, Delays, NodeId, NodeReport, PlacementReport};
+use crate::signing::cost::is_much_slower;
 use crate::types::{ChainId, MemberId};
 
 /// A report counts as current for this long. Reports come every second.
@@ -74,6 +75,15 @@ impl Survey<'_> {
             }
         }
         distances
+    }
+
+    pub(super) fn slow_machines(&self) -> SlowMachines {
+        let outliers = |select: fn(&Delays) -> Duration| {
+            let all = self.0.iter().map(|(&member, report)| (member, select(&report.delays)));
+            let lowest = all.clone().map(|(_, delay)| delay).min().unwrap_or_default();
+            all.filter(|(_, delay)| is_much_slower(*delay, lowest)).collect()
+        };
+        SlowMachines { disks: outliers(|delays| delays.disk), cpus: outliers(|delays| delays.cpu) }
     }
 
     fn chain_reports(&self, chain: &ChainId) -> impl Iterator<Item = (MemberId, &ChainReport)> {

@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::privval::Fields;
 use crate::protocol::RequestId;
-use crate::signing::latency_estimator::LatencyEstimator;
-use crate::signing::placement::is_clear_gain;
+use crate::signing::cost::is_clear_gain;
 use crate::signing::placement::route::ChainRoute;
+use crate::signing::samples::Samples;
 use crate::types::{ChainId, Hrs, MemberId, Step};
 
 /// The number of consecutive failures after which a peer is avoided.
@@ -23,8 +23,8 @@ const AVOIDANCE_BACKOFF: BackoffPolicy = BackoffPolicy {
     max_delay: Duration::from_secs(640),
     reset_after: Duration::from_secs(3600),
 };
-/// After a missed deadline, a peer is avoided for this long, or until it answers.
-const LATE_AVOIDANCE_PERIOD: Duration = Duration::from_secs(2);
+/// No answer is expected to a request of this age.
+const MAX_OVERDUE_AGE: Duration = Duration::from_secs(2);
 
 /// A forwarded request that was not answered in time.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct OverdueRequest {
     pub(super) fields: Fields,
 }
 
-/// One peer's track record as a coordinator. It survives reconnects.
+/// One cosigner's track record as a coordinator. It survives reconnects.
 #[derive(Debug, Default)]
 pub(super) struct CoordinatorHealth {
     /// Consecutive failures by chain and step, so that a peer cannot offset failures at one step
@@ -43,16 +43,15 @@ pub(super) struct CoordinatorHealth {
     /// one H/R/S may fail repeatedly with any coordinator, so it counts once.
     failures: BTreeMap<(ChainId, Step), (u32, Hrs)>,
     avoided: Backoff,
-    /// When it last failed to answer a request in time, unless it has answered anything since.
-    pub(super) late_since: Option<Instant>,
+    /// It was late, and has answered neither a request nor a ping since.
+    pub(super) is_late: bool,
     pub(super) outstanding: BTreeMap<RequestId, OverdueRequest>,
-    latency: BTreeMap<ChainId, LatencyEstimator>,
+    delays: BTreeMap<ChainId, Samples>,
 }
 
 impl CoordinatorHealth {
     pub(super) fn is_avoided(&self, now: Instant) -> bool {
-        self.avoided.is_paused(now)
-            || self.late_since.is_some_and(|since| now < since + LATE_AVOIDANCE_PERIOD)
+        self.avoided.is_paused(now) || self.is_late
     }
 
     pub(super) fn avoid(&mut self, now: Instant) {
@@ -62,20 +61,14 @@ impl CoordinatorHealth {
 
     /// Records a missed deadline, and forgets requests that are too old to expect an answer.
     pub(super) fn record_late(&mut self, id: RequestId, request: OverdueRequest, now: Instant) {
-        self.late_since = Some(now);
-        self.outstanding.retain(|_, overdue| now < overdue.sent + LATE_AVOIDANCE_PERIOD);
+        self.is_late = true;
+        self.outstanding.retain(|_, overdue| now < overdue.sent + MAX_OVERDUE_AGE);
         self.outstanding.insert(id, request);
     }
 
-    /// Records that the peer has signed a request, and how long that took.
-    pub(super) fn record_success(
-        &mut self,
-        chain: ChainId,
-        step: Step,
-        took: Duration,
-        now: Instant,
-    ) {
-        self.latency.entry(chain.clone()).or_default().sample(took, now);
+    /// Records a signature that took `delay` longer than the distance of its route.
+    pub(super) fn record_success(&mut self, chain: ChainId, step: Step, delay: Duration) {
+        self.delays.entry(chain.clone()).or_default().record(delay);
         self.failures.remove(&(chain, step));
     }
 
@@ -92,10 +85,9 @@ impl CoordinatorHealth {
         }
     }
 
-    /// About the 99th percentile of its answer times. `None` if it has not signed any forwarded
-    /// request yet.
-    pub(super) fn usually_answers_within(&self, chain: &ChainId) -> Option<Duration> {
-        self.latency.get(chain)?.usually_within()
+    /// `None` if it has not signed any request yet.
+    pub(super) fn usual_delay(&self, chain: &ChainId) -> Option<Duration> {
+        self.delays.get(chain)?.usually_within()
     }
 }
 
@@ -196,7 +188,8 @@ mod tests {
     fn assigned_cosigner_is_preferred_and_a_distant_deputy_is_avoided() {
         let costs = [(1, 260), (2, 40), (3, 20)];
         let costs = costs.map(|(member, millis)| (id(member), Duration::from_millis(millis)));
-        let chain = ChainRoute { assigned: Some(id(2)), costs: costs.into(), is_relayed: false };
+        let chain =
+            ChainRoute { assigned: Some(id(2)), costs: costs.into(), ..ChainRoute::default() };
         let route = |candidates| route(id(3), Some(id(4)), None, Some(&chain), &ids(candidates));
 
         assert_eq!(route(&[1, 2, 3, 4]), Some(Route::To { member: id(2), deputy: true }));

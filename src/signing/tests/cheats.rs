@@ -609,6 +609,7 @@ fn forwarded_request_flood_does_not_block_local_requests() {
 #[test]
 fn peer_that_denies_valid_requests_is_asked_last() {
     let mut cluster = Cluster::new(2, 3);
+    cluster.answer(id(1), prevote(1, 1, 6), None);
     cluster.tamper = Some(|message, from, _| {
         if from == id(2)
             && let Message::Answer(answer) = message
@@ -618,7 +619,7 @@ fn peer_that_denies_valid_requests_is_asked_last() {
         }
     });
 
-    let sets: Vec<u32> = (1..20)
+    let sets: Vec<u32> = (2..21)
         .map(|height| {
             let reply = cluster.answer(id(1), prevote(height, 1, 6), None);
             assert_is_signed(&reply.verdict);

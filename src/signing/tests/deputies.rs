@@ -49,7 +49,7 @@ fn last_replicated(cluster: &Cluster, at: u64) -> Option<Hrs> {
 #[test]
 fn leader_timeout_is_twice_its_usual_latency_within_bounds() {
     // The leader first answers `answered` requests, each after `after_ms`.
-    for (answered, after_ms, waited_ms) in [(0, 0, 250), (1, 0, 50), (70, 100, 200)] {
+    for (answered, after_ms, waited_ms) in [(0, 0, 250), (1, 0, 50), (70, 80, 200)] {
         let mut cluster = Cluster::new(2, 3);
         for height in 1..=answered {
             ignore_requests(&mut cluster);
@@ -93,7 +93,7 @@ fn late_leader_is_bypassed_until_it_responds_or_reconnects() {
 }
 
 #[test]
-fn silent_leader_is_retried_after_two_seconds() {
+fn silent_leader_costs_only_one_timeout() {
     let mut cluster = Cluster::new(2, 3);
     cluster.hold_back(|from, to, message| match message {
         Message::Forward(_) => to == id(1),
@@ -101,10 +101,8 @@ fn silent_leader_is_retried_after_two_seconds() {
         _ => false,
     });
     assert_eq!(signed_after(&mut cluster, 1), (250, id(2)));
-    cluster.advance(Duration::from_millis(1999));
+    cluster.advance(Duration::from_secs(10));
     assert_eq!(signed_after(&mut cluster, 2), (0, id(2)));
-    cluster.advance(Duration::from_millis(1));
-    assert_eq!(signed_after(&mut cluster, 3), (250, id(2)));
 }
 
 /// A signature that arrives late clears the failures counted against the leader.

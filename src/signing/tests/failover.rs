@@ -125,25 +125,6 @@ fn two_sets_are_opened_when_all_peers_are_suspect() {
     assert_eq!((reply.trace.sets, reply.trace.signers), (2, vec![id(1), id(3)]));
 }
 
-/// Peers that answer very late become suspect, so the next request opens two sets.
-#[test]
-fn very_late_answer_makes_a_peer_suspect() {
-    // Cosigner 2 is asked at once, and cosigner 3 ten milliseconds later.
-    for (late_ms, sets) in [(55, 1), (65, 2)] {
-        let mut cluster = Cluster::new(2, 3);
-        cluster.measure_distances();
-        cluster.unresponsive = [2, 3].map(id).into();
-        cluster.ask(id(1), prevote(5, 1, 6), None);
-        cluster.advance(Duration::from_millis(late_ms));
-
-        cluster.unresponsive.clear();
-        cluster.wire.extend(std::mem::take(&mut cluster.held));
-        cluster.run();
-        let trace = cluster.answer(id(1), prevote(6, 1, 6), None).trace;
-        assert_eq!(trace.sets, sets, "after {late_ms} ms");
-    }
-}
-
 /// If a cosigner reports that a peer is superseded, the next set keeps the reporter and drops the
 /// peer.
 #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, SimCosigner, chain, id, incarnation, link, prevote};
 use crate::protocol::{
-    ChainReport, ConnectionReport, Message, NodeId, NodeReport, PlacementReport,
+    ChainReport, ConnectionReport, Delays, Message, NodeId, NodeReport, PlacementReport,
 };
 use crate::signing::{Input, NodeEvent, Obstacle, SignVerdict};
 use crate::types::MemberId;
@@ -278,6 +278,7 @@ fn false_placement_reports_neither_crash_nor_stop_signing() {
             distances: (1..=15).map(|member| (id(member), distance)).collect(),
             chains: [(chain(), ChainReport { is_fit: true, assigned: Some(id(assigned)), nodes })]
                 .into(),
+            delays: Delays { disk: distance, cpu: distance, links: [(id(1), distance)].into() },
             holds_leader: true,
         };
 

@@ -1,21 +1,29 @@
-//! Slow cosigners and disks: which peers the leader waits for, and when it steps down.
+//! Slow cosigners and disks: which peers the leader waits for, and when it hands over.
 //!
-//! The leader asks t cosigners for shares, and never relies only on a peer that was recently late.
+//! The leader asks t cosigners for shares, and never relies only on a peer that is late.
 
 use std::ops::RangeInclusive;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::cheats::assert_is_signed;
-use super::cluster::{Cluster, chain, id, incarnation, prevote};
+use super::cluster::{Cluster, chain, id, prevote};
 use crate::protocol::Message;
-use crate::signing::Input;
-use crate::signing::coordinator::member_table::MemberTable;
+use crate::signing::{Input, NodeEvent};
 
-/// Requests one vote per second at the leader, cosigner 1, while each write takes 200 ms on the
-/// `slow` cosigners. Returns how often the leader has stepped down in total.
-fn count_step_downs(cluster: &mut Cluster, slow: &[u64], heights: RangeInclusive<i64>) -> usize {
-    for &member in slow {
-        cluster.cosigners.get_mut(&id(member)).unwrap().slow_watermark_writes = true;
+/// Connects a node to the leader, cosigner 1, and lets the cosigners measure their distances.
+fn with_node(mut cluster: Cluster) -> Cluster {
+    for event in [NodeEvent::Dialled { distance: Duration::ZERO }, NodeEvent::Accepted] {
+        cluster.input(id(1), Input::Node { chain: chain(), address: "node".to_owned(), event });
+    }
+    cluster.advance(Duration::from_secs(6));
+    cluster
+}
+
+/// Requests one vote per second at cosigner 1, while each write takes 200 ms on the `slow`
+/// cosigners.
+fn vote_with_slow_disks(cluster: &mut Cluster, slow: &[u64], heights: RangeInclusive<i64>) {
+    for member in 1..=3 {
+        cluster.at(id(member)).slow_watermark_writes = slow.contains(&member);
     }
 
     for height in heights {
@@ -27,8 +35,6 @@ fn count_step_downs(cluster: &mut Cluster, slow: &[u64], heights: RangeInclusive
         cluster.advance(Duration::from_millis(800));
         assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
     }
-
-    cluster.cosigners[&id(1)].stepped_down
 }
 
 /// After one late answer, a near peer is still asked, together with the distant one.
@@ -54,7 +60,7 @@ fn near_peer_is_still_asked_after_one_late_answer() {
 }
 
 #[test]
-fn late_peer_is_avoided_until_it_responds() {
+fn late_peer_is_avoided_until_it_is_needed() {
     let mut cluster = Cluster::new(2, 3);
     let signers = |cluster: &mut Cluster, height| {
         cluster.answer(id(1), prevote(height, 1, 6), None).trace.signers
@@ -67,33 +73,30 @@ fn late_peer_is_avoided_until_it_responds() {
     assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
 
     for height in 3..6 {
-        // Lateness alone makes a peer suspect for only two seconds.
         cluster.advance(Duration::from_secs(3));
         assert_eq!(signers(&mut cluster, height), [id(1), id(3)]);
     }
 
     cluster.take_held();
-    cluster.advance(Duration::from_secs(1));
-    assert_eq!(signers(&mut cluster, 6), [id(1), id(2)], "a pong must end the suspicion");
+    cluster.kill(id(3));
+    assert_eq!(signers(&mut cluster, 6), [id(1), id(2)]);
 }
 
-/// Peers with uniformly high latency are not suspect once that latency is known.
+/// The unused peer may have become fast, but finding out must not double the load.
 #[test]
-fn uniformly_slow_peers_are_not_suspect() {
+fn uniformly_slow_peers_cost_one_spare_set_per_second() {
     let mut cluster = Cluster::new(2, 3);
-    for height in 1..20 {
+    let sets = (1..=50).map(|height| {
         cluster.hold_back(|_, _, message| matches!(message, Message::Answer(_)));
         let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
-        cluster.advance(Duration::from_millis(60));
+        cluster.advance(Duration::from_millis(100));
         cluster.deliver_held();
-        let trace = cluster.reply(id(1), ticket).expect("no reply").trace;
-        if height == 1 {
-            // Their latency was not yet known, so both peers counted as late.
-            cluster.advance(Duration::from_secs(3));
-        } else {
-            assert_eq!(trace.sets, 1, "height {height}");
-        }
-    }
+        cluster.reply(id(1), ticket).expect("no reply").trace.sets
+    });
+
+    // Until their delay is known, both peers count as late.
+    let sets: Vec<u32> = sets.collect();
+    assert_eq!(sets[20..].iter().sum::<u32>(), 30 + 3, "{sets:?}");
 }
 
 /// If the distant peers all fall silent, each of them is tried within 600 ms, so a survivor is
@@ -131,46 +134,6 @@ fn every_distant_peer_is_tried_in_time_after_a_region_outage() {
     }
 }
 
-/// A single disk stall does not make the leader step down.
-#[test]
-fn single_disk_stall_does_not_make_the_leader_step_down() {
-    let mut cluster = Cluster::new(2, 3);
-    assert_eq!(count_step_downs(&mut cluster, &[1], 1..=1), 0);
-    cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = false;
-    assert_eq!(count_step_downs(&mut cluster, &[], 2..=60), 0);
-}
-
-/// Two slow writes that overlap count as one stall.
-#[test]
-fn overlapping_slow_writes_count_as_one_stall() {
-    let me = id(1);
-    let other = id(2);
-    let ms = Duration::from_millis;
-    let mut member_table = MemberTable::new(me, incarnation(me), &[me, other].into());
-    member_table.up(other, incarnation(other));
-    member_table.record_standing(other, incarnation(other), true);
-
-    let end = Instant::now() + ms(1000);
-    for took in [1000, 500] {
-        member_table.sample(me, ms(took), end);
-    }
-    assert!(!member_table.has_slow_disk(end));
-    member_table.sample(me, ms(500), end + ms(600));
-    assert!(member_table.has_slow_disk(end + ms(600)), "another stall");
-}
-
-#[test]
-fn leader_with_a_hung_disk_steps_down() {
-    for mut cluster in [Cluster::new(2, 3), Cluster::whole(3)] {
-        count_step_downs(&mut cluster, &[], 1..=3);
-        cluster.cosigners.get_mut(&id(1)).unwrap().slow_watermark_writes = true;
-        let ticket = cluster.ask(id(1), prevote(4, 1, 6), None);
-        cluster.advance(Duration::from_millis(2500));
-        assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
-        assert_eq!(cluster.cosigners[&id(1)].stepped_down, 1);
-    }
-}
-
 #[test]
 fn peers_in_an_aborted_set_are_not_treated_as_late() {
     let mut cluster = Cluster::new(3, 5);
@@ -181,20 +144,47 @@ fn peers_in_an_aborted_set_are_not_treated_as_late() {
 }
 
 #[test]
-fn leader_with_a_slow_disk_steps_down_once_a_minute() {
-    let mut cluster = Cluster::new(2, 3);
-    assert_eq!(count_step_downs(&mut cluster, &[1], 1..=60), 1);
-    assert_eq!(count_step_downs(&mut cluster, &[1], 61..=80), 2);
+fn leader_signs_without_its_slow_disk_and_with_it_once_it_is_fast() {
+    let mut cluster = with_node(Cluster::new(2, 3));
+    vote_with_slow_disks(&mut cluster, &[1], 1..=15);
+    assert_eq!(cluster.answer(id(1), prevote(16, 1, 6), None).trace.signers, [id(2), id(3)]);
+    assert!(cluster.at(id(1)).transfers.is_empty());
+
+    vote_with_slow_disks(&mut cluster, &[], 17..=22);
+    let trace = cluster.answer(id(1), prevote(23, 1, 6), None).trace;
+    assert_eq!((trace.sets, trace.signers[0]), (1, id(1)));
 }
 
-/// A leader with a slow disk stays leader if every peer is equally slow or offline.
 #[test]
-fn slow_leader_stays_if_all_peers_are_slow_or_offline() {
-    for (slow, offline) in [(&[1, 2, 3][..], None), (&[1, 2][..], Some(3))] {
-        let mut cluster = Cluster::new(2, 3);
-        if let Some(offline) = offline {
-            cluster.kill(id(offline));
-        }
-        assert_eq!(count_step_downs(&mut cluster, slow, 1..=10), 0, "slow: {slow:?}");
+fn leader_of_a_whole_key_hands_over_only_if_its_disk_stays_slower_than_the_others() {
+    let cases =
+        [(&[1][..], 10, true), (&[1], 1, false), (&[1, 2], 10, false), (&[1, 2, 3], 10, false)];
+    for (slow, votes, hands_over) in cases {
+        let mut cluster = with_node(Cluster::whole(3));
+        vote_with_slow_disks(&mut cluster, slow, 1..=votes);
+        vote_with_slow_disks(&mut cluster, &[], 11..=20);
+        assert_eq!(!cluster.at(id(1)).transfers.is_empty(), hands_over, "{slow:?}, {votes}");
     }
+}
+
+#[test]
+fn leader_of_a_whole_key_hands_over_if_its_disk_hangs() {
+    let mut cluster = with_node(Cluster::whole(3));
+    cluster.at(id(1)).slow_watermark_writes = true;
+    let ticket = cluster.ask(id(1), prevote(1, 1, 6), None);
+    cluster.advance(Duration::from_secs(4));
+    assert_is_signed(&cluster.reply(id(1), ticket).expect("no reply").verdict);
+    assert_eq!(cluster.at(id(1)).transfers, [id(2)]);
+}
+
+#[test]
+fn deputy_does_not_wait_for_the_late_leader_again_as_a_signer() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.measure_distances();
+    cluster.answer(id(2), prevote(1, 1, 6), None);
+
+    cluster.unresponsive = [id(1)].into();
+    let ticket = cluster.ask(id(2), prevote(2, 1, 6), None);
+    cluster.advance(Duration::from_millis(50));
+    assert_eq!(cluster.reply(id(2), ticket).expect("no reply").trace.signers, [id(2), id(3)]);
 }

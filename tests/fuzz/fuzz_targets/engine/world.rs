@@ -1,7 +1,7 @@
 //! The cluster that the engine fuzzer attacks: the engines of the honest cosigners 1 and 2, run by
 //! `tests/support/driver`, and their links to the attacker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,8 +42,6 @@ struct EffectChecker {
     oracle: Oracle,
     heard: Vec<(MemberId, Message)>,
     replicas: Vec<Arc<Mutex<Option<SettledSignature>>>>,
-    /// The cosigners whose writes have ever been stalled. Only they have a reason to step down.
-    stalled: BTreeSet<MemberId>,
 }
 
 pub fn honest() -> [MemberId; 2] {
@@ -136,9 +134,6 @@ impl World {
     /// Stalls or resumes a cosigner's watermark writes.
     pub fn set_slow(&mut self, at: MemberId, is_slow: bool) {
         self.driver.at(at).slow_watermark_writes = is_slow;
-        if is_slow {
-            self.driver.observer.stalled.insert(at);
-        }
     }
 
     /// Finishes one stalled write, if there is any.
@@ -250,8 +245,9 @@ impl EffectChecker {
                 panic!("{at} runs state recovery although its disk is current")
             }
             Effect::Superseded { begun, .. } => panic!("{at} is superseded by {begun}"),
-            Effect::UseKey { .. } | Effect::SignRaw { .. } => panic!("the key is split"),
-            Effect::StepDown => assert!(self.stalled.contains(&at), "{at} has a fast disk"),
+            Effect::UseKey { .. } | Effect::SignRaw { .. } | Effect::StepDown => {
+                panic!("the key is split")
+            }
             _ => {}
         }
     }

@@ -1,0 +1,98 @@
+//! Measures the [delays](super::cost) that this cosigner's own disk and CPU add to a vote.
+
+use std::time::{Duration, Instant};
+
+use super::samples::Samples;
+use crate::types::ChainId;
+
+/// A single write counts as a lasting delay once it has been open for this long.
+const HUNG_WRITE_TIME: Duration = Duration::from_secs(1);
+/// A disk that has not been written for this long is unmeasured. Coordinators keep asking a slow
+/// cosigner for as long as it could make votes faster.
+const MAX_WRITE_AGE: Duration = Duration::from_secs(15);
+/// The interval of a timer whose lateness is the wait for a CPU. A round number would stay in step
+/// with the period of a CPU quota.
+const WAKE_INTERVAL: Duration = Duration::from_millis(1061);
+
+pub(super) struct LocalDelays {
+    /// One write is timed at a time, so that a stall is one sample however many chains it hits.
+    open_write: Option<(ChainId, Instant)>,
+    writes: Samples,
+    written_at: Instant,
+    wakes: Samples,
+    next_wake: Instant,
+}
+
+impl LocalDelays {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            open_write: None,
+            writes: Samples::default(),
+            written_at: now,
+            wakes: Samples::default(),
+            next_wake: now + WAKE_INTERVAL,
+        }
+    }
+
+    pub(super) fn begin_write(&mut self, chain: &ChainId, now: Instant) {
+        self.open_write.get_or_insert_with(|| (chain.clone(), now));
+    }
+
+    pub(super) fn end_write(&mut self, chain: &ChainId, now: Instant) {
+        if let Some((_, began)) = self.open_write.take_if(|(timed, _)| timed == chain) {
+            self.writes.record(now.saturating_duration_since(began));
+            self.written_at = now;
+        }
+    }
+
+    pub(super) const fn next_timer(&self) -> Instant {
+        self.next_wake
+    }
+
+    pub(super) fn timer(&mut self, now: Instant) {
+        if let Some(lateness) = now.checked_duration_since(self.next_wake) {
+            self.wakes.record(lateness);
+            self.next_wake = now + WAKE_INTERVAL;
+        }
+    }
+
+    pub(super) fn disk(&self, now: Instant) -> Duration {
+        let open = self.open_write.as_ref().map(|(_, began)| now.saturating_duration_since(*began));
+        let hung = open.filter(|open| *open >= HUNG_WRITE_TIME);
+        let finished = (now < self.written_at + MAX_WRITE_AGE).then(|| self.writes.lasting());
+        hung.max(finished).unwrap_or_default()
+    }
+
+    /// The median, because even a starved process sometimes wakes in time.
+    pub(super) fn cpu(&self) -> Duration {
+        self.wakes.median().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn disk_stall_under_many_chains_counts_only_while_it_lasts() {
+        let now = Instant::now();
+        let chains: Vec<_> = (0..20).map(|id| ChainId::new(format!("c-{id}")).unwrap()).collect();
+        let mut delays = LocalDelays::new(now);
+
+        chains.iter().for_each(|chain| delays.begin_write(chain, now));
+        assert_eq!(delays.disk(now + MS * 900), Duration::ZERO);
+        assert_eq!(delays.disk(now + MS * 3000), MS * 3000);
+        chains.iter().for_each(|chain| delays.end_write(chain, now + MS * 3000));
+        assert_eq!(delays.disk(now + MS * 3000), Duration::ZERO);
+    }
+
+    #[test]
+    fn process_that_runs_once_in_200_ms_is_waiting_for_a_cpu() {
+        let now = Instant::now();
+        let mut delays = LocalDelays::new(now);
+        (0..50).for_each(|period| delays.timer(now + MS * 200 * period));
+        assert_eq!(delays.cpu(), MS * 139);
+    }
+}

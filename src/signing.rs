@@ -39,15 +39,18 @@ pub use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 pub use cosigner_core::state_current::{
     DiskAtStart, Holders, PlannedStop, Start, StateCurrent, StopRecord,
 };
-pub(crate) use cost::is_clear_gain;
+pub(crate) use cost::{MEASURING_INTERVAL, is_clear_gain};
+pub(crate) use distance::{RoundTrips, travel_allowance};
 pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
     RecoverySnapshot, Replica, Snapshot,
 };
+pub use placement::route::RouteReport;
 pub use placement::{Misplacement, NodeEvent, Obstacle};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
 pub(crate) use requests::LetGoPace;
+pub(crate) use samples::Samples;
 pub use task::{Computed, Task};
 
 #[cfg(test)]

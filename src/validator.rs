@@ -19,6 +19,7 @@ mod let_go;
 mod messages;
 mod pass_on;
 mod probe;
+pub mod relay_pong;
 mod relayed;
 mod run;
 mod serve;
@@ -35,8 +36,8 @@ pub use run::run;
 use std::future::Future;
 
 use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest, VoteEncoding};
-use crate::signing::{NodeEvent, RawVerdict, SignVerdict};
-use crate::types::{ChainId, PublicKey};
+use crate::signing::{NodeEvent, RawVerdict, RouteReport, SignVerdict};
+use crate::types::{ChainId, MemberId, PublicKey};
 
 /// Answers the requests of nodes. It must be cheap to clone, because every connection holds one.
 pub trait Sign: Clone + Send + Sync + 'static {
@@ -59,6 +60,14 @@ pub trait Sign: Clone + Send + Sync + 'static {
 
     /// Reports a change in the connection to a node.
     fn report_connection(&self, _chain: &ChainId, _address: &Address, _event: NodeEvent) {}
+
+    /// Reports that a relay has stopped waiting for another cosigner.
+    fn report_late(&self, _member: MemberId) {}
+
+    /// What to tell a relay about the way from this signer to a signature.
+    fn route_report(&self, _chain: &ChainId) -> impl Future<Output = Option<RouteReport>> + Send {
+        std::future::ready(None)
+    }
 
     /// Whether other cosigners can take over a node. If so, [`SignVerdict::NotNow`] closes the
     /// connection, and the node retries with the next signer in its backlog.

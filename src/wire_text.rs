@@ -25,6 +25,15 @@ const BEFORE_REMEDY: &str = ": ";
 /// Begins the reason for which a cosigner refuses a node of another chain.
 const OTHER_CHAIN: &str = "this signer is configured for chain ";
 
+/// Each begins the denial of a request at or below the watermark.
+const WATERMARK_DENIALS: [&str; 5] = [
+    "height regression",
+    "round regression",
+    "step regression",
+    "conflicting data",
+    "already signed",
+];
+
 /// Why another process refused a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -78,6 +87,12 @@ pub fn is_other_chain(description: &str) -> bool {
     description.split_once(": ").is_some_and(|(_, reason)| reason.starts_with(OTHER_CHAIN))
 }
 
+/// Whether an error reply to a node says that a watermark rules out the request.
+pub fn is_watermark_denial(description: &str) -> bool {
+    let reason = description.split_once(": ").map_or("", |(_, reason)| reason);
+    WATERMARK_DENIALS.iter().any(|start| reason.starts_with(start))
+}
+
 /// A mismatch between a node and the settings, as it is passed on from the cosigner that observed
 /// it.
 pub fn observed_by(mismatch: &str, observer: MemberId) -> String {
@@ -112,6 +127,25 @@ impl<'a> Inability<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn denials_at_or_below_the_watermark_are_recognised() {
+        use cosigner_core::types::{Height, Hrs, Round, Step};
+        use cosigner_core::watermark::Denial;
+
+        let (height, round, step) = (Height::new(5).unwrap(), Round::MAX, Step::Prevote);
+        let hrs = Hrs { height, round, step };
+        for denial in [
+            Denial::HeightRegression { asked: height, recorded: height },
+            Denial::RoundRegression { height, asked: round, recorded: round },
+            Denial::StepRegression { height, round, asked: step, recorded: step },
+            Denial::ConflictingData { hrs, recorded: Vec::new() },
+            Denial::BytesUnknown { hrs },
+        ] {
+            assert!(is_watermark_denial(&format!("error signing vote: {denial}")), "{denial}");
+        }
+        assert!(!is_watermark_denial("error signing vote: no quorum"));
+    }
 
     #[test]
     fn an_unknown_call_is_written_and_read_as_earlier_releases_do() {

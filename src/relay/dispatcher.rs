@@ -1,19 +1,26 @@
 //! Decides which cosigners get the node's request, and which reply the node gets. It does no I/O.
 //!
-//! A request goes to the *primary*, which is the nearest cosigner that signs. If the primary is
-//! late, the request also goes to the next one (a *hedge*). After a refusal it goes to all. The
-//! first success wins, and its cosigner becomes the primary. A refusal is passed on only when the
-//! others have refused too, or after a timeout.
+//! A request goes to the *primary*. If the primary is late, the request also goes to the next
+//! cosigner (a *hedge*), and after a refusal it goes to all. The first success wins, and its
+//! cosigner becomes the primary. A refusal is passed on once the others could not sign any more,
+//! or after a timeout.
+//!
+//! Cosigners rank by the cost of the whole route: the distance to the cosigner, plus the cost that
+//! it reports from there. One that is clearly cheaper than the primary is asked too, as a *spare*,
+//! and becomes the primary once it has signed in time. A failure thus needs no penalty, and trying
+//! a cosigner again delays no vote.
 //!
 //! A relay that cannot get votes signed must leave the node to another signer. It therefore dials
 //! the node only while it has a cosigner, and lets go if a request times out, if every cosigner
 //! says that the node belongs to another chain, or if a cosigner has let go and none has signed.
 //!
 //! The relay also pings each cosigner, which measures the round trip. A ping can carry a
-//! `RelaySignal`, which tells the cosigner that it is a standby, that the node is disconnected, or
-//! that the next request has already gone to another cosigner.
+//! `RelaySignal`, which tells the cosigner that it is a standby, that the node is disconnected,
+//! that another cosigner is late, or that the next request has already gone to another cosigner.
 
-use std::collections::BTreeMap;
+mod costs;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -22,8 +29,9 @@ use prost::Message as _;
 use super::link::{Awaited, Link};
 use crate::privval::delimited;
 use crate::privval::proto::{Message, message::Sum};
-use crate::signing::is_clear_gain;
-use crate::validator::{RelaySignal, Response};
+use crate::signing::{Samples, travel_allowance};
+use crate::types::MemberId;
+use crate::validator::{RelaySignal, Response, relay_pong};
 use crate::wire_text;
 
 /// The relay lets go of the node after this long. CometBFT closes the connection itself after 5 s,
@@ -35,7 +43,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const OTHER_CHAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a refusal waits for another cosigner's signature.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A cosigner is late after this margin plus one and a half times its usual time.
+/// A cosigner is late once it has exceeded a generous estimate of its time by this margin.
 const HEDGE_MARGIN: Duration = Duration::from_millis(30);
 const MAX_HEDGE_DELAY: Duration = Duration::from_secs(2);
 /// The further time for each KiB of a request, so that large extensions are not sent to all.
@@ -51,7 +59,7 @@ const PING: [u8; 2] = [0x3a, 0];
 /// A message with its length prefix.
 pub(super) type Frame = Arc<[u8]>;
 
-/// Identifies a connection. Cosigners share one identity, so they cannot be told apart otherwise.
+/// Identifies a connection. A cosigner that has redialled may have two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkId(u64);
 
@@ -91,27 +99,24 @@ pub enum Outcome {
     Success,
 }
 
-impl Outcome {
-    /// Returns `None` if the message is not a reply to a request.
-    fn from_reply(reply: &[u8], request: &Request) -> Option<Self> {
-        let error = match Message::decode(reply).ok()?.sum {
-            None => return Some(Self::Retry),
-            Some(Sum::PubKeyResponse(response)) => response.error,
-            Some(Sum::SignedVoteResponse(response)) => response.error,
-            Some(Sum::SignedProposalResponse(response)) => response.error,
-            Some(Sum::SignBytesResponse(response)) => response.error,
-            Some(_) => return None,
-        };
-        Some(match error {
-            Some(error)
-                if request.names_own_chain && wire_text::is_other_chain(&error.description) =>
-            {
-                Self::OtherChain
-            }
-            Some(_) => Self::Denied,
-            None => Self::Success,
-        })
-    }
+/// A reply's outcome, and whether it is a denial because of a watermark. Returns `None` if the
+/// message is not a reply to a request.
+fn classify(reply: &[u8], names_own_chain: bool) -> Option<(Outcome, bool)> {
+    let error = match Message::decode(reply).ok()?.sum {
+        None => return Some((Outcome::Retry, false)),
+        Some(Sum::PubKeyResponse(response)) => response.error,
+        Some(Sum::SignedVoteResponse(response)) => response.error,
+        Some(Sum::SignedProposalResponse(response)) => response.error,
+        Some(Sum::SignBytesResponse(response)) => response.error,
+        Some(_) => return None,
+    };
+    Some(match error.map(|error| error.description) {
+        Some(text) if names_own_chain && wire_text::is_other_chain(&text) => {
+            (Outcome::OtherChain, false)
+        }
+        Some(text) => (Outcome::Denied, wire_text::is_watermark_denial(&text)),
+        None => (Outcome::Success, false),
+    })
 }
 
 /// The node's open request.
@@ -120,14 +125,18 @@ pub struct Request {
     needs_signature: bool,
     names_own_chain: bool,
     received: Instant,
-    /// The cosigners that were asked, in order.
     asked: Vec<LinkId>,
+    /// The cosigners in `asked` that are not spares, in order.
+    relied_on: Vec<LinkId>,
     /// When the next cosigner is asked.
     hedge_at: Instant,
     /// The reply with the greatest `Outcome` so far.
     best: Option<ReceivedReply>,
     /// How many cosigners have replied.
     replies: usize,
+    /// The cosigners that have denied it because of a watermark. After any other error, a cosigner
+    /// might still give its share to a peer.
+    deniers: BTreeSet<MemberId>,
     /// Whether a cosigner has closed its connection instead of replying.
     is_let_go: bool,
 }
@@ -148,9 +157,11 @@ impl Request {
             names_own_chain,
             received: now,
             asked: Vec::new(),
+            relied_on: Vec::new(),
             hedge_at: now,
             best: None,
             replies: 0,
+            deniers: BTreeSet::new(),
             is_let_go: false,
         }
     }
@@ -175,6 +186,9 @@ impl Request {
 pub struct Dispatcher {
     links: BTreeMap<LinkId, Link>,
     primary: Option<LinkId>,
+    /// How much longer than the distance of their route the primaries' signatures have taken.
+    delays: Samples,
+    has_signed: bool,
     has_node: bool,
     /// Whether the node is using the relay, or has it in its backlog.
     reaches_node: bool,
@@ -217,18 +231,33 @@ impl Dispatcher {
 
     pub fn on_reply(&mut self, from: LinkId, reply: &[u8], now: Instant) {
         let Some(link) = self.links.get_mut(&from) else { return };
-        let outcome = match link.record_received(now) {
-            Some(Awaited::Pong | Awaited::LateReply) => return,
+        let is_timely_spare = link.is_timely_spare(now);
+        let classified = match link.record_received(now) {
+            Some(Awaited::Pong) => {
+                link.route = relay_pong::parse(reply);
+                return;
+            }
+            Some(Awaited::LateReply) => {
+                if is_timely_spare && matches!(classify(reply, false), Some((Outcome::Success, _)))
+                {
+                    self.primary = Some(from);
+                }
+                return;
+            }
             Some(Awaited::Reply) => {
-                self.request.as_ref().and_then(|request| Outcome::from_reply(reply, request))
+                self.request.as_ref().and_then(|request| classify(reply, request.names_own_chain))
             }
             None => None,
         };
-        let Some((outcome, request)) = outcome.zip(self.request.as_mut()) else {
+        let Some(((outcome, is_watermark_denial), request)) = classified.zip(self.request.as_mut())
+        else {
             return self.close(from, "it sent a message that answers no request");
         };
 
         request.replies += 1;
+        request
+            .deniers
+            .extend(link.route.filter(|_| is_watermark_denial).map(|route| route.member));
         if request.best.as_ref().is_none_or(|best| outcome > best.outcome) {
             request.best =
                 Some(ReceivedReply { from, outcome, message: delimited(reply), at: now });
@@ -239,6 +268,9 @@ impl Dispatcher {
     pub fn advance(&mut self, now: Instant) -> Vec<Action> {
         for id in self.links_where(|_, link| link.is_silent(now)) {
             self.close(id, "it has stopped responding");
+        }
+        for id in self.links_where(|_, link| !link.is_responsive(now)) {
+            self.report_late(id, now);
         }
         if !self.links.is_empty() {
             self.last_cosigner = Some(now);
@@ -282,14 +314,16 @@ impl Dispatcher {
 
     // ---- requests -------------------------------------------------------------------------------
 
-    /// Sends the request to further cosigners: to one if no reply is awaited or the hedge is due,
-    /// and to all that are available after a refusal.
+    /// Sends the request to further cosigners: to one if the last is late or gone, and to all that
+    /// are available after a refusal.
     fn ask_more(&mut self, request: &mut Request, now: Instant) {
         let outcome = request.best.as_ref().map(|best| best.outcome);
         while outcome != Some(Outcome::Success) {
-            let is_awaited = self.links.values().any(|link| link.awaits(Awaited::Reply));
-            if outcome.is_none() && is_awaited && now < request.hedge_at {
-                return;
+            let awaited = request.relied_on.last().copied().filter(|id| self.is_awaited(*id));
+            match awaited {
+                Some(id) if now >= request.hedge_at => self.report_late(id, now),
+                Some(_) if outcome.is_none() => return,
+                _ => {}
             }
 
             let is_candidate = |id: &LinkId| !request.asked.contains(id);
@@ -300,55 +334,99 @@ impl Dispatcher {
                 return;
             };
 
-            if is_awaited || outcome == Some(Outcome::Denied) {
-                self.ping(id, Some(RelaySignal::SecondOpinion), now);
-            } else if let Some(link) = self.links.get_mut(&id) {
-                link.told = None;
-            }
-            self.send(id, Arc::clone(&request.frame), Awaited::Reply, now);
-            request.asked.push(id);
+            let is_first = request.asked.is_empty();
+            let is_second_opinion = outcome == Some(Outcome::Denied)
+                || request.relied_on.iter().any(|id| self.is_awaited(*id));
+            self.ask(id, request, is_second_opinion, now);
+            request.relied_on.push(id);
             request.hedge_at = now + self.hedge_delay(id, request);
+            if is_first {
+                self.primary = Some(id);
+                self.ask_spares(id, request, now);
+            }
+        }
+    }
+
+    fn ask_spares(&mut self, primary: LinkId, request: &mut Request, now: Instant) {
+        let is_spare = |id, link: &Link| {
+            request.needs_signature
+                && link.may_be_spare(now)
+                && self.is_available(id, now)
+                && self.is_cheaper(id, primary)
+        };
+        for id in self.links_where(is_spare) {
+            // Until placement follows, a spare's request takes a detour to the primary's coordinator.
+            let due = request.hedge_at.max(now + self.hedge_delay(id, request));
+            self.links.entry(id).and_modify(|link| link.record_spare(due, now));
+            self.ask(id, request, true, now);
+        }
+    }
+
+    fn ask(&mut self, id: LinkId, request: &mut Request, is_second_opinion: bool, now: Instant) {
+        if is_second_opinion {
+            self.ping(id, Some(RelaySignal::SecondOpinion), now);
+        } else if let Some(link) = self.links.get_mut(&id) {
+            link.told = None;
+        }
+        self.send(id, Arc::clone(&request.frame), Awaited::Reply, now);
+        request.asked.push(id);
+    }
+
+    /// Tells the other cosigners not to wait for this one. A busy cosigner would take any message
+    /// for the withdrawal of its request.
+    fn report_late(&mut self, id: LinkId, now: Instant) {
+        let Some(link) = self.links.get_mut(&id).filter(|link| !link.is_reported_late) else {
+            return;
+        };
+        link.is_reported_late = true;
+        let Some(route) = link.route else { return };
+
+        let signal: Frame = delimited(&RelaySignal::Late(route.member).encode()).into();
+        for other in self.links_where(|id, link| link.route.is_some() && self.is_available(id, now))
+        {
+            self.send(other, Arc::clone(&signal), Awaited::Pong, now);
         }
     }
 
     fn hedge_delay(&self, id: LinkId, request: &Request) -> Duration {
-        let link = self.links.get(&id);
-        let distance = link.and_then(Link::distance).unwrap_or_default();
-        // Until this cosigner's signing time is measured, estimate it as the round trip to the
-        // cosigner plus the round trip to the nearest other one, whose share it needs.
-        let others = self.links.iter().filter(|(other, _)| **other != id);
-        let estimate =
-            || distance + others.filter_map(|(_, link)| link.distance()).min().unwrap_or_default();
         let usual = if request.needs_signature {
-            link.and_then(Link::signing_time).unwrap_or_else(estimate)
+            travel_allowance(self.route_distance(id))
+                + self.delays.median().unwrap_or_default() * 3 / 2
         } else {
-            distance
+            travel_allowance(self.distance(id).unwrap_or_default())
         };
 
         let kib = u32::try_from(request.frame.len() >> 10).unwrap_or(u32::MAX);
-        (HEDGE_MARGIN + usual * 3 / 2 + HEDGE_DELAY_PER_KIB * kib).min(MAX_HEDGE_DELAY)
+        (HEDGE_MARGIN + usual + HEDGE_DELAY_PER_KIB * kib).min(MAX_HEDGE_DELAY)
     }
 
-    /// Whether to answer the node: after a success, after a refusal that no responsive cosigner can
-    /// still overturn, or at the deadline.
+    /// Whether to answer the node: after a success, after a refusal that the remaining cosigners
+    /// cannot overturn, or at the deadline.
     fn is_settled(&self, request: &Request, now: Instant) -> bool {
         let may_succeed = |link: &Link| link.awaits(Awaited::Reply) && link.is_responsive(now);
         let is_final = |best: &ReceivedReply| match best.outcome {
             Outcome::Success => true,
+            Outcome::Denied if self.leaves_too_few_signers(request.deniers.len()) => true,
             Outcome::Denied | Outcome::Retry => !self.links.values().any(may_succeed),
             Outcome::OtherChain => false,
         };
         request.best.as_ref().is_some_and(is_final) || now >= request.deadline()
     }
 
+    fn leaves_too_few_signers(&self, denials: usize) -> bool {
+        let needed = self.links.values().filter_map(|link| Some(link.route?.final_denials)).max();
+        needed.is_some_and(|needed| denials >= needed.into())
+    }
+
     fn answer(&mut self, request: Request, now: Instant) {
         let is_other_chain = request.is_other_chain();
-        let Request { needs_signature, received, asked, best, is_let_go, .. } = request;
+        let Request { needs_signature, received, relied_on, best, is_let_go, .. } = request;
         let took = now.saturating_duration_since(received);
-        let first = asked.first().copied();
+        let first = relied_on.first().copied();
         let winner =
             best.as_ref().filter(|best| best.outcome == Outcome::Success).map(|best| best.from);
-        let is_failover = winner.is_some() && winner != first;
+        let is_failover = winner.is_some() && winner != first && relied_on.len() > 1;
+        self.has_signed |= needs_signature && winner.is_some();
         let (outcome, response) = match best.map(|best| (best.outcome, best.message)) {
             Some((outcome, error)) if is_other_chain => {
                 (outcome, Response::other_chain(error, needs_signature))
@@ -360,15 +438,14 @@ impl Dispatcher {
             Some((outcome, reply)) => (outcome, Response::Reply(reply)),
         };
 
-        if let Some(link) = first.and_then(|first| self.links.get_mut(&first)) {
-            if is_failover {
-                link.demote(now);
-            } else if needs_signature && outcome == Outcome::Success {
-                link.record_signature(took);
+        match winner {
+            Some(_) if winner != first => self.primary = winner,
+            Some(id) if needs_signature => {
+                self.delays.record(took.saturating_sub(self.route_distance(id)))
             }
+            _ => {}
         }
 
-        self.primary = winner.or(self.primary);
         self.end_request();
         self.actions.push(Action::Answer(Answer {
             response,
@@ -393,29 +470,21 @@ impl Dispatcher {
     /// The cosigners that can take a request, best first.
     fn ranked(&self, now: Instant) -> Vec<LinkId> {
         let mut ids = self.links_where(|id, _| self.is_available(id, now));
-        let rank =
-            |link: &Link| (link.is_on_probation(now), link.distance().unwrap_or(Duration::MAX));
-        ids.sort_by_key(|id| self.links.get(id).map(rank));
+        ids.sort_by_cached_key(|id| self.cost(*id).unwrap_or(Duration::MAX));
         ids
     }
 
-    /// Keeps the primary, unless it is unavailable or another cosigner is clearly nearer.
+    /// Replaces a primary that is unavailable. Before the first signature, a cheaper cosigner
+    /// replaces it too, because neither has shown that it can sign.
     fn choose_primary(&mut self, now: Instant) {
-        let Some(best) = self.ranked(now).first().copied() else { return };
         let current = self.primary.filter(|id| self.is_available(*id, now));
-
-        let distance = |id| self.links.get(&id).and_then(Link::distance);
-        let is_proven = self.links.get(&best).is_some_and(|link| !link.is_on_probation(now));
-        let distances = current.and_then(distance).zip(distance(best));
-        let is_nearer = distances.is_some_and(|(current, best)| is_clear_gain(current, best));
-        if current.is_some() && !(is_proven && is_nearer) {
+        if current.is_some() && self.has_signed {
             return;
         }
-
-        if let Some(times) = current.and_then(|id| self.links.get(&id)).map(Link::signing_times) {
-            self.links.entry(best).and_modify(|link| link.inherit_signing_times(times));
-        }
-        self.primary = Some(best);
+        let best = self.ranked(now).first().copied();
+        let is_better =
+            |best: &LinkId| current.is_none_or(|current| self.is_cheaper(*best, current));
+        self.primary = best.filter(is_better).or(self.primary);
     }
 
     const fn standby_signal(&self) -> RelaySignal {
@@ -428,7 +497,10 @@ impl Dispatcher {
     }
 
     fn send_pings(&mut self, now: Instant) {
-        for id in self.links_where(|id, link| link.told != self.role(id) || link.is_ping_due(now)) {
+        let is_due = |id, link: &Link| {
+            (link.told != self.role(id) && !link.is_timely_spare(now)) || link.is_ping_due(now)
+        };
+        for id in self.links_where(is_due) {
             self.ping(id, self.role(id), now);
         }
     }
@@ -443,6 +515,10 @@ impl Dispatcher {
 
     fn links_where(&self, is_match: impl Fn(LinkId, &Link) -> bool) -> Vec<LinkId> {
         self.links.iter().filter(|(id, link)| is_match(**id, link)).map(|(id, _)| *id).collect()
+    }
+
+    fn is_awaited(&self, id: LinkId) -> bool {
+        self.links.get(&id).is_some_and(|link| link.awaits(Awaited::Reply))
     }
 
     fn send(&mut self, id: LinkId, frame: Frame, awaited: Awaited, now: Instant) {

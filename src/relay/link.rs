@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::backoff::{Backoff, BackoffPolicy};
+use crate::signing::{MEASURING_INTERVAL, RoundTrips, RouteReport};
 use crate::validator::RelaySignal;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -16,18 +16,6 @@ const PING_TIMEOUT: Duration = Duration::from_millis(250);
 const MAX_DISTANCE: Duration = Duration::from_millis(400);
 /// A running cosigner answers every request within 4.5 s, or closes the connection.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
-/// How many pings and signatures the estimates are based on.
-const MAX_SAMPLES: usize = 9;
-/// A new connection replaces the primary only after this many pings.
-const MIN_PINGS: usize = 3;
-
-/// How long a cosigner is not chosen after another one had to sign for it. It may answer pings but
-/// be unable to sign, and each further try delays a vote.
-const DEMOTION: BackoffPolicy = BackoffPolicy {
-    initial_delay: Duration::from_millis(200),
-    max_delay: Duration::from_secs(30),
-    reset_after: Duration::from_secs(60),
-};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Awaited {
@@ -45,14 +33,15 @@ pub(super) struct Link {
     /// The last signal that the cosigner was sent. `None` means that the relay has since sent it a
     /// request or a plain ping, which tells it that the relay is using it.
     pub(super) told: Option<RelaySignal>,
-    round_trips: VecDeque<Duration>,
-    signing_times: VecDeque<Duration>,
-    demotion: Backoff,
-}
-
-fn record(samples: &mut VecDeque<Duration>, sample: Duration) {
-    samples.truncate(MAX_SAMPLES - 1);
-    samples.push_front(sample);
+    /// From its latest pong. 0.3.0 sends none.
+    pub(super) route: Option<RouteReport>,
+    /// The other cosigners were told that it is late, and it has sent nothing since.
+    pub(super) is_reported_late: bool,
+    round_trips: RoundTrips,
+    /// When it was last asked as a spare.
+    spare_at: Option<Instant>,
+    /// When its reply is due, while it has an open request as a spare.
+    spare_due: Option<Instant>,
 }
 
 impl Link {
@@ -61,9 +50,11 @@ impl Link {
             awaited: VecDeque::new(),
             last_ping: now,
             told: None,
-            round_trips: VecDeque::new(),
-            signing_times: VecDeque::new(),
-            demotion: Backoff::default(),
+            route: None,
+            is_reported_late: false,
+            round_trips: RoundTrips::default(),
+            spare_at: None,
+            spare_due: None,
         }
     }
 
@@ -79,8 +70,11 @@ impl Link {
     pub(super) fn record_received(&mut self, now: Instant) -> Option<Awaited> {
         let (awaited, sent) = self.awaited.pop_front()?;
         if awaited == Awaited::Pong {
-            record(&mut self.round_trips, now.saturating_duration_since(sent));
+            self.round_trips.record(now.saturating_duration_since(sent));
+        } else {
+            self.spare_due = None;
         }
+        self.is_reported_late = false;
         Some(awaited)
     }
 
@@ -90,23 +84,17 @@ impl Link {
         open.for_each(|(awaited, _)| *awaited = Awaited::LateReply);
     }
 
-    pub(super) fn record_signature(&mut self, took: Duration) {
-        record(&mut self.signing_times, took);
-        self.demotion = Backoff::default();
+    pub(super) fn may_be_spare(&self, now: Instant) -> bool {
+        self.spare_at.is_none_or(|at| now >= at + MEASURING_INTERVAL)
     }
 
-    /// Expects this cosigner to sign as slowly as the previous primary. Its requests go to the same
-    /// coordinator until placement has followed it, and an earlier hedge would take it back there.
-    pub(super) fn inherit_signing_times(&mut self, times: VecDeque<Duration>) {
-        self.signing_times = times;
+    pub(super) const fn record_spare(&mut self, due: Instant, now: Instant) {
+        (self.spare_at, self.spare_due) = (Some(now), Some(due));
     }
 
-    pub(super) fn signing_times(&self) -> VecDeque<Duration> {
-        self.signing_times.clone()
-    }
-
-    pub(super) fn demote(&mut self, now: Instant) {
-        self.demotion.record_failure(DEMOTION, now);
+    /// Whether the cosigner has an open request as a spare, and is not late with it.
+    pub(super) fn is_timely_spare(&self, now: Instant) -> bool {
+        self.spare_due.is_some_and(|due| now < due)
     }
 
     pub(super) fn awaits(&self, what: Awaited) -> bool {
@@ -134,20 +122,13 @@ impl Link {
         self.awaited.is_empty() && now >= self.last_ping + PING_INTERVAL
     }
 
-    /// Whether the connection is new, or its cosigner has recently failed to sign.
-    pub(super) fn is_on_probation(&self, now: Instant) -> bool {
-        self.round_trips.len() < MIN_PINGS || self.demotion.is_paused(now)
-    }
-
-    /// The shortest recent round trip.
+    /// `None` until the first ping has returned.
     pub(super) fn distance(&self) -> Option<Duration> {
-        self.round_trips.iter().min().copied()
+        self.round_trips.shortest()
     }
 
-    /// The median time of recent signatures.
-    pub(super) fn signing_time(&self) -> Option<Duration> {
-        let mut times: Vec<Duration> = self.signing_times.iter().copied().collect();
-        times.sort_unstable();
-        times.get(times.len().saturating_sub(1) / 2).copied()
+    /// The distance for comparing cosigners, which jitter does not change.
+    pub(super) fn steady_distance(&self) -> Option<Duration> {
+        self.round_trips.settled_distance().or_else(|| self.distance())
     }
 }

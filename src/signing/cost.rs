@@ -14,6 +14,9 @@ const MIN_GAIN_DIVISOR: u32 = 20;
 /// A healthy disk, CPU or link adds less than this.
 pub(super) const MAX_NORMAL_DELAY: Duration = Duration::from_millis(50);
 
+/// How often an unused cosigner is asked as a spare, while it could make votes faster.
+pub(crate) const MEASURING_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The highest cost that is not worth a change to a route with the cost `best`.
 pub(super) fn tolerated(best: Duration) -> Duration {
     best + MIN_GAIN + best / MIN_GAIN_DIVISOR

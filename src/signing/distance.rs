@@ -31,7 +31,11 @@ impl RoundTrips {
     /// The shortest recent round trip, or zero before the first. Jitter, lost packets and a busy
     /// CPU only add to a round trip, so the minimum is the steadiest estimate.
     pub(crate) fn distance(&self) -> Duration {
-        self.pings.lowest().unwrap_or_default()
+        self.shortest().unwrap_or_default()
+    }
+
+    pub(crate) fn shortest(&self) -> Option<Duration> {
+        self.pings.lowest()
     }
 
     /// How much queues and lost packets add to a typical ping.

@@ -35,6 +35,7 @@ use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin};
 use crate::signing::local_delays::LocalDelays;
 use crate::signing::placement::Placement;
+use crate::signing::placement::route::RouteReport;
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
@@ -271,6 +272,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Node { chain, address, event } => {
                 self.placement.on_node_event(cx, chain, address, event);
             }
+            Input::LateAtRelay(member) => self.on_late_at_relay(member),
             Input::Fault { member, kind } => cx.fault(member, kind),
             Input::Timer => self.timer(),
         }
@@ -677,6 +679,18 @@ impl<R: TryCryptoRng> Engine<R> {
         }
     }
 
+    /// Stops waiting for a peer, as a coordinator and as a signer. If it is reachable from here,
+    /// its answer to a ping lets it coordinate again.
+    fn on_late_at_relay(&mut self, member: MemberId) {
+        let cx = &mut self.cx;
+        let Some(peer) = cx.peers.get_mut(&member) else { return };
+        if peer.ping.is_none() {
+            peer.ping = Some((self.pings, cx.now));
+            cx.send(member, Message::Ping(self.pings));
+        }
+        self.requests.stop_waiting_for(cx, member);
+    }
+
     fn on_pong(&mut self, member: MemberId, number: u64) {
         let now = self.cx.now;
         if let Some(peer) = self.cx.peers.get_mut(&member)
@@ -891,6 +905,22 @@ impl<R: TryCryptoRng> Engine<R> {
     /// This cosigner's statement about a vote that was seen on a chain.
     pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
         self.cx.participant.testify(chain, claim)
+    }
+
+    /// What to tell a relay of this chain. `None` if this cosigner is not one of its signers.
+    pub fn route_report(&self, chain: &ChainId) -> Option<RouteReport> {
+        let cx = &self.cx;
+        let key = cx.keys.get(chain).filter(|key| key.members.contains(&cx.me))?;
+        let route = cx.routes.get(chain);
+        let best_cost = route.and_then(|route| route.costs.values().min().copied());
+        let coordinator = cx.assigned(chain).or(cx.last_leader);
+        let distance = route.and_then(|route| route.distances.get(&coordinator?).copied());
+        Some(RouteReport {
+            member: cx.me,
+            best_cost,
+            distance: distance.or(best_cost),
+            final_denials: key.threshold.intersecting(),
+        })
     }
 
     /// The state that `/status` shows.

@@ -342,6 +342,12 @@ impl Requests {
         }
     }
 
+    /// Keeps further requests from waiting for a late peer.
+    pub(crate) fn stop_waiting_for(&mut self, cx: &mut Context, member: MemberId) {
+        self.health.entry(member).or_default().is_late = true;
+        cx.coordinator.suspect(member);
+    }
+
     /// Clears a peer's late flag, after it has answered a ping or its link has closed. A late peer
     /// was either offline or is ignoring requests, and the next request shows which.
     pub(crate) fn clear_late(&mut self, member: MemberId) {
@@ -730,7 +736,7 @@ impl Requests {
             let outstanding = OverdueRequest { sent: sent.at, chain: chain.clone(), fields };
             self.health.entry(sent.to).or_default().record_late(sent.id, outstanding, cx.now);
             self.record_late(cx, sent.to, chain, hrs);
-            cx.coordinator.suspect(sent.to);
+            self.stop_waiting_for(cx, sent.to);
             self.try_elsewhere(cx, ticket, sent.to);
         }
     }

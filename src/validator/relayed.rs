@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::signing::SignVerdict;
+use crate::types::MemberId;
 
 /// A relay's signal to a cosigner, sent as a ping with an extra field that earlier releases ignore.
 /// A relay begins every connection with a signal. A message that is not a signal means that the
@@ -13,22 +14,39 @@ use crate::signing::SignVerdict;
 pub enum RelaySignal {
     /// The relay is using another cosigner, or its node another signer. This also withdraws an open
     /// request.
-    Standby = 1,
+    Standby,
     /// The relay is not connected to its node.
-    NoNode = 2,
+    NoNode,
     /// Another cosigner has denied the request that follows, or is still working on it.
-    SecondOpinion = 3,
+    SecondOpinion,
+    /// The relay has stopped waiting for this cosigner. 0.3.0 would take the signal for a plain
+    /// ping, so it goes only to cosigners that report their route.
+    Late(MemberId),
 }
 
 impl RelaySignal {
+    /// `Late` is this number plus the member ID.
+    const LATE_BASE: u8 = 16;
+
     /// Encodes `Message { ping_request: { 1000: self } }`, without a length prefix.
-    pub const fn encode(self) -> [u8; 5] {
-        [0x3a, 3, 0xc0, 0x3e, self as u8]
+    pub fn encode(self) -> [u8; 5] {
+        let number = match self {
+            Self::Standby => 1,
+            Self::NoNode => 2,
+            Self::SecondOpinion => 3,
+            Self::Late(member) => Self::LATE_BASE + u8::try_from(member.get()).unwrap_or_default(),
+        };
+        [0x3a, 3, 0xc0, 0x3e, number]
     }
 
     pub fn parse(message: &[u8]) -> Option<Self> {
-        let all = [Self::Standby, Self::NoNode, Self::SecondOpinion];
-        all.into_iter().find(|signal| signal.encode() == message)
+        let &[0x3a, 3, 0xc0, 0x3e, number] = message else { return None };
+        Some(match number {
+            1 => Self::Standby,
+            2 => Self::NoNode,
+            3 => Self::SecondOpinion,
+            _ => Self::Late(MemberId::new(number.checked_sub(Self::LATE_BASE)?.into()).ok()?),
+        })
     }
 }
 
@@ -64,7 +82,9 @@ mod tests {
 
     #[test]
     fn signals_are_pings_to_a_signer_that_does_not_know_them() {
-        for signal in [RelaySignal::Standby, RelaySignal::NoNode, RelaySignal::SecondOpinion] {
+        let late = RelaySignal::Late(MemberId::new(15).unwrap());
+        for signal in [RelaySignal::Standby, RelaySignal::NoNode, RelaySignal::SecondOpinion, late]
+        {
             assert!(matches!(parse(&signal.encode()), Ok(Request::Ping)));
             assert_eq!(RelaySignal::parse(&signal.encode()), Some(signal));
         }

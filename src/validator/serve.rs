@@ -19,7 +19,7 @@ use super::fault::{NodeFault, Stage};
 use super::give_way::Doubt;
 use super::let_go::{NodeChain, Response};
 use super::messages::{REPLY_LINGER, read, write};
-use super::{Address, ConnectionState, RelaySignal, Relayed, Sign};
+use super::{Address, ConnectionState, RelaySignal, Relayed, Sign, relay_pong};
 use crate::privval::{
     Dialect, Echo, Extension, InvalidRequest, MessageReader, RawAllowed, RawMessage, RawRefused,
     Reply, ReplyKind, Request, RequestError, SignRequest, VoteEncoding, parse_for,
@@ -186,7 +186,13 @@ impl<S: Sign> Serve for Responder<S> {
                 self.rate_limiter.refused().await;
             }
 
-            write(writer, &reply.encode()).await?;
+            let frame = match reply {
+                Reply::Ping if usage.is_relay => {
+                    relay_pong::encode(self.signer.route_report(&self.chain).await)
+                }
+                reply => reply.encode(),
+            };
+            write(writer, &frame).await?;
             trace!(target: "cosigner::steps", step = "reply written");
             replied_at = Some(Instant::now());
             if usage.state == Some(ConnectionState::Connected) {
@@ -235,6 +241,10 @@ impl<S: Sign> Responder<S> {
             Some(RelaySignal::Standby) => Some(ConnectionState::Waiting),
             Some(RelaySignal::NoNode) => Some(ConnectionState::Dialling),
             Some(RelaySignal::SecondOpinion) => None,
+            Some(RelaySignal::Late(member)) => {
+                self.signer.report_late(member);
+                None
+            }
             None => (!is_second_opinion).then_some(ConnectionState::Connected),
         };
         if let Some(state) = state.filter(|state| usage.state.replace(*state) != Some(*state)) {

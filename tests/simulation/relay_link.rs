@@ -5,7 +5,7 @@ use std::time::Duration;
 use cosigner::privval::{Reply, ReplyKind};
 use cosigner::relay::LinkId;
 use cosigner::signing::{Input, NodeEvent, SignVerdict};
-use cosigner::validator::RelaySignal;
+use cosigner::validator::{RelaySignal, relay_pong};
 
 use super::keys::chain;
 use super::node::Request;
@@ -94,7 +94,8 @@ impl World {
         let Some(link) = self.relay.links.get_mut(&id) else { return };
         let (pid, withdrawn, was_in_use) = (link.pid, link.ticket.take(), link.is_in_use);
         let announces = signal == Some(RelaySignal::SecondOpinion);
-        if !std::mem::replace(&mut link.is_second_opinion, announces) && !announces {
+        let keeps_role = announces || matches!(signal, Some(RelaySignal::Late(_)));
+        if !std::mem::replace(&mut link.is_second_opinion, announces) && !keeps_role {
             link.is_in_use = signal.is_none();
         }
 
@@ -105,9 +106,15 @@ impl World {
             self.input(pid, Input::Abandoned(ticket));
             self.send_to_relay(id, Reply::Empty.encode());
         }
+        if let Some(RelaySignal::Late(member)) = signal {
+            self.input(pid, Input::LateAtRelay(member));
+        }
 
         let vote = match request {
-            None => return self.send_to_relay(id, Reply::Ping.encode()),
+            None => {
+                let route = self.processes.get(&pid).and_then(|at| at.engine.route_report(chain()));
+                return self.send_to_relay(id, relay_pong::encode(route));
+            }
             Some(Request::PublicKey) => return self.send_to_relay(id, SUCCESS.to_vec()),
             Some(Request::Prevote(vote) | Request::Precommit(vote)) => vote,
         };
@@ -129,9 +136,8 @@ impl World {
 
         let reply = match verdict {
             SignVerdict::Signed(_) | SignVerdict::Repeated(_) => SUCCESS.to_vec(),
-            SignVerdict::Denied(_) | SignVerdict::GivenUp(_) => {
-                Reply::error(ReplyKind::Vote, "denied").encode()
-            }
+            SignVerdict::Denied(denial) => Reply::error(ReplyKind::Vote, denial).encode(),
+            SignVerdict::GivenUp(reason) => Reply::error(ReplyKind::Vote, reason).encode(),
             SignVerdict::NotNow(_) => return self.close_relay_link(id),
         };
         self.send_to_relay(id, reply);
@@ -139,7 +145,9 @@ impl World {
 
     fn send_to_relay(&mut self, id: LinkId, frame: Vec<u8>) {
         self.carry_on_link(id, move |world| {
-            world.relay.dispatcher.on_reply(id, &frame[1..], world.instant());
+            let mut message = frame.as_slice();
+            prost::decode_length_delimiter(&mut message).unwrap();
+            world.relay.dispatcher.on_reply(id, message, world.instant());
             world.advance_relay();
         });
     }

@@ -232,6 +232,10 @@ impl EngineThread {
                 self.raw_requests.insert(ticket, reply);
                 self.handle_input(Input::AskRaw { ticket, chain, message });
             }
+            EngineEvent::RouteReport(chain, reply) => {
+                // The relay's connection may have ended.
+                let _ = reply.send(self.engine.route_report(&chain));
+            }
             EngineEvent::Input(input) => self.handle_input(input),
             EngineEvent::Prepared(input, permit) => self.handle_prepared(*input, permit),
             EngineEvent::EngineStatus(reply) => {

@@ -9,7 +9,7 @@ use crate::ops::RequestStats;
 use crate::peer::Permit;
 use crate::privval::{RawMessage, SignRequest};
 use crate::raft::SettledSignature;
-use crate::signing::{Input, RawVerdict, SignVerdict, Snapshot};
+use crate::signing::{Input, RawVerdict, RouteReport, SignVerdict, Snapshot};
 use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
 
@@ -17,6 +17,7 @@ use crate::validator::Relayed;
 pub(in crate::node) enum EngineEvent {
     Sign(ChainId, SignRequest, Requester),
     SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
+    RouteReport(ChainId, oneshot::Sender<Option<RouteReport>>),
     /// An input that the engine handles directly.
     Input(Input),
     /// An input that another thread has prepared by hashing its vote extension. The permit limits

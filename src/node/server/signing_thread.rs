@@ -22,8 +22,8 @@ use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
 use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
-use crate::signing::{Input, NodeEvent, RawVerdict, SignVerdict};
-use crate::types::{ChainId, PublicKey};
+use crate::signing::{Input, NodeEvent, RawVerdict, RouteReport, SignVerdict};
+use crate::types::{ChainId, MemberId, PublicKey};
 use crate::validator::{self, Address, Control, Relayed, Sign};
 
 pub(in crate::node) struct EngineParts {
@@ -193,6 +193,17 @@ impl Sign for Signer {
         let input = Input::Node { chain: chain.clone(), address: address.to_string(), event };
         // The receiver is gone if this cosigner is stopping.
         let _ = self.events.send(EngineEvent::Input(input));
+    }
+
+    fn report_late(&self, member: MemberId) {
+        // The receiver is gone if this cosigner is stopping.
+        let _ = self.events.send(EngineEvent::Input(Input::LateAtRelay(member)));
+    }
+
+    async fn route_report(&self, chain: &ChainId) -> Option<RouteReport> {
+        let (reply, report) = oneshot::channel();
+        self.events.send(EngineEvent::RouteReport(chain.clone(), reply)).ok()?;
+        report.await.ok()?
     }
 
     fn has_peers(&self) -> bool {

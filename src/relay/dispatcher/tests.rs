@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use super::*;
 use crate::privval::proto::SignBytesResponse;
 use crate::privval::{Reply, ReplyKind};
+use crate::signing::RouteReport;
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -13,6 +14,8 @@ enum Behaviour {
     /// Signs after this many milliseconds.
     Signs(u32),
     Denies,
+    /// Answers with an error that no watermark has caused.
+    GivesUp,
     OtherChain,
     /// Answers pings, and a request only once it is withdrawn.
     CutOff,
@@ -22,6 +25,9 @@ enum Behaviour {
 struct Cosigner {
     distance: Duration,
     behaviour: Behaviour,
+    route: Option<RouteReport>,
+    /// The cosigners that it was told are late, each with the number of its requests until then.
+    late: Vec<(u16, usize)>,
     /// The messages that it has not answered, with the time at which each was sent.
     inbox: VecDeque<(Instant, Vec<u8>)>,
     requests: usize,
@@ -40,14 +46,19 @@ fn signature(request: &[u8]) -> Vec<u8> {
     Message { sum: Some(Sum::SignBytesResponse(response)) }.encode_to_vec()
 }
 
+fn denial() -> Vec<u8> {
+    Reply::error(ReplyKind::Bytes, "conflicting data").encode()
+}
+
 impl Cosigner {
     fn reply(&mut self, now: Instant) -> Option<Vec<u8>> {
         let (sent, message) = self.inbox.front()?;
         let (work, reply) = match self.behaviour {
             Behaviour::Frozen => return None,
-            _ if message[0] == PING[0] => (0, Reply::Ping.encode()),
+            _ if message[0] == PING[0] => (0, relay_pong::encode(self.route)),
             Behaviour::Signs(work) => (work, delimited(&signature(message))),
-            Behaviour::Denies => (0, Reply::error(ReplyKind::Bytes, "denied").encode()),
+            Behaviour::Denies => (0, denial()),
+            Behaviour::GivesUp => (0, Reply::error(ReplyKind::Bytes, "no quorum").encode()),
             Behaviour::OtherChain => {
                 (0, Reply::error(ReplyKind::Vote, wire_text::other_chain("a", "b")).encode())
             }
@@ -61,11 +72,14 @@ impl Cosigner {
 }
 
 impl Rig {
-    /// Cosigners at these distances in milliseconds, once they have been measured.
+    /// Cosigners at these distances in milliseconds, once they have been measured. Like 0.3.0, they
+    /// report no route.
     fn new(distances: &[u32]) -> Self {
         let cosigner = |distance: &u32| Cosigner {
             distance: MS * *distance,
             behaviour: Behaviour::Signs(1),
+            route: None,
+            late: Vec::new(),
             inbox: VecDeque::new(),
             requests: 0,
         };
@@ -79,6 +93,18 @@ impl Rig {
         rig
     }
 
+    /// Makes the cosigners a 2-of-3 cluster, in which they sign in these times and report them.
+    fn with_routes(mut self, costs: [u32; 3]) -> Self {
+        for ((number, cosigner), cost) in (1..).zip(&mut self.cosigners).zip(costs) {
+            let (member, time) = (MemberId::new(number).unwrap(), Some(MS * cost));
+            cosigner.route =
+                Some(RouteReport { member, best_cost: time, distance: time, final_denials: 2 });
+            cosigner.behaviour = Behaviour::Signs(cost);
+        }
+        self.pass(1500);
+        self
+    }
+
     fn pass(&mut self, millis: u32) {
         for _ in 0..millis {
             for action in self.dispatcher.advance(self.now) {
@@ -86,6 +112,9 @@ impl Rig {
                     Action::Send(LinkId(id), frame) => {
                         let cosigner = &mut self.cosigners[usize::try_from(id).unwrap()];
                         cosigner.requests += usize::from(frame[1] != PING[0]);
+                        if let Some(RelaySignal::Late(member)) = RelaySignal::parse(&frame[1..]) {
+                            cosigner.late.push((member.get(), cosigner.requests));
+                        }
                         cosigner.inbox.push_back((self.now, frame[1..].to_vec()));
                     }
                     Action::Close(..) => {}
@@ -110,7 +139,7 @@ impl Rig {
         let Answer { response, outcome, took, .. } = self.wait_for_answer();
         let expected = match outcome {
             Outcome::Success => Response::Reply(delimited(&signature(&request))),
-            Outcome::Denied => Response::Reply(Reply::error(ReplyKind::Bytes, "denied").encode()),
+            Outcome::Denied => Response::Reply(denial()),
             Outcome::Retry => Response::LetGo,
             Outcome::OtherChain => Response::OtherChain { error: None },
         };
@@ -143,7 +172,7 @@ fn frozen_primary_delays_one_request_and_is_chosen_again_after_it_thaws() {
     let mut rig = Rig::new(&[0, 20, 130]);
     rig.ask(0);
     rig.cosigners[0].behaviour = Behaviour::Frozen;
-    assert_eq!(rig.ask(1), (Outcome::Success, 32 + 21));
+    assert_eq!(rig.ask(1), (Outcome::Success, 57 + 21));
     assert_eq!(rig.ask(2), (Outcome::Success, 21));
 
     // Its late reply arrives during the next request, which `ask` would notice.
@@ -164,9 +193,10 @@ fn nearest_cosigner_is_primary_again_although_the_coordinator_has_moved_away() {
     // Until placement follows, its votes go through the distant cosigner.
     rig.cosigners[0].behaviour = Behaviour::Signs(300);
     rig.pass(1000);
-    let distant_requests = rig.requests()[1];
+    assert_eq!(rig.ask(9), (Outcome::Success, 260));
+    rig.pass(100);
     (4..8).for_each(|number| assert_eq!(rig.ask(number), (Outcome::Success, 300)));
-    assert_eq!(rig.requests()[1], distant_requests);
+    assert_eq!(rig.dispatcher.primary, Some(LinkId(0)));
 }
 
 #[test]
@@ -181,15 +211,59 @@ fn closed_primary_is_replaced_without_waiting() {
 }
 
 #[test]
-fn cut_off_primary_is_tried_less_and_less_often() {
-    let mut rig = Rig::new(&[0, 20, 130]);
+fn cut_off_primary_delays_one_request_and_returns_within_a_second_of_its_repair() {
+    let mut rig = Rig::new(&[0, 20, 30]).with_routes([20, 30, 30]);
     rig.cosigners[0].behaviour = Behaviour::CutOff;
-    for number in 0..200 {
-        let (outcome, took) = rig.ask(number);
-        assert!(outcome == Outcome::Success && took < 100, "{outcome:?} after {took} ms");
+    assert_eq!(rig.ask(0).0, Outcome::Success);
+    for number in 1..=200 {
         rig.pass(200);
+        assert_eq!(rig.ask(number), (Outcome::Success, 50));
     }
-    assert!((2..10).contains(&rig.requests()[0]), "{:?}", rig.requests());
+    assert!(rig.requests()[0] <= 51, "one request per second: {:?}", rig.requests());
+
+    rig.cosigners[0].behaviour = Behaviour::Signs(20);
+    rig.pass(1000);
+    (0..3).for_each(|number| assert_eq!(rig.ask(number), (Outcome::Success, 20)));
+}
+
+#[test]
+fn fastest_route_wins_over_the_nearest_cosigner() {
+    let mut rig = Rig::new(&[30, 45, 45]);
+    rig.ask(0);
+    let mut rig = rig.with_routes([70, 2, 2]);
+    (1..10).for_each(|number| assert_eq!(rig.ask(number), (Outcome::Success, 47)));
+    assert_eq!(rig.requests()[0], 2);
+}
+
+#[test]
+fn cosigners_hear_of_a_late_primary_before_they_are_asked() {
+    for quiet_time in [0, 2000] {
+        let mut rig = Rig::new(&[0, 20, 30]).with_routes([20, 30, 30]);
+        rig.cosigners[2].route = None;
+        rig.pass(1000);
+        rig.cosigners[0].behaviour = Behaviour::Frozen;
+        rig.pass(quiet_time);
+        (0..10).for_each(|number| assert_eq!(rig.ask(number).0, Outcome::Success));
+
+        assert_eq!(rig.cosigners[1].late, [(1, 0)]);
+        assert_eq!(rig.cosigners[2].late, [], "0.3.0 does not know the signal");
+    }
+}
+
+#[test]
+fn denial_is_passed_on_once_too_few_signers_remain() {
+    let outcome_with = |second, member| {
+        let mut rig = Rig::new(&[0, 20, 130]).with_routes([20, 20, 130]);
+        rig.cosigners[0].behaviour = Behaviour::Denies;
+        rig.cosigners[1].behaviour = second;
+        rig.cosigners[1].route.as_mut().unwrap().member = MemberId::new(member).unwrap();
+        rig.ask(0)
+    };
+
+    assert_eq!(outcome_with(Behaviour::Denies, 2), (Outcome::Denied, 1 + 20));
+    assert_eq!(outcome_with(Behaviour::GivesUp, 2), (Outcome::Success, 1 + 260));
+    // Two connections of one cosigner are one denial.
+    assert_eq!(outcome_with(Behaviour::Denies, 1), (Outcome::Success, 1 + 260));
 }
 
 #[test]

@@ -6,6 +6,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::signing::cost::MEASURING_INTERVAL;
 use crate::signing::distance::travel_allowance;
 use crate::signing::samples::Samples;
 
@@ -15,8 +16,6 @@ const DEFAULT_DELAY: Duration = Duration::from_millis(10);
 const MIN_HEDGE_TIMEOUT: Duration = Duration::from_millis(2);
 /// The longest timeout before another signing set is opened, apart from the network distance.
 pub(super) const MAX_HEDGE_TIMEOUT: Duration = Duration::from_millis(250);
-/// A cosigner that has not been asked for this long may have recovered.
-const MEASURING_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct SignerCost {

@@ -195,6 +195,8 @@ pub enum Input {
         address: String,
         event: NodeEvent,
     },
+    /// A relay has stopped waiting for this cosigner.
+    LateAtRelay(MemberId),
     /// A peer has violated the protocol at the link level.
     Fault {
         member: MemberId,

@@ -17,3 +17,15 @@ pub(crate) struct ChainRoute {
     /// extend its own by reporting a delay.
     pub(crate) distances: BTreeMap<MemberId, Duration>,
 }
+
+/// What a cosigner tells a relay about the way from itself to a signature. It is a hint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RouteReport {
+    pub member: MemberId,
+    /// The cost with the best coordinator, to which placement would move. `None` if unknown.
+    pub best_cost: Option<Duration>,
+    /// The distance with the current coordinator.
+    pub distance: Option<Duration>,
+    /// The number of denials that leave too few signers: n − t + 1.
+    pub final_denials: u16,
+}

@@ -61,7 +61,6 @@ impl CoordinatorHealth {
 
     /// Records a missed deadline, and forgets requests that are too old to expect an answer.
     pub(super) fn record_late(&mut self, id: RequestId, request: OverdueRequest, now: Instant) {
-        self.is_late = true;
         self.outstanding.retain(|_, overdue| now < overdue.sent + MAX_OVERDUE_AGE);
         self.outstanding.insert(id, request);
     }

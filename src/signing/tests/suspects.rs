@@ -188,3 +188,23 @@ fn deputy_does_not_wait_for_the_late_leader_again_as_a_signer() {
     cluster.advance(Duration::from_millis(50));
     assert_eq!(cluster.reply(id(2), ticket).expect("no reply").trace.signers, [id(2), id(3)]);
 }
+
+#[test]
+fn leader_that_was_late_at_the_relay_is_bypassed_only_while_it_is_unreachable() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.measure_distances();
+    cluster.input(id(2), Input::LateAtRelay(id(1)));
+    cluster.run();
+    assert_eq!(cluster.answer(id(2), prevote(1, 1, 6), None).coordinator, id(1));
+
+    // `answer` lets no time pass, so a request that waited for the leader would get no reply.
+    cluster.unresponsive = [id(1)].into();
+    cluster.input(id(2), Input::LateAtRelay(id(1)));
+    for height in 2..6 {
+        assert_eq!(
+            cluster.answer(id(2), prevote(height, 1, 6), None).trace.signers,
+            [id(2), id(3)]
+        );
+        cluster.advance(Duration::from_secs(1));
+    }
+}

@@ -1,0 +1,37 @@
+//! What a vote costs through each cosigner: the relay's distance to it, plus what it reports.
+
+use std::time::Duration;
+
+use super::{Dispatcher, LinkId};
+use crate::relay::link::Link;
+use crate::signing::is_clear_gain;
+
+impl Dispatcher {
+    pub(super) fn distance(&self, id: LinkId) -> Option<Duration> {
+        self.links.get(&id)?.distance()
+    }
+
+    /// The cost once placement has followed. A cosigner that reports none counts as having the
+    /// highest, so without reports the nearest is the cheapest.
+    pub(super) fn cost(&self, id: LinkId) -> Option<Duration> {
+        let link = self.links.get(&id)?;
+        let reported = |link: &Link| link.route?.best_cost;
+        let onwards = reported(link).or_else(|| self.links.values().filter_map(reported).max());
+        Some(link.steady_distance()? + onwards.unwrap_or_default())
+    }
+
+    pub(super) fn is_cheaper(&self, id: LinkId, than: LinkId) -> bool {
+        self.cost(than)
+            .zip(self.cost(id))
+            .is_some_and(|(current, best)| is_clear_gain(current, best))
+    }
+
+    /// The time that a vote spends on the network now. Without a report, the cosigner's peers count
+    /// as being as far from it as the nearest one is from the relay.
+    pub(super) fn route_distance(&self, id: LinkId) -> Duration {
+        let others = self.links.iter().filter(|(other, _)| **other != id);
+        let nearest_other = || others.filter_map(|(_, link)| link.distance()).min();
+        let reported = self.links.get(&id).and_then(|link| link.route?.distance);
+        self.distance(id).unwrap_or_default() + reported.or_else(nearest_other).unwrap_or_default()
+    }
+}

@@ -39,11 +39,12 @@ pub use request_stats::{RequestStats, RequestSummary};
 pub use server::serve;
 pub use source::Source;
 pub use status::{
-    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code, Counts, DenialCode,
-    Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed, LastSignState, LastSigned,
-    Level, MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY, NodeState, PendingAction,
-    RawCounts, RawRefusal, ReadinessLine, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
-    ServiceKeyStatus, ServiceStatus, Status, Stop, ValidatorStatus, WatermarkStatus,
+    BottleneckStatus, ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code,
+    Counts, DenialCode, Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed,
+    LastSignState, LastSigned, Level, MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY,
+    NodeState, PendingAction, RawCounts, RawRefusal, ReadinessLine, RecoveryStatus, RefusalStatus,
+    RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, SlowRouteStatus, Status, Stop,
+    ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

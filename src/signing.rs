@@ -46,7 +46,7 @@ pub use engine::{
     RecoverySnapshot, Replica, Snapshot,
 };
 pub use placement::route::RouteReport;
-pub use placement::{Misplacement, NodeEvent, Obstacle};
+pub use placement::{Bottleneck, Misplacement, NodeEvent, Obstacle, SlowRoute};
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
 pub(crate) use requests::LetGoPace;

@@ -19,6 +19,7 @@ mod members;
 mod nodes;
 mod readiness;
 mod reasons;
+mod slow_route;
 mod standing;
 mod stops;
 #[cfg(test)]
@@ -67,6 +68,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
         // A stopped chain needs no node, and starting one could cause a double sign.
         if chain.stopped.is_none() {
             found.extend(nodes::findings(view, own, chain));
+            found.extend(slow_route::finding(view, &chain.id));
             found.extend(votes::findings(view, chain));
         }
         findings.extend(found.into_iter().map(|finding| finding.with_chain(&chain.id)));

@@ -306,6 +306,9 @@ pub struct ChainStatus {
     /// The cosigner that coordinates the chain's votes: the leader, or the one that it has assigned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<u16>,
+    /// Set while the votes of this cosigner's nodes are much slower than the distances allow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_route: Option<SlowRouteStatus>,
     /// A watermark could not be written.
     #[serde(default)]
     pub state_failed: bool,
@@ -522,6 +525,25 @@ pub struct MisplacedStatus {
     pub blocked_by: u16,
     /// Whether that is only because it is offline or runs an earlier release.
     pub is_unreported: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct SlowRouteStatus {
+    /// The median vote, and the distance of the best route.
+    pub vote_ms: u64,
+    pub best_ms: u64,
+    pub bottleneck: BottleneckStatus,
+    /// What the bottleneck adds.
+    pub delay_ms: u64,
+}
+
+/// The slow part of a route, with the IDs of its cosigners.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BottleneckStatus {
+    Cpu(u16),
+    Disk(u16),
+    Link(u16, u16),
 }
 
 /// A watermark under CometKMS's name.

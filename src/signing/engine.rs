@@ -939,6 +939,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 nonces_ready,
                 coordinator: cx.assigned(chain).or(cx.leader),
                 misplacements: self.placement.misplacements(chain),
+                slow_route: cx.routes.get(chain).and_then(|route| route.votes.slow_route),
                 mismatch: self.settings_mismatch(chain),
                 unable: cx.inability(chain, cx.me),
                 stopped: cx.participant.has_stopped(chain),

@@ -14,6 +14,7 @@ pub(crate) mod handover;
 mod hysteresis;
 mod leadership;
 pub(crate) mod route;
+mod slow_route;
 mod survey;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use survey::{LinkState, LocalNode, PeerReport, Survey};
 
 pub use backlog::Obstacle;
 pub use handover::{Misplacement, NodeEvent};
+pub use slow_route::{Bottleneck, SlowRoute};
 
 #[derive(Default)]
 pub(crate) struct Placement {
@@ -157,6 +159,7 @@ impl Placement {
     /// Plans and reports, once a second.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         if cx.peers.is_empty() {
+            cx.routes.values_mut().for_each(|route| route.votes.slow_route = None);
             return;
         }
         self.peers.retain(|member, _| cx.members.contains(member));
@@ -200,11 +203,10 @@ impl Placement {
             let layout = Layout::new(&distances, &slow, &quorum);
             let route = cx.routes.entry(chain.clone()).or_default();
             route.costs = layout.costs_from(cx.me);
-            route.distances = if slow.is_empty() {
-                route.costs.clone()
-            } else {
-                Layout::new(&distances, SlowMachines::NONE, &quorum).costs_from(cx.me)
-            };
+            let healthy = || Layout::new(&distances, SlowMachines::NONE, &quorum);
+            route.distances =
+                if slow.is_empty() { route.costs.clone() } else { healthy().costs_from(cx.me) };
+            route.votes.check(|| healthy().best_route(cx.me), &survey, cx.now);
 
             let (ids, nodes) = survey.held_nodes(chain);
             let assigned = self.leadership.assigned.get(chain).copied();

@@ -576,12 +576,8 @@ impl Requests {
 
         let Some(mut pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
-        if matches!(verdict, SignVerdict::Signed(_))
-            && coordinator == cx.me
-            && pending.tried.is_empty()
-        {
-            let step = pending.fields.hrs().step;
-            self.record_success(cx, cx.me, pending.chain.clone(), step, pending.received);
+        if matches!(verdict, SignVerdict::Signed(_)) {
+            self.record_vote_time(cx, &pending, coordinator);
         }
 
         let is_conclusive = match &verdict {
@@ -773,6 +769,23 @@ impl Requests {
     ) {
         let delay = cx.now.saturating_duration_since(sent + route_distance(cx, &chain, member));
         self.health.entry(member).or_default().record_success(chain, step, delay);
+    }
+
+    fn record_vote_time(
+        &mut self,
+        cx: &mut Context,
+        request: &PendingRequest,
+        coordinator: MemberId,
+    ) {
+        if let Some(route) = cx.routes.get_mut(&request.chain) {
+            // The request has also waited for a CPU before it was read.
+            let took = cx.delays.cpu() + cx.now.saturating_duration_since(request.received);
+            route.votes.record(took, cx.now);
+        }
+        if coordinator == cx.me && request.tried.is_empty() {
+            let step = request.fields.hrs().step;
+            self.record_success(cx, cx.me, request.chain.clone(), step, request.received);
+        }
     }
 
     fn record_failure(&mut self, cx: &Context, member: MemberId, chain: ChainId, hrs: Hrs) {

@@ -24,13 +24,16 @@ use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
 use crate::node::status::standings::Standings;
 use crate::ops::{
-    ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus, PendingAction,
-    RecoveryStatus, RequestSummary, Sample, Source, Status, Timeline, VERSION, ValidatorStatus,
-    View, WatermarkStatus, derive_findings, derive_readiness, refusal_status,
+    BottleneckStatus, ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus,
+    PendingAction, RecoveryStatus, RequestSummary, Sample, SlowRouteStatus, Source, Status,
+    Timeline, VERSION, ValidatorStatus, View, WatermarkStatus, derive_findings, derive_readiness,
+    refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
-use crate::signing::{ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, Snapshot};
+use crate::signing::{
+    Bottleneck, ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, SlowRoute, Snapshot,
+};
 use crate::types::{Algorithm, ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
 use crate::validator::{ConnectionState, Control};
 
@@ -316,6 +319,7 @@ impl StatusSource {
             stopped,
             holders,
             coordinator,
+            slow_route,
             ..
         } = snapshot;
 
@@ -345,6 +349,7 @@ impl StatusSource {
             reaching_key: facts.is_whole.then(|| self.reaching_key(chain, &engine.snapshot)),
             stopped: None,
             coordinator: coordinator.map(MemberId::get),
+            slow_route: slow_route.map(slow_route_status),
             state_failed: stopped,
             settings: facts.settings.clone(),
             rpc,
@@ -421,8 +426,24 @@ impl StatusSource {
     }
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn slow_route_status(slow: SlowRoute) -> SlowRouteStatus {
+    SlowRouteStatus {
+        vote_ms: millis(slow.vote),
+        best_ms: millis(slow.best),
+        bottleneck: match slow.bottleneck {
+            Bottleneck::Cpu(member) => BottleneckStatus::Cpu(member.get()),
+            Bottleneck::Disk(member) => BottleneckStatus::Disk(member.get()),
+            Bottleneck::Link(one, other) => BottleneckStatus::Link(one.get(), other.get()),
+        },
+        delay_ms: millis(slow.delay),
+    }
+}
+
 fn misplaced_status(misplacement: &Misplacement) -> MisplacedStatus {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let (Obstacle::DeadEntry(member) | Obstacle::Unreported(member)) = misplacement.obstacle;
     MisplacedStatus {
         successor: misplacement.successor.get(),

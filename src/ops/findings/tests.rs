@@ -181,6 +181,18 @@ fn missing_leader_is_a_warning_and_leaves_the_cosigners_ready() {
 }
 
 #[test]
+fn slow_route_that_a_peer_reports_names_its_bottleneck() {
+    assert_one_finding(
+        |all| {
+            all[2].chains[0].slow_route = from(json!({
+                "vote_ms": 131, "best_ms": 20, "bottleneck": {"link": [3, 2]}, "delay_ms": 200,
+            }));
+        },
+        &["Warning slow_route: chain c: the link between cosigners 3 and 2 is slow"],
+    );
+}
+
+#[test]
 fn connection_that_cannot_be_handed_over_is_a_warning_about_its_holder() {
     assert_one_finding(
         |all| {

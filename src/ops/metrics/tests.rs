@@ -38,6 +38,7 @@ fn status(chain: &str, validator: &str) -> Status {
         member_list_version: None,
         chains: vec![ChainStatus {
             coordinator: None,
+            slow_route: None,
             id: chain.to_owned(),
             backend: "file".to_owned(),
             public_key: String::new(),

@@ -161,6 +161,9 @@ code_enum! {
         /// Finding: The last backup predates a reshare, membership change, certificate rotation or
         /// new chain. It also names the only cosigner without a backup.
         BackupObsolete,
+        /// Finding: A link, a disk or a starved cosigner [keeps votes
+        /// slow](../placement.md#slow-cosigners).
+        SlowRoute,
         /// Finding: Another cosigner should serve a node, but [the handover could stall
         /// it](../placement.md#when-a-connection-does-not-move).
         Placement,

@@ -16,7 +16,7 @@ use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignVerdict, SignedIncarnation};
 use crate::raft::SettledSignature;
 use crate::signing::coordinator::raw_session::RawReply;
-use crate::signing::placement::handover::{Misplacement, NodeEvent};
+use crate::signing::placement::{Misplacement, NodeEvent, SlowRoute};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{
@@ -393,6 +393,7 @@ pub struct ChainSnapshot {
     pub coordinator: Option<MemberId>,
     /// The local nodes that another cosigner should serve, by address.
     pub misplacements: BTreeMap<String, Misplacement>,
+    pub slow_route: Option<SlowRoute>,
     /// What a node requests that its cosigner's settings do not allow.
     pub mismatch: Option<String>,
     /// Why this cosigner cannot sign for the chain, and the remedy.

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::slow_route::BestRoute;
 use crate::signing::cost::{is_clear_gain, tolerated};
 use crate::types::MemberId;
 
@@ -117,6 +118,18 @@ impl<'d> Layout<'d> {
     pub(super) fn costs_from(&self, holder: MemberId) -> BTreeMap<MemberId, Duration> {
         let cost = |&coordinator: &MemberId| Some((coordinator, self.cost(holder, coordinator)?));
         self.quorum_costs.keys().filter_map(cost).collect()
+    }
+
+    /// The cheapest route from `holder`, with every signer that is about as near as it needs.
+    pub(super) fn best_route(&self, holder: MemberId) -> Option<BestRoute> {
+        let (coordinator, distance) =
+            self.costs_from(holder).into_iter().min_by_key(|(_, cost)| *cost)?;
+        let reach = tolerated(*self.quorum_costs.get(&coordinator)?);
+        let is_near = |signer: &MemberId| {
+            self.distances.between(coordinator, *signer).is_some_and(|distance| distance <= reach)
+        };
+        let signers = self.quorum_costs.keys().copied().filter(is_near).collect();
+        Some(BestRoute { holder, coordinator, signers, distance })
     }
 
     /// The cosigner that should coordinate for nodes with these holders. That is the leader, unless

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::slow_route::VoteTimes;
 use crate::types::MemberId;
 
 /// Which cosigner should coordinate a chain's requests, and what each would cost.
@@ -16,6 +17,7 @@ pub(crate) struct ChainRoute {
     /// The same if no disk or CPU were slow. Timeouts use these, so that a coordinator cannot
     /// extend its own by reporting a delay.
     pub(crate) distances: BTreeMap<MemberId, Duration>,
+    pub(crate) votes: VoteTimes,
 }
 
 /// What a cosigner tells a relay about the way from itself to a signature. It is a hint.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::cheats::assert_is_signed;
 use super::cluster::{Cluster, chain, id, prevote};
 use crate::protocol::Message;
-use crate::signing::{Input, NodeEvent};
+use crate::signing::{Bottleneck, Input, NodeEvent};
 
 /// Connects a node to the leader, cosigner 1, and lets the cosigners measure their distances.
 fn with_node(mut cluster: Cluster) -> Cluster {
@@ -207,4 +207,18 @@ fn leader_that_was_late_at_the_relay_is_bypassed_only_while_it_is_unreachable() 
         );
         cluster.advance(Duration::from_secs(1));
     }
+}
+
+#[test]
+fn slow_disk_that_votes_need_is_reported_after_30_seconds_and_until_it_is_fast() {
+    let mut cluster = with_node(Cluster::new(2, 3));
+    cluster.kill(id(3));
+    let mut bottleneck_after = |slow, heights| {
+        vote_with_slow_disks(&mut cluster, slow, heights);
+        Some(cluster.at(id(1)).engine.snapshot().chains[&chain()].slow_route?.bottleneck)
+    };
+
+    assert_eq!(bottleneck_after(&[2], 1..=29), None);
+    assert_eq!(bottleneck_after(&[2], 30..=32), Some(Bottleneck::Disk(id(2))));
+    assert_eq!(bottleneck_after(&[], 33..=34), None);
 }

@@ -11,8 +11,6 @@ mod settling;
 mod spread;
 mod steady;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::thread;
 use std::time::Duration;
 
 use crate::run::Run;
@@ -75,33 +73,16 @@ pub(crate) fn measure(
     run: &mut Run,
     wanted: &[String],
     steady_time: Option<Duration>,
-) -> Vec<&'static str> {
+) -> Vec<String> {
     let mut names = names();
     names.retain(|name| wanted.is_empty() || wanted.iter().any(|wanted| wanted == name));
 
-    let heights = run.heights;
-    let measure_one = |name: &str| {
-        let mut run = Run::new(heights);
-        let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
-        // The rows from before a panic are still useful.
-        let outcome = catch_unwind(AssertUnwindSafe(|| match (scenario, steady_time) {
-            (Some(scenario), None) => settling::measure(&mut run, scenario),
-            (Some(scenario), Some(time)) => steady::measure(&mut run, scenario, time),
-            (None, _) => spread::measure(&mut run, steady_time),
-        }));
-        (run.rows, outcome.is_ok())
-    };
-
-    thread::scope(|scope| {
-        let threads: Vec<_> = names.iter().map(|name| scope.spawn(|| measure_one(name))).collect();
-        let mut failed = Vec::new();
-        for (name, thread) in names.iter().zip(threads) {
-            let (rows, is_measured) = thread.join().unwrap();
-            run.rows.extend(rows);
-            if !is_measured {
-                failed.push(*name);
-            }
+    run.concurrently(&names, |run, name| {
+        let scenario = SCENARIOS.iter().find(|scenario| scenario.name == *name);
+        match (scenario, steady_time) {
+            (Some(scenario), None) => settling::measure(run, scenario),
+            (Some(scenario), Some(time)) => steady::measure(run, scenario, time),
+            (None, _) => spread::measure(run, steady_time),
         }
-        failed
     })
 }

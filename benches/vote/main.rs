@@ -207,7 +207,7 @@ fn measure(arguments: &Arguments) -> ExitCode {
         // If one group panics, the other groups' results are still useful.
         let measured = catch_unwind(AssertUnwindSafe(|| (group.measure)(&mut run)));
         if measured.is_err() {
-            failed.push(group.name);
+            failed.push(group.name.to_owned());
         }
     }
 
@@ -238,11 +238,11 @@ fn measure_distance(arguments: &Arguments) -> ExitCode {
     exit_code(&failed)
 }
 
-fn exit_code(failed: &[&str]) -> ExitCode {
+fn exit_code(failed: &[String]) -> ExitCode {
     if failed.is_empty() {
         return ExitCode::SUCCESS;
     }
-    eprintln!("NOT MEASURED, see above: {}", failed.join(", "));
+    eprintln!("NOT MEASURED, see above: {}", failed.join("; "));
     ExitCode::FAILURE
 }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::forced::{self, Placement};
 use super::{MEMBERS, Scenario};
 use crate::row::{Goal, Row, milliseconds, percentile};
-use crate::run::{Run, at_most_ms};
+use crate::run::{Run, at_most_ms, with_tolerance};
 use crate::site::with_lost;
 use crate::support::cluster::Cluster;
 use crate::support::paced_node::{Pace, PacedNode, Vote};
@@ -78,7 +78,7 @@ fn worst_start(chains: &[Vec<Placement>]) -> Vec<Placement> {
 /// first vote that is within 10 % plus 2 ms of it, provided that the medians of the window that
 /// starts there and of all remaining votes are too.
 fn settling_row(name: String, votes: &[Vote], started_at: Instant, best: f64) -> Row {
-    let limit = 1.1 * best + 2.0;
+    let limit = with_tolerance(best);
     let (times, took): (Vec<Instant>, Vec<Duration>) =
         votes.iter().filter_map(|vote| Some((vote.requested_at, vote.took?))).unzip();
 

@@ -102,7 +102,7 @@ struct Arguments {
     #[arg(long, value_name = "N", conflicts_with_all = ["only", "crowd", "compare", "distance", "steady"])]
     relay_failures: Option<usize>,
     /// The round trips in ms for --relay-failures, between cosigners 1-2, 1-3 and 2-3
-    #[arg(long, value_name = "MS", num_args = 3, default_values_t = [2, 2, 2], requires = "relay_failures")]
+    #[arg(long, value_name = "MS", num_args = 3, default_values_t = [20, 30, 30], requires = "relay_failures")]
     layout: Vec<u64>,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]

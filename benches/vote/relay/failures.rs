@@ -102,6 +102,18 @@ pub(crate) fn measure(run: &mut Run, failures: usize, layout: Layout) {
             run.add(sample.row(name, &missed));
         }
     }
+    run.add(total_row(&samples, &healthy, &missed));
+}
+
+/// Compares all failures together with the healthy windows, in which a busy machine misses blocks
+/// too.
+fn total_row(failures: &[Sample], healthy: &Sample, missed: &[i64]) -> Row {
+    let blocks: usize = failures.iter().map(|sample| sample.heights.len()).sum();
+    let missed_blocks: usize = failures.iter().map(|sample| sample.count_missed(missed)).sum();
+    let goal = Goal::AtMost(healthy.count_missed(missed) as f64);
+    Row::without_votes("through a relay, all failures")
+        .figure("blocks", blocks as f64, "", Goal::Informational)
+        .figure("missed blocks", missed_blocks as f64, "", goal)
 }
 
 impl Rig {
@@ -164,17 +176,21 @@ impl Rig {
 }
 
 impl Sample {
+    fn count_missed(&self, missed: &[i64]) -> usize {
+        self.heights.iter().filter(|height| missed.contains(height)).count()
+    }
+
     fn row(&self, name: &str, missed: &[i64]) -> Row {
         let took: Vec<Duration> = self.exchanges.iter().map(|exchange| exchange.took).collect();
         let failed = self.exchanges.iter().filter(|exchange| !exchange.is_success).count();
-        let missed = self.heights.iter().filter(|height| missed.contains(height)).count();
+        let missed = self.count_missed(missed);
 
         let row = Row::from_votes(format!("through a relay, {name}"), &took);
         let slowest = row.percentile(100).unwrap();
         row.figure("windows", self.windows.into(), "", Goal::Informational)
             .figure("requests", took.len() as f64, "", Goal::Informational)
             .figure("failed requests", failed as f64, "", Goal::AtMost(0.0))
-            .figure("slowest request", slowest, "ms", Goal::AtMost(300.0))
+            .figure("slowest request", slowest, "ms", Goal::AtMost(200.0))
             .figure("blocks", self.heights.len() as f64, "", Goal::Informational)
             .figure("missed blocks", missed as f64, "", Goal::Informational)
     }

@@ -1,7 +1,7 @@
 //! A wide-area network for a test cluster, with delay, jitter, loss and cuts on each link.
 //!
 //! Each cosigner has its own site, which is numbered like its member ID. A node is at the site of
-//! one cosigner. There are two transports:
+//! one cosigner, or at a further site. There are two transports:
 //!
 //! - [`Network::proxied`] needs no privileges or tools. TCP proxies carry the links between the
 //!   cosigners, and nodes stay on loopback.
@@ -29,6 +29,12 @@ pub type Layout = [u64; 3];
 
 /// The links between the sites of a [`Layout`].
 pub const LAYOUT_LINKS: [(usize, usize); 3] = [(1, 2), (1, 3), (2, 3)];
+
+/// The pairs of sites, in the order of a [`Layout`]. A longer list of round trips continues with
+/// 1-4, 2-4, 3-4, 1-5 and so on.
+pub fn links() -> impl Iterator<Item = (usize, usize)> {
+    (2..).flat_map(|b| (1..b).map(move |a| (a, b)))
+}
 
 /// One end of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -94,7 +100,13 @@ impl Network {
     /// Gives each cosigner its own network namespace, from its next start. The caller must be
     /// inside [`namespaces::isolated`].
     pub fn routed(cluster: &mut Cluster) -> Self {
-        let network = Self::with_sites(cluster.ids().len());
+        let sites = cluster.ids().len();
+        Self::routed_over(cluster, sites)
+    }
+
+    /// Like [`Self::routed`], with this many sites. The last ones may have no cosigner.
+    pub fn routed_over(cluster: &mut Cluster, sites: usize) -> Self {
+        let network = Self::with_sites(sites);
         let mut members = member_addresses(cluster);
         for (id, address) in &mut members {
             address.set_ip(network.cosigner_ip(*id).into());
@@ -155,9 +167,9 @@ impl Network {
         subnet
     }
 
-    /// Sets the round trips between three sites.
-    pub fn set_layout(&self, layout: Layout) {
-        for ((a, b), round_trip) in LAYOUT_LINKS.into_iter().zip(layout) {
+    /// Sets the round trips between the sites, in the order of [`links`].
+    pub fn set_layout(&self, layout: impl AsRef<[u64]>) {
+        for ((a, b), &round_trip) in links().zip(layout.as_ref()) {
             self.set_round_trip(a, b, Duration::from_millis(round_trip));
         }
     }

@@ -42,7 +42,7 @@ pub(super) fn measure(run: &mut Run, steady_time: Option<Duration>) {
     run.add(row.figure("time until spread", seconds, "s", Goal::AtMost(15.0)));
 
     if let Some(time) = steady_time {
-        steady::add_jitter(&sites, LAYOUT);
+        steady::add_jitter(&sites, &LAYOUT);
         run.add(steady::count_moves(NAME, cluster, &[CHAIN], &nodes, time));
     }
 }

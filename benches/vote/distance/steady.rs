@@ -9,7 +9,7 @@ use super::{CHAINS, MEMBERS, Scenario};
 use crate::row::{Goal, Row};
 use crate::run::Run;
 use crate::support::cluster::Cluster;
-use crate::support::network::{LAYOUT_LINKS, Layout};
+use crate::support::network::links;
 use crate::support::paced_node::{Pace, PacedNode, Vote};
 use crate::support::placement::coordinator;
 use crate::support::raft::term;
@@ -27,14 +27,14 @@ const MIN_JITTER: Duration = Duration::from_millis(3);
 
 pub(super) fn measure(run: &mut Run, scenario: &Scenario, time: Duration) {
     let (sites, nodes) = scenario.start();
-    add_jitter(&sites, scenario.layout);
+    add_jitter(&sites, &scenario.layout);
     let pace = Pace::new(1, BLOCK_INTERVAL);
     let nodes: Vec<_> = nodes.into_iter().map(|node| PacedNode::start(node, pace)).collect();
     run.add(count_moves(scenario.name, &sites.cluster, &CHAINS[..nodes.len()], &nodes, time));
 }
 
-pub(super) fn add_jitter(sites: &Sites, layout: Layout) {
-    for ((a, b), round_trip) in LAYOUT_LINKS.into_iter().zip(layout) {
+pub(super) fn add_jitter(sites: &Sites, layout: &[u64]) {
+    for ((a, b), &round_trip) in links().zip(layout) {
         sites.network.set_jitter(a, b, MIN_JITTER + Duration::from_millis(round_trip) / 5);
     }
 }

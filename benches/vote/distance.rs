@@ -7,6 +7,7 @@
 //! Each scenario has its own clusters and network. They mostly wait, so all run at the same time.
 
 mod forced;
+mod relayed;
 mod settling;
 mod spread;
 mod steady;
@@ -16,7 +17,8 @@ use std::time::Duration;
 use crate::run::Run;
 use crate::support::cluster::CHAIN;
 use crate::support::mock_node::MockNode;
-use crate::support::network::Layout;
+use crate::support::network::links;
+use crate::support::relay::Relay;
 use crate::support::second_chain::SECOND;
 use crate::support::sites::Sites;
 
@@ -28,17 +30,37 @@ const CHAINS: [&str; 2] = [CHAIN, SECOND];
 /// The round trips between a cluster's sites, and where its nodes are.
 struct Scenario {
     name: &'static str,
-    layout: Layout,
+    /// The round trips of [`links`], in ms.
+    layout: &'static [u64],
+    threshold: usize,
+    members: usize,
     /// The site of each chain's node.
     node_sites: &'static [usize],
+    /// Whether the first chain's node is behind a relay.
+    has_relay: bool,
 }
 
-const SCENARIOS: [Scenario; 5] = [
-    Scenario { name: "1/80/80", layout: [1, 80, 80], node_sites: &[1] },
-    Scenario { name: "20/130/130", layout: [20, 130, 130], node_sites: &[1] },
-    Scenario { name: "70/70/70", layout: [70; 3], node_sites: &[1] },
-    Scenario { name: "160/200/250", layout: [160, 200, 250], node_sites: &[1] },
-    Scenario { name: "two-chains", layout: [70; 3], node_sites: &[1, 2] },
+const SCENARIOS: [Scenario; 9] = [
+    Scenario::direct("1/80/80", &[1, 80, 80]),
+    Scenario::direct("20/130/130", &[20, 130, 130]),
+    Scenario::direct("70/70/70", &[70; 3]),
+    Scenario::direct("160/200/250", &[160, 200, 250]),
+    Scenario { node_sites: &[1, 2], ..Scenario::direct("two-chains", &[70; 3]) },
+    Scenario::relayed("relay-20/130/130", &[20, 130, 130]),
+    // Cosigners 1 and 2 share a continent, 3 and 4 another, and 5 is on a third. The best route
+    // takes 85 ms.
+    Scenario {
+        threshold: 3,
+        members: 5,
+        ..Scenario::relayed("relay-3-of-5", &[15, 85, 95, 110, 120, 30, 220, 230, 170, 150])
+    },
+    // The detour through site 3 is shorter than the link 1-2. The best route takes 30 ms.
+    Scenario::relayed("relay-triangle", &[150, 30, 30]),
+    // Cosigner 1 is nearest to the node, but its route takes 100 ms, and the others' take 47 ms.
+    Scenario {
+        node_sites: &[4],
+        ..Scenario::relayed("relay-fourth-site", &[70, 70, 2, 30, 45, 45])
+    },
 ];
 
 /// The names that `--distance` accepts.
@@ -47,14 +69,43 @@ pub(crate) fn names() -> Vec<&'static str> {
 }
 
 impl Scenario {
-    /// Starts a cluster whose cosigners all dial every node.
-    fn start(&self) -> (Sites, Vec<MockNode>) {
-        let mut sites = Sites::routed(self.layout);
-        let mut nodes = vec![sites.add_node(self.node_sites[0], &MEMBERS)];
+    /// A 2-of-3 cluster with one node, at site 1.
+    const fn direct(name: &'static str, layout: &'static [u64]) -> Self {
+        Self { name, layout, threshold: 2, members: 3, node_sites: &[1], has_relay: false }
+    }
+
+    const fn relayed(name: &'static str, layout: &'static [u64]) -> Self {
+        Self { has_relay: true, ..Self::direct(name, layout) }
+    }
+
+    fn sites(&self) -> Sites {
+        Sites::routed_with(self.threshold, self.members, self.layout)
+    }
+
+    /// The round trip between two sites, in ms.
+    fn round_trip(&self, a: usize, b: usize) -> u64 {
+        let link = links().zip(self.layout).find(|(link, _)| *link == (a.min(b), a.max(b)));
+        link.map_or(0, |(_, round_trip)| *round_trip)
+    }
+
+    /// Starts a cluster whose cosigners all dial every node, or its relay.
+    fn start(&self) -> (Sites, Option<Relay>, Vec<MockNode>) {
+        let mut sites = self.sites();
+        let (node, relay) = if self.has_relay {
+            let (node, relay) = sites.add_relayed_node(self.node_sites[0]);
+            (node, Some(relay))
+        } else {
+            (sites.add_node(self.node_sites[0], &sites.cluster.ids()), None)
+        };
+        let mut nodes = vec![node];
         let others = self.node_sites.iter().zip(CHAINS).skip(1);
         nodes.extend(others.map(|(site, chain)| sites.add_chain(*site, chain)));
+
         sites.cluster.start_all();
-        (sites, nodes)
+        if let Some(relay) = &relay {
+            relay.wait_cosigners(self.members.try_into().unwrap());
+        }
+        (sites, relay, nodes)
     }
 
     /// The start of a row's name, for the chain whose node is at this site.
@@ -80,6 +131,7 @@ pub(crate) fn measure(
     run.concurrently(&names, |run, name| {
         let scenario = SCENARIOS.iter().find(|scenario| scenario.name == *name);
         match (scenario, steady_time) {
+            (Some(scenario), None) if scenario.has_relay => relayed::measure(run, scenario),
             (Some(scenario), None) => settling::measure(run, scenario),
             (Some(scenario), Some(time)) => steady::measure(run, scenario, time),
             (None, _) => spread::measure(run, steady_time),

@@ -9,6 +9,7 @@ use crate::row::{Goal, Row};
 use crate::support::cluster::{Cluster, ClusterSpec};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::network::Network;
+use crate::support::paced_node::Vote;
 use crate::support::placement::pin_leader;
 use crate::support::wait;
 
@@ -169,6 +170,17 @@ impl Votes {
 
 pub(crate) fn with_lost(row: Row, lost: u32) -> Row {
     row.figure("lost votes", f64::from(lost), "", Goal::AtMost(0.0))
+}
+
+/// A row of a paced node's votes, with the number that were not signed.
+pub(crate) fn paced_row(name: String, votes: &[Vote]) -> Row {
+    let took = latencies(votes);
+    with_lost(Row::from_votes(name, &took), u32::try_from(votes.len() - took.len()).unwrap())
+}
+
+/// The latencies of the votes that were signed.
+pub(crate) fn latencies(votes: &[Vote]) -> Vec<Duration> {
+    votes.iter().filter_map(|vote| vote.took).collect()
 }
 
 /// The largest resident memory of any cosigner, in MiB.

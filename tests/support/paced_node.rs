@@ -121,6 +121,13 @@ impl PacedNode {
         }
     }
 
+    /// Waits for this many more heights, and returns their votes.
+    pub fn next_votes(&self, heights: usize) -> Vec<Vote> {
+        let earlier = self.votes().len();
+        self.pass_heights(heights);
+        self.votes().split_off(earlier)
+    }
+
     /// Asserts that every vote so far was signed.
     #[track_caller]
     pub fn assert_all_signed(&self) {

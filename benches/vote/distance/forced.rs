@@ -4,12 +4,11 @@
 use std::thread;
 use std::time::Duration;
 
-use super::{MEMBERS, Scenario};
+use super::Scenario;
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
 use crate::support::paced_node::run_height;
 use crate::support::placement::pin_leader;
-use crate::support::sites::Sites;
 
 /// Divides the sample size. The network dominates each vote, so a few heights give a stable median.
 const SLOWDOWN: i64 = 100;
@@ -30,29 +29,51 @@ pub(super) struct Placement {
 
 /// Adds a row for each placement of a chain whose node is at this site.
 pub(super) fn measure(run: &mut Run, scenario: &Scenario, site: usize) -> Vec<Placement> {
+    (1..=scenario.members).flat_map(|holder| measure_holder(run, scenario, site, holder)).collect()
+}
+
+/// The median vote of the best placement, in ms. Skips each holder whose distance from the node
+/// already rules it out.
+pub(super) fn best_median(run: &mut Run, scenario: &Scenario, site: usize) -> f64 {
+    let mut best = f64::INFINITY;
+    for holder in 1..=scenario.members {
+        if (scenario.round_trip(site, holder) as f64) < best {
+            let placements = measure_holder(run, scenario, site, holder);
+            best = placements.iter().map(|placement| placement.median).fold(best, f64::min);
+        }
+    }
+    best
+}
+
+/// Adds a row for each leader, with the node connected directly to this holder.
+fn measure_holder(
+    run: &mut Run,
+    scenario: &Scenario,
+    site: usize,
+    holder: usize,
+) -> Vec<Placement> {
     let heights = WARM_UP_HEIGHTS + usize::try_from(run.scaled_heights(SLOWDOWN)).unwrap();
     let mut placements = Vec::new();
-    for holder in MEMBERS {
-        // The connection cannot move if only one cosigner dials the node.
-        let mut sites = Sites::routed(scenario.layout);
-        let mut node = sites.add_node(site, &[holder]);
-        sites.cluster.start_all();
 
-        let mut next_height = 1..;
-        for leader in MEMBERS {
-            pin_leader(&sites.cluster, leader);
-            let sign_height = |height| {
-                thread::sleep(HEIGHT_INTERVAL);
-                run_height(&mut node, height).map(|vote| vote.took.expect("a signature"))
-            };
-            let votes: Vec<_> = next_height.by_ref().take(heights).map(sign_height).collect();
-            let took = votes[WARM_UP_HEIGHTS..].concat();
+    // The connection cannot move if only one cosigner dials the node.
+    let mut sites = scenario.sites();
+    let mut node = sites.add_node(site, &[holder]);
+    sites.cluster.start_all();
 
-            let name = format!("{}, holder {holder}, leader {leader}", scenario.label(site));
-            let median = percentile(&took, 50);
-            run.add(Row::from_votes(name, &took).figure("p50", median, "ms", Goal::Informational));
-            placements.push(Placement { holder, leader, median });
-        }
+    let mut next_height = 1..;
+    for leader in sites.cluster.ids() {
+        pin_leader(&sites.cluster, leader);
+        let sign_height = |height| {
+            thread::sleep(HEIGHT_INTERVAL);
+            run_height(&mut node, height).map(|vote| vote.took.expect("a signature"))
+        };
+        let votes: Vec<_> = next_height.by_ref().take(heights).map(sign_height).collect();
+        let took = votes[WARM_UP_HEIGHTS..].concat();
+
+        let name = format!("{}, holder {holder}, leader {leader}", scenario.label(site));
+        let median = percentile(&took, 50);
+        run.add(Row::from_votes(name, &took).figure("p50", median, "ms", Goal::Informational));
+        placements.push(Placement { holder, leader, median });
     }
     placements
 }

@@ -15,7 +15,7 @@ use crate::support::paced_node::{Pace, PacedNode, Vote};
 use crate::support::placement::{force_holder, force_unpinned_leader, pin_leader};
 use crate::support::raft::{rejoin, term, wait_commit};
 
-const MAX_SETTLING_TIME: Duration = Duration::from_secs(30);
+pub(super) const MAX_SETTLING_TIME: Duration = Duration::from_secs(30);
 
 /// How long the nodes keep voting afterwards, while the term must not change.
 const SETTLED_TIME: Duration = Duration::from_secs(15);
@@ -37,7 +37,7 @@ pub(super) fn measure(run: &mut Run, scenario: &Scenario) {
     let block_interval =
         Duration::from_secs_f64(VOTES_PER_BLOCK * slowest / 1000.0).max(MIN_BLOCK_INTERVAL);
 
-    let (mut sites, mut nodes) = scenario.start();
+    let (mut sites, _relay, mut nodes) = scenario.start();
     let cluster = &mut sites.cluster;
     force_unpinned_leader(cluster, worst[0].leader);
     // The cosigners measure their distances from now on, so the rest of the set-up counts too.

@@ -43,6 +43,6 @@ pub(super) fn measure(run: &mut Run, steady_time: Option<Duration>) {
 
     if let Some(time) = steady_time {
         steady::add_jitter(&sites, &LAYOUT);
-        run.add(steady::count_moves(NAME, cluster, &[CHAIN], &nodes, time));
+        run.add(steady::count_moves(NAME, cluster, None, &[CHAIN], &nodes, time));
     }
 }

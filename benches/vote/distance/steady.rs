@@ -1,18 +1,19 @@
-//! Counts the changes of leader, of coordinator and of the cosigner that holds a node's connection,
-//! in a settled cluster whose links have jitter. Jitter alone should cause none.
+//! Counts the changes of leader, of coordinator, of the cosigner that holds a node's connection and
+//! of a relay's primary, in a settled cluster whose links have jitter. Jitter should cause none.
 
 use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{CHAINS, MEMBERS, Scenario};
+use super::{CHAINS, Scenario};
 use crate::row::{Goal, Row};
 use crate::run::Run;
 use crate::support::cluster::Cluster;
 use crate::support::network::links;
 use crate::support::paced_node::{Pace, PacedNode, Vote};
-use crate::support::placement::coordinator;
+use crate::support::placement::{coordinator, holder};
 use crate::support::raft::term;
+use crate::support::relay::Relay;
 use crate::support::sites::Sites;
 
 /// Changes during this time do not count, because the cluster is still finding its best placement.
@@ -26,11 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_JITTER: Duration = Duration::from_millis(3);
 
 pub(super) fn measure(run: &mut Run, scenario: &Scenario, time: Duration) {
-    let (sites, nodes) = scenario.start();
-    add_jitter(&sites, &scenario.layout);
+    let (sites, relay, nodes) = scenario.start();
+    add_jitter(&sites, scenario.layout);
     let pace = Pace::new(1, BLOCK_INTERVAL);
     let nodes: Vec<_> = nodes.into_iter().map(|node| PacedNode::start(node, pace)).collect();
-    run.add(count_moves(scenario.name, &sites.cluster, &CHAINS[..nodes.len()], &nodes, time));
+    let chains = &CHAINS[..nodes.len()];
+    run.add(count_moves(scenario.name, &sites.cluster, relay.as_ref(), chains, &nodes, time));
 }
 
 pub(super) fn add_jitter(sites: &Sites, layout: &[u64]) {
@@ -43,6 +45,7 @@ pub(super) fn add_jitter(sites: &Sites, layout: &[u64]) {
 pub(super) fn count_moves(
     name: &str,
     cluster: &Cluster,
+    relay: Option<&Relay>,
     chains: &[&str],
     nodes: &[PacedNode],
     time: Duration,
@@ -50,7 +53,9 @@ pub(super) fn count_moves(
     thread::sleep(SETTLING_TIME);
     let first_term = term(cluster);
     let earlier_votes: Vec<usize> = nodes.iter().map(|node| node.votes().len()).collect();
-    let coordinator_changes = count_coordinator_changes(cluster, chains, time);
+    let failovers = || relay.map_or(0, |relay| relay.metric("failovers_total", ""));
+    let earlier_failovers = failovers();
+    let changes = poll_changes(cluster, relay, chains, time);
     // Every change of leader starts a new term, however briefly it lasts.
     let new_terms = term(cluster) - first_term;
 
@@ -64,27 +69,58 @@ pub(super) fn count_moves(
     }
 
     let none = Goal::AtMost(0.0);
-    Row::from_votes(format!("{name}, {} min with jitter", time.as_secs() / 60), &took)
+    let row = Row::from_votes(format!("{name}, {} min with jitter", time.as_secs() / 60), &took)
         .figure("changes of leader or term", new_terms as f64, "", none)
-        .figure("changes of coordinator", f64::from(coordinator_changes), "", none)
-        .figure("changes of holder", f64::from(holder_changes), "", none)
+        .figure("changes of coordinator", f64::from(changes.coordinator), "", none)
+        .figure("changes of holder", f64::from(holder_changes), "", none);
+    if relay.is_none() {
+        return row;
+    }
+
+    // The relay's counter also shows a failover that was undone between two polls.
+    let new_failovers = (failovers() - earlier_failovers) as f64;
+    row.figure("changes of primary", f64::from(changes.primary), "", none).figure(
+        "failovers of the relay",
+        new_failovers,
+        "",
+        Goal::Informational,
+    )
 }
 
-/// Counts a change once for each cosigner that reports it.
-fn count_coordinator_changes(cluster: &Cluster, chains: &[&str], time: Duration) -> u32 {
-    let mut last_seen = BTreeMap::new();
-    let mut changes = 0;
+/// The changes that the cosigners' status pages show.
+#[derive(Default)]
+struct Changes {
+    /// A change counts once for each cosigner that reports it.
+    coordinator: u32,
+    primary: u32,
+}
+
+fn poll_changes(
+    cluster: &Cluster,
+    relay: Option<&Relay>,
+    chains: &[&str],
+    time: Duration,
+) -> Changes {
+    let ids = cluster.ids();
+    let mut coordinators = BTreeMap::new();
+    let mut primary = None;
+    let mut changes = Changes::default();
+
     let started_at = Instant::now();
     while started_at.elapsed() < time {
-        for (id, chain) in MEMBERS.iter().flat_map(|id| chains.iter().map(move |chain| (id, chain)))
-        {
+        for (id, chain) in ids.iter().flat_map(|id| chains.iter().map(move |chain| (id, chain))) {
             let Some(current) = coordinator(cluster, *id, chain) else { continue };
-            let previous = last_seen.insert((id, chain), current);
-            changes += u32::from(previous.is_some_and(|previous| previous != current));
+            let previous = coordinators.insert((id, chain), current);
+            changes.coordinator += u32::from(previous.is_some_and(|previous| previous != current));
+        }
+        if let Some(current) = relay.and_then(|relay| holder(cluster, &relay.address)) {
+            let previous = primary.replace(current);
+            changes.primary += u32::from(previous.is_some_and(|previous| previous != current));
         }
         thread::sleep(POLL_INTERVAL);
     }
 
-    assert!(!last_seen.is_empty(), "no cosigner reports a coordinator");
+    assert!(!coordinators.is_empty(), "no cosigner reports a coordinator");
+    assert!(relay.is_none() || primary.is_some(), "no cosigner reports being the primary");
     changes
 }

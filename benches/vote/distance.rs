@@ -7,11 +7,14 @@
 //! Each scenario has its own clusters and network. They mostly wait, so all run at the same time.
 
 mod forced;
+pub(crate) mod loss;
 mod relayed;
+mod settled;
 mod settling;
 mod spread;
 mod steady;
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::run::Run;
@@ -114,6 +117,12 @@ impl Scenario {
             [_] => self.name.to_owned(),
             _ => format!("{}, node at {site}", self.name),
         }
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.name)
     }
 }
 

@@ -9,6 +9,7 @@
 //! `--crowd` measures how misbehaving chains slow down the others. `--distance` measures how soon
 //! distant cosigners move the leader and the node's connection to the fastest site, and `--steady`
 //! checks that both then stay there. `--relay-failures` makes cosigners fail behind a relay.
+//! `--packet-loss` measures votes over lossy links.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -104,6 +105,9 @@ struct Arguments {
     /// The round trips in ms for --relay-failures, between cosigners 1-2, 1-3 and 2-3
     #[arg(long, value_name = "MS", num_args = 3, default_values_t = [20, 30, 30], requires = "relay_failures")]
     layout: Vec<u64>,
+    /// Measures votes with 1 % packet loss between the sites instead
+    #[arg(long, conflicts_with_all = ["only", "crowd", "compare", "distance", "steady", "relay_failures"])]
+    packet_loss: bool,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -182,6 +186,7 @@ fn main() -> ExitCode {
     } else if arguments.distance.is_some()
         || arguments.steady.is_some()
         || arguments.relay_failures.is_some()
+        || arguments.packet_loss
     {
         return measure_distance(&arguments);
     } else {
@@ -215,9 +220,8 @@ fn measure(arguments: &Arguments) -> ExitCode {
     exit_code(&failed)
 }
 
-/// Runs `--distance`, `--steady` or `--relay-failures`, which give each cosigner its own network
-/// namespace. To create those without root, the process first re-executes itself in a new user and
-/// network namespace, the hub.
+/// Runs the measurements that give each cosigner its own network namespace. To create those without
+/// root, the process first re-executes itself in a new user and network namespace, the hub.
 fn measure_distance(arguments: &Arguments) -> ExitCode {
     if !namespaces::is_in_hub() {
         let error = namespaces::rerun_in_hub(env::args_os().skip(1)).exec();
@@ -230,6 +234,8 @@ fn measure_distance(arguments: &Arguments) -> ExitCode {
         let layout = arguments.layout.as_slice().try_into().unwrap();
         relay::failures::measure(&mut run, failures, layout);
         Vec::new()
+    } else if arguments.packet_loss {
+        distance::loss::measure(&mut run)
     } else {
         let wanted = arguments.distance.as_deref().unwrap_or_default();
         distance::measure(&mut run, wanted, arguments.steady.map(Duration::from_mins))

@@ -1,0 +1,36 @@
+//! A cluster in its best placement with a voting node, as the starting point for a fault.
+
+use std::time::Duration;
+
+use super::Scenario;
+use crate::support::cluster::CHAIN;
+use crate::support::paced_node::{Pace, PacedNode};
+use crate::support::placement::{force_holder, wait_served_by};
+use crate::support::relay::Relay;
+use crate::support::sites::Sites;
+
+pub(super) struct SettledCluster {
+    /// Declared first, because it needs the relay and the cosigners to finish its last height.
+    pub(super) node: PacedNode,
+    _relay: Option<Relay>,
+    pub(super) sites: Sites,
+}
+
+impl SettledCluster {
+    /// Returns once the cosigner beside the node serves it and coordinates. Nothing is pinned.
+    pub(super) fn start(scenario: &Scenario, block_interval: Duration) -> Self {
+        let site = scenario.node_sites[0];
+        let (sites, relay, mut nodes) = scenario.start();
+        let mut node = nodes.remove(0);
+        if relay.is_none() {
+            force_holder(&sites.cluster, &mut node, site);
+        }
+
+        let node = PacedNode::start(node, Pace::new(1, block_interval));
+        let address = relay.as_ref().map_or(node.address(), |relay| &relay.address);
+        wait_served_by(&sites.cluster, site, CHAIN, address);
+        // A new coordinator first has to learn which peer answers fastest.
+        node.pass_heights(1);
+        Self { node, _relay: relay, sites }
+    }
+}

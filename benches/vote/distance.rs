@@ -8,6 +8,7 @@
 
 mod forced;
 pub(crate) mod loss;
+pub(crate) mod recovery;
 mod relayed;
 mod settled;
 mod settling;

@@ -9,7 +9,7 @@
 //! `--crowd` measures how misbehaving chains slow down the others. `--distance` measures how soon
 //! distant cosigners move the leader and the node's connection to the fastest site, and `--steady`
 //! checks that both then stay there. `--relay-failures` makes cosigners fail behind a relay.
-//! `--packet-loss` measures votes over lossy links.
+//! `--packet-loss` measures votes over lossy links, and `--recovery` after a short fault.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
@@ -108,6 +108,12 @@ struct Arguments {
     /// Measures votes with 1 % packet loss between the sites instead
     #[arg(long, conflicts_with_all = ["only", "crowd", "compare", "distance", "steady", "relay_failures"])]
     packet_loss: bool,
+    /// Measures how soon votes are fast again after a link drop, pause or disk stall instead
+    #[arg(
+        long,
+        conflicts_with_all = ["only", "crowd", "compare", "distance", "steady", "relay_failures", "packet_loss"]
+    )]
+    recovery: bool,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -187,6 +193,7 @@ fn main() -> ExitCode {
         || arguments.steady.is_some()
         || arguments.relay_failures.is_some()
         || arguments.packet_loss
+        || arguments.recovery
     {
         return measure_distance(&arguments);
     } else {
@@ -234,6 +241,8 @@ fn measure_distance(arguments: &Arguments) -> ExitCode {
         let layout = arguments.layout.as_slice().try_into().unwrap();
         relay::failures::measure(&mut run, failures, layout);
         Vec::new()
+    } else if arguments.recovery {
+        distance::recovery::measure(&mut run)
     } else if arguments.packet_loss {
         distance::loss::measure(&mut run)
     } else {

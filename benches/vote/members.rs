@@ -8,7 +8,7 @@ use crate::log::newest_first;
 use crate::row::{Goal, milliseconds};
 use crate::run::{Run, at_most_ms, report_skipped};
 use crate::site::Site;
-use crate::slow_disk::{self, SlowDisk};
+use crate::slow_disk::{self, NO_STRACE, SlowDisk};
 use crate::support::cluster::{Cluster, ClusterSpec};
 
 /// The delay to a distant cosigner.
@@ -20,8 +20,6 @@ const FIRST_VOTES: usize = 20;
 /// Looking up the leader interrupts the voting. This many heights are signed afterwards, so that
 /// the fault strikes while votes are flowing.
 const LEAD_IN_HEIGHTS: i64 = 5;
-
-const NO_STRACE: &str = "strace is not installed or may not trace";
 
 /// The fault that one cosigner suffers.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +52,9 @@ impl MemberFault {
     /// An error explains why the fault cannot be injected on this machine.
     fn inject(self, site: &mut Site, leader: usize) -> Result<Option<SlowDisk>, &'static str> {
         let follower = signing_follower(&site.cluster, leader);
-        let slow = |id| SlowDisk::attach(site.cluster.pid(id)).map(Some).ok_or(NO_STRACE);
+        let slow = |id| {
+            SlowDisk::attach(site.cluster.pid(id), slow_disk::DELAY).map(Some).ok_or(NO_STRACE)
+        };
         match self {
             Self::Dead => {
                 // Do not wait for the exit, so that the next share request may still go to it.

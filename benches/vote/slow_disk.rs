@@ -5,13 +5,15 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// The delay that is added to every write.
+/// The delay of a disk that is slow, but has not stalled.
 pub(crate) const DELAY: Duration = Duration::from_millis(500);
+
+pub(crate) const NO_STRACE: &str = "strace is not installed or may not trace";
 
 /// The name prefix of the threads that write watermarks.
 const WRITER_THREAD_PREFIX: &str = "watermark-";
 
-/// The disk stays slow until this is dropped.
+/// The disk stays slow until this is dropped, which also releases a waiting write.
 pub(crate) struct SlowDisk(Child);
 
 impl SlowDisk {
@@ -19,8 +21,8 @@ impl SlowDisk {
     ///
     /// Only the writer thread is traced. `strace` stops a thread at every system call, so tracing
     /// all threads would slow down the whole cosigner.
-    pub(crate) fn attach(pid: u32) -> Option<Self> {
-        let inject = format!("inject=pwritev2:delay_enter={}", DELAY.as_micros());
+    pub(crate) fn attach(pid: u32, delay: Duration) -> Option<Self> {
+        let inject = format!("inject=pwritev2:delay_enter={}", delay.as_micros());
         let mut strace = Command::new("strace");
         strace.args([
             "-o",

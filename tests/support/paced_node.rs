@@ -70,6 +70,7 @@ pub fn run_height(node: &mut MockNode, height: i64) -> [Vote; 2] {
 /// A node that votes until it is dropped. If it falls behind, it skips to the chain's height.
 pub struct PacedNode {
     address: String,
+    pace: Pace,
     votes: Arc<Mutex<Vec<Vote>>>,
     is_stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -92,7 +93,7 @@ impl PacedNode {
                 }
             }
         });
-        Self { address, votes, is_stopped, thread: Some(thread) }
+        Self { address, pace, votes, is_stopped, thread: Some(thread) }
     }
 
     /// The address that cosigners dial.
@@ -119,6 +120,13 @@ impl PacedNode {
             let before = self.votes().len();
             wait::until(TIMEOUT, || "the next height".into(), || self.votes().len() > before);
         }
+    }
+
+    /// Sleeps until a height is `lead` away, which must be less than the block interval.
+    pub fn sleep_until_before_height(&self, lead: Duration) {
+        let next = self.pace.time_until(self.pace.height() + 1);
+        let remaining = if next < lead { next + self.pace.block_interval } else { next };
+        thread::sleep(remaining - lead);
     }
 
     /// Waits for this many more heights, and returns their votes.

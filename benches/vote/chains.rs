@@ -7,7 +7,7 @@ use std::path::Path;
 use cosigner::privval::{Fields, VoteKind};
 use cosigner::types::PublicKey;
 
-use crate::support::cluster::{CHAIN, Cluster, command};
+use crate::support::cluster::{CHAIN, Cluster, binary, command_of};
 use crate::support::key;
 use crate::support::node::{Node, content};
 
@@ -24,13 +24,22 @@ pub(crate) async fn make_chains<const VALIDATORS: usize>(
     cluster: &Cluster,
     count: usize,
 ) -> Vec<Chain<VALIDATORS>> {
+    make_chains_with(&binary(), cluster, count).await
+}
+
+/// Like [`make_chains`], for homes that another binary has created.
+pub(crate) async fn make_chains_with<const VALIDATORS: usize>(
+    binary: &Path,
+    cluster: &Cluster,
+    count: usize,
+) -> Vec<Chain<VALIDATORS>> {
     let mut chains = Vec::new();
     for number in 0..count {
         let id = if number == 0 { CHAIN.to_owned() } else { format!("crowd-{number}") };
         let key = if number == 0 {
             cluster.public_key()
         } else {
-            add_split_key(cluster, &id, cluster.directory())
+            add_split_key(binary, cluster, &id, cluster.directory())
         };
 
         let mut nodes = Vec::new();
@@ -43,11 +52,11 @@ pub(crate) async fn make_chains<const VALIDATORS: usize>(
     chains
 }
 
-fn add_split_key(cluster: &Cluster, chain: &str, directory: &Path) -> PublicKey {
+fn add_split_key(binary: &Path, cluster: &Cluster, chain: &str, directory: &Path) -> PublicKey {
     let key_file = directory.join(format!("{chain}.json"));
     let public = key::write_throwaway(&key_file);
 
-    let mut split = command();
+    let mut split = command_of(binary);
     split.args(["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"]);
     split
         .arg("--key-file")

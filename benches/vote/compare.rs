@@ -1,10 +1,12 @@
-//! Compares the vote latency of several binaries in one run.
+//! Compares the vote latency and the idle CPU time of several binaries in one run.
 //!
 //! Each binary runs its own 2-of-3 cluster. The clusters take short turns, so that a change in the
 //! machine's speed affects all of them alike.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 
+use crate::idle;
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
@@ -15,8 +17,26 @@ const HEIGHTS_PER_TURN: i64 = 20;
 /// Two clusters of the same binary differ by a few percent, so each sample comes from several.
 const CLUSTERS_PER_BINARY: i64 = 5;
 
+const MAX_LATENCY_RATIO: f64 = 1.05;
+
+const IDLE_CHAINS: [usize; 2] = [1, 20];
+
+/// Returns the names of the measurements that failed.
+pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) -> Vec<String> {
+    let mut failed = Vec::new();
+    if catch_unwind(AssertUnwindSafe(|| measure_latency(run, binaries))).is_err() {
+        failed.push("latency".to_owned());
+    }
+    for chains in IDLE_CHAINS {
+        if catch_unwind(AssertUnwindSafe(|| idle::measure(run, binaries, chains))).is_err() {
+            failed.push(idle::name(chains));
+        }
+    }
+    failed
+}
+
 /// Adds one row per binary, with its latency relative to the first binary.
-pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) {
+fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
     let turns = (run.heights / CLUSTERS_PER_BINARY / HEIGHTS_PER_TURN).max(1);
     let mut samples: Vec<Votes> = binaries.iter().map(|_| Votes::default()).collect();
 
@@ -37,9 +57,10 @@ pub(crate) fn measure(run: &mut Run, binaries: &[PathBuf]) {
     }
 
     let baseline = samples[0].percentile(50);
-    for (binary, sample) in binaries.iter().zip(&samples) {
+    for (index, (binary, sample)) in binaries.iter().zip(&samples).enumerate() {
+        let goal = if index == 0 { Goal::Informational } else { Goal::AtMost(MAX_LATENCY_RATIO) };
         let ratio = sample.percentile(50) / baseline;
         let row = sample.row(binary.display().to_string());
-        run.add(row.figure("p50 / p50 of the first", ratio, "", Goal::Informational));
+        run.add(row.figure("p50 / p50 of the first", ratio, "", goal));
     }
 }

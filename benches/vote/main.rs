@@ -23,6 +23,7 @@ mod far;
 mod floor;
 mod healthy;
 mod holder;
+mod idle;
 mod leaders;
 mod load;
 mod log;
@@ -78,7 +79,7 @@ struct Arguments {
     /// Measures only the groups whose name contains WORD; can be repeated
     #[arg(long, value_name = "WORD")]
     only: Vec<String>,
-    /// Compares these cosigner binaries with the first of them instead, in 2-of-3 clusters
+    /// Compares the latency and idle CPU time of these binaries with the first of them instead
     #[arg(long, value_name = "BINARY", num_args = 2.., conflicts_with_all = ["only", "crowd"])]
     compare: Vec<PathBuf>,
     /// Measures automatic placement between distant sites instead, in these scenarios or in all.
@@ -187,8 +188,9 @@ fn main() -> ExitCode {
         crowd::measure(&crowd::Plan { chains, votes });
     } else if !arguments.compare.is_empty() {
         let mut run = Run::new(arguments.heights);
-        compare::measure(&mut run, &arguments.compare);
+        let failed = compare::measure(&mut run, &arguments.compare);
         report(run, arguments.out.as_deref());
+        return exit_code(&failed);
     } else if arguments.distance.is_some()
         || arguments.steady.is_some()
         || arguments.relay_failures.is_some()

@@ -73,13 +73,14 @@ fn renamed_items_keep_their_released_names() {
     assert_eq!(CheckNumber::of(&[1; 32]).unwrap(), CheckNumber::from_hash(&[1; 32]).unwrap());
 }
 
-/// The examples of the last release, unchanged, because users have copied them.
+/// Each example as it was last released, because users have copied them.
 #[allow(dead_code, reason = "they only have to compile")]
 #[path = "../fixtures/released/examples"]
 mod released_examples {
     mod address;
     mod devnet_validator;
     mod double_sign;
+    mod durable_watermark;
     mod frost;
     mod sign_bytes;
 }

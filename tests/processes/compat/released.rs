@@ -22,7 +22,9 @@ use crate::support::wait::TIMEOUT;
 use crate::support::{cli, cluster, ports, wait};
 
 /// The commit of each release, oldest first.
-const RELEASES: [&str; 4] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07"];
+const RELEASES: [&str; 5] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07", "c318bd4"];
+/// The releases that have `cosigner backup`.
+const RELEASES_WITH_BACKUPS: [&str; 2] = ["2e82c07", "c318bd4"];
 /// The last height that the archived homes have signed. In all but the oldest release, chain
 /// `old-a` has signed five more.
 const LAST_HEIGHT: i64 = 149;
@@ -168,38 +170,49 @@ fn threshold_cluster_from_2e82c07_signs_and_imports_its_share_files() {
     assert_threshold_cluster_signs("2e82c07", LAST_HEIGHT + 5);
 }
 
+#[test]
+fn threshold_cluster_from_c318bd4_signs_and_imports_its_share_files() {
+    assert_threshold_cluster_signs("c318bd4", LAST_HEIGHT + 5);
+}
+
 /// Cosigner 1 is needed for every signature, because cosigner 3 stops after the state recovery.
 #[test]
-fn cosigner_restored_from_a_backup_of_2e82c07_signs() {
-    let mut released = ReleaseFixture::unpack("2e82c07");
-    let homes = member_homes(&released, "threshold");
-    released.restore("cosigner-1.backup", &homes[0], &[]);
+fn cosigner_restored_from_a_backup_of_each_release_signs() {
+    for mut released in RELEASES_WITH_BACKUPS.map(ReleaseFixture::unpack) {
+        let homes = member_homes(&released, "threshold");
+        released.restore("cosigner-1.backup", &homes[0], &[]);
 
-    let [mut a, mut b] =
-        ["old-a", "old-b"].map(|chain| listening_node(chain, key_of(&homes[0], chain)));
-    released.move_to_free_ports(&homes, &[("old-a", &a), ("old-b", &b)]);
-    released.start(&homes);
-    released.assert_signs_after(&mut a, LAST_HEIGHT + 5);
+        let [mut a, mut b] =
+            ["old-a", "old-b"].map(|chain| listening_node(chain, key_of(&homes[0], chain)));
+        released.move_to_free_ports(&homes, &[("old-a", &a), ("old-b", &b)]);
+        released.start(&homes);
+        released.assert_signs_after(&mut a, LAST_HEIGHT + 5);
 
-    // A cosigner starts Raft only after its state recovery.
-    let has_recovered =
-        |process: &Process| tail(process.log(), 200).contains("the cluster has a leader");
-    wait::until(TIMEOUT, || "state recovery".into(), || released.running.iter().all(has_recovered));
-    released.running.pop();
-    released.assert_signs_after(&mut b, LAST_HEIGHT);
+        // A cosigner starts Raft only after its state recovery.
+        let has_recovered =
+            |process: &Process| tail(process.log(), 200).contains("the cluster has a leader");
+        wait::until(
+            TIMEOUT,
+            || "state recovery".into(),
+            || released.running.iter().all(has_recovered),
+        );
+        released.running.pop();
+        released.assert_signs_after(&mut b, LAST_HEIGHT);
+    }
 }
 
 #[test]
-fn standalone_signer_restored_from_a_backup_of_2e82c07_signs() {
-    let mut released = ReleaseFixture::unpack("2e82c07");
-    let home = [released.path("alone")];
-    released.restore("alone.backup", &home[0], &["--state-height", &LAST_HEIGHT.to_string()]);
+fn standalone_signer_restored_from_a_backup_of_each_release_signs() {
+    for mut released in RELEASES_WITH_BACKUPS.map(ReleaseFixture::unpack) {
+        let home = [released.path("alone")];
+        released.restore("alone.backup", &home[0], &["--state-height", &LAST_HEIGHT.to_string()]);
 
-    let key = crate::support::key::public_of(&released.path("key-c.json"));
-    let mut c = listening_node("old-c", key);
-    released.move_to_free_ports(&home, &[("old-c", &c)]);
-    released.start(&home);
-    released.assert_signs_after(&mut c, LAST_HEIGHT);
+        let key = crate::support::key::public_of(&released.path("key-c.json"));
+        let mut c = listening_node("old-c", key);
+        released.move_to_free_ports(&home, &[("old-c", &c)]);
+        released.start(&home);
+        released.assert_signs_after(&mut c, LAST_HEIGHT);
+    }
 }
 
 fn assert_threshold_cluster_signs(commit: &str, last_of_a: i64) {

@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use crate::support::cli::run;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command, command_of};
+use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::raft::term;
-use crate::support::second_chain::SecondChain;
 use crate::support::staged::{has_staged_key, wait_recovered};
 use crate::support::votes::signs;
 use crate::support::wait::TIMEOUT;
@@ -115,20 +113,15 @@ impl MixedCluster<'_> {
         let first = self.votes.count();
         let started_at = Instant::now();
 
-        let next = match self.programs[id - 1] {
-            // Not every earlier release has `drain`.
-            Program::Released => {
-                self.cluster.terminate(id);
-                Program::Present
-            }
-            Program::Present => {
-                let drained =
-                    command().arg("drain").arg("--home").arg(self.cluster.home(id)).output();
-                let drained = drained.unwrap();
-                assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
-                assert_eq!(self.cluster.wait_ended(id).code(), Some(0));
-                Program::Released
-            }
+        let current = self.programs[id - 1];
+        let mut drain = command_of(&current.path());
+        let drained = drain.args(["drain", "--home"]).arg(self.cluster.home(id)).output().unwrap();
+        assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
+        assert_eq!(self.cluster.wait_ended(id).code(), Some(0));
+
+        let next = match current {
+            Program::Released => Program::Present,
+            Program::Present => Program::Released,
         };
 
         // The first of these votes may have been requested before the stop.
@@ -217,93 +210,21 @@ fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
 }
 
 #[test]
-#[ignore = "needs the program of an earlier release; step: upgrade"]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
 fn threshold_cluster_signs_every_vote_during_upgrade_and_downgrade() {
     upgrade_and_downgrade(ClusterSpec::new(2, 3), Program::Released);
 }
 
 /// A cluster with a whole key also signs every vote during an upgrade and a downgrade.
 #[test]
-#[ignore = "needs the program of an earlier release; step: upgrade"]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
 fn whole_key_cluster_signs_every_vote_during_upgrade_and_downgrade() {
     upgrade_and_downgrade(ClusterSpec::file(3), Program::Present);
 }
 
-#[test]
-#[ignore = "needs the program of an earlier release; step: upgrade"]
-fn features_unknown_to_an_older_peer_are_refused_before_any_write() {
-    let released = Program::Released.path();
-    let mut mock_node = MockNode::listen();
-    let mut cluster = Cluster::new(
-        ClusterSpec::new(2, 3)
-            .made_by(&released)
-            .with_state_recovery()
-            .shared_node(&mock_node.address()),
-    );
-    mock_node.verify_with(cluster.public_key());
-    [1, 2].into_iter().for_each(|id| cluster.start(id));
-    cluster.start_as(3, &released);
-    cluster.wait_all_ready();
-    cluster.wait_peers_connected();
-
-    let stored = |id| {
-        ["cluster.toml", "cosigner.toml"].map(|file| fs::read(cluster.home(id).join(file)).unwrap())
-    };
-    let before = [1, 2, 3].map(stored);
-
-    let (code, output) = run(cluster.home(1), &["propose", "--threshold", "3", "--yes"], "");
-    assert!(code == 2 && output.contains("upgrade cosigner 3 first"), "{output}");
-    assert_eq!(run(cluster.home(2), &["approve", "--yes"], "").0, 2, "there is nothing to approve");
-
-    let second = SecondChain::new(&cluster);
-    second.split(&cluster, &["--state-later"]);
-    let output = [1, 2, 3].map(|id| second.import(&cluster, id));
-    assert!(
-        output[1].1.contains("cosigner 3")
-            && output.iter().any(|result| result.1.contains("release"))
-            && output[2].0 != 0,
-        "{output:?}"
-    );
-
-    let keygen = ["keygen", "--chain-id", "bls-1", "--threshold", "2", "--algorithm", "bls12_381"];
-    let (code, output) = run(cluster.home(1), &keygen, "");
-    assert!(code != 0 && output.contains("cosigner 3") && output.contains("release"), "{output}");
-
-    let keygen = ["keygen", "--chain-id", "new-1", "--threshold", "2", "--bech32-prefix", "new"];
-    let (code, output) = run(cluster.home(1), &keygen, "");
-    assert!(
-        code != 0 && output.contains("cosigner 3") && output.contains("Upgrade it"),
-        "{output}"
-    );
-
-    assert!([1, 2, 3].map(stored) == before);
-    cluster.kill(2);
-    signs(&mut mock_node, 1);
-}
-
-/// Alone, the older cosigner raises its term faster than the others hold elections.
-#[test]
-#[ignore = "needs the program of an earlier release; step: upgrade"]
-fn leader_is_elected_although_an_older_peer_with_a_shorter_log_keeps_standing() {
-    let released = Program::Released.path();
-    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).made_by(&released));
-    [1, 2].into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_leader();
-    cluster.terminate(1);
-    cluster.terminate(2);
-
-    cluster.start_as(3, &released);
-    let is_ahead = || cluster.try_status(3).is_some() && term(&cluster) > 10;
-    wait::until(TIMEOUT, || cluster.log(3), is_ahead);
-
-    [1, 2].into_iter().for_each(|id| cluster.start(id));
-    cluster.wait_all_ready();
-    assert_ne!(cluster.wait_leader(), 3);
-}
-
 /// Each cosigner's commands come from its own binary.
 #[test]
-#[ignore = "needs the program of 2e82c07; step: upgrade"]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
 fn cluster_with_one_older_cosigner_cuts_over_pauses_and_reshares() {
     let released = Program::Released.path();
     let mut node = MockNode::listen();
@@ -344,10 +265,6 @@ fn cluster_with_one_older_cosigner_cuts_over_pauses_and_reshares() {
         [1, 2].map(|id| drop(scope.spawn(move || run_on(id, "chain pause --wait 30"))))
     });
     assert_eq!(count_ceilings(), 3);
-
-    let rename = ["chain", "rename", "--chain-id", CHAIN, "--to", "renamed-2"];
-    let (code, output) = run(cluster.home(1), &rename, "");
-    assert!(code == 1 && output.contains("cosigner 3: is running an older release"), "{output}");
 
     let rpc = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", rpc.local_addr().unwrap());

@@ -228,7 +228,7 @@ fn init_keeps_its_settings_and_shares_no_node_or_port_silently() {
 }
 
 #[test]
-#[ignore = "needs the binary of 0.3.0; step: relay-upgrade"]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
 fn relays_and_cosigners_of_the_previous_release_work_with_the_current_ones() {
     let released = PathBuf::from(std::env::var_os("COSIGNER_TEST_RELEASED").unwrap());
     for (relay_binary, cosigner_binary) in [(&released, &binary()), (&binary(), &released)] {

@@ -21,6 +21,7 @@ use tower::service_fn;
 
 use super::close_reason::{CloseReason, root_cause};
 use super::connection_log::ConnectionLog;
+use super::handshake::HandshakeError;
 use super::io::{MemberStream, OnDrop};
 use super::link::{self, EventSink};
 use super::reconnect_backoff::ReconnectBackoff;
@@ -178,11 +179,15 @@ pub(super) async fn connect_once(
     };
 
     // Both sides compare the hellos before any other message is sent.
-    match handshake::compare(setup.me, &setup.current_hello(), dialer.peer, first) {
+    match handshake::receive(setup, &link, first) {
         Ok(hello) => {
             setup.record_hello(dialer.peer, certificate);
             connection_log.up(setup, dialer.peer, &hello);
             link.up(hello);
+        }
+        // The peer considers the link to be up, and would wait for answers until it is closed.
+        Err(HandshakeError::Release(release)) => {
+            return Ok(CloseReason::Handshake(release.to_string()));
         }
         Err(error) => {
             // Keep the stream open until the peer has found the same error.

@@ -1,6 +1,11 @@
 //! Checks the first message of a stream: both cosigners must have the same protocol version and
-//! member list hash.
+//! member list hash, and the peer must run a supported release.
 
+use std::time::Instant;
+
+use super::link::Link;
+use super::release::{self, UnsupportedRelease};
+use super::setup::Setup;
 use super::wire::{self, Envelope, WireError};
 use crate::protocol::Hello;
 use crate::types::{MemberId, SetupHash};
@@ -27,12 +32,31 @@ pub(super) enum HandshakeError {
     Splits { serial: u64, low: MemberId, low_hash: SetupHash, high: MemberId, high_hash: SetupHash },
     #[error("cosigner {peer} sent a malformed handshake: {error}")]
     Malformed { peer: MemberId, error: WireError },
+    /// Only this side detects it, because the older release accepts this one.
+    #[error(transparent)]
+    Release(#[from] UnsupportedRelease),
+}
+
+/// Returns the peer's hello if its link may come up, and records whether its release is supported.
+pub(super) fn receive(
+    setup: &Setup,
+    link: &Link,
+    first: Envelope,
+) -> Result<Hello, HandshakeError> {
+    let result = compare(setup.me, &setup.current_hello(), link.peer, first);
+    if let Err(HandshakeError::Release(release)) = &result {
+        setup.unsupported.insert(release.clone(), Instant::now());
+        link.report_unsupported_release();
+    } else {
+        setup.unsupported.remove(link.peer);
+    }
+    result
 }
 
 /// Compares the hellos of both cosigners, and returns the peer's. Member lists that differ only in
 /// their edition are compatible, because a chain is added on one cosigner at a time, and each
 /// message carries the hash of its own key.
-pub(super) fn compare(
+fn compare(
     me: MemberId,
     mine: &Hello,
     peer: MemberId,
@@ -48,6 +72,7 @@ pub(super) fn compare(
     }
 
     let theirs = wire::decode_hello(first).map_err(malformed)?;
+    release::check(peer, &theirs.software)?;
     if theirs.members_hash == mine.members_hash {
         return Ok(theirs);
     }
@@ -83,7 +108,7 @@ mod tests {
     fn hello(protocol: u32, serial: u64, hash: u8) -> Hello {
         Hello {
             protocol,
-            software: "0.1.0".into(),
+            software: "0.3.0".into(),
             serial,
             member_ids: BTreeSet::new(),
             members_hash: SetupHash([hash; 32]),

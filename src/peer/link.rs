@@ -40,7 +40,7 @@ pub struct Link {
 }
 
 /// An event on a link. Each link reports `Up` once, then any number of `Message`s, then `Down`
-/// once. A `Fault` belongs to the peer, not to one link.
+/// once. `Fault` and `UnsupportedRelease` belong to the peer, not to one link.
 #[derive(Debug)]
 pub enum LinkEvent {
     /// The handshake is complete. Any earlier link to this peer has already been reported as down.
@@ -61,6 +61,10 @@ pub enum LinkEvent {
         /// The peer, as identified by its certificate.
         peer: MemberId,
         kind: Misbehaviour,
+    },
+    /// The peer is running a release that is too old, so its link was refused.
+    UnsupportedRelease {
+        peer: MemberId,
     },
     Down {
         peer: MemberId,
@@ -183,6 +187,11 @@ impl Link {
             mpsc::error::TrySendError::Full(_) => LinkError::Full(self.peer),
             mpsc::error::TrySendError::Closed(_) => LinkError::Closed(self.peer),
         })
+    }
+
+    pub(super) fn report_unsupported_release(&self) {
+        // The receiver is gone if this cosigner is stopping.
+        let _ = self.shared.events.send(LinkEvent::UnsupportedRelease { peer: self.peer });
     }
 
     /// Reports the link as up, unless it has ended meanwhile.

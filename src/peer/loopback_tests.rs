@@ -8,6 +8,7 @@ mod incarnations;
 mod links;
 mod pins;
 mod raft;
+mod releases;
 mod renewal;
 
 use std::sync::Arc;
@@ -67,7 +68,7 @@ impl TestNetwork {
     fn setup(&self, me: usize, cluster: Cluster) -> Setup {
         let hello = Hello {
             protocol: PROTOCOL,
-            software: "0.1.0".into(),
+            software: "0.3.0".into(),
             serial: cluster.serial(),
             member_ids: cluster.members().keys().copied().collect(),
             members_hash: cluster.members_hash(),
@@ -77,7 +78,15 @@ impl TestNetwork {
         let identity = Identity::from_bytes(&self.identities[me - 1].to_bytes()).unwrap();
         let certificates = watch::Sender::new(Certificates::from_cluster(&cluster));
         let cluster = watch::Sender::new(Arc::new(cluster));
-        Setup { me: id(me), identity, rotated: None, certificates, cluster, hello }
+        Setup {
+            me: id(me),
+            identity,
+            rotated: None,
+            certificates,
+            cluster,
+            hello,
+            unsupported: UnsupportedPeers::default(),
+        }
     }
 
     fn default_setup(&self, me: usize) -> Setup {
@@ -110,6 +119,7 @@ fn dialer(setup: &Setup, peer: usize) -> Dialer {
 
 /// A running cosigner, reduced to its peer transport.
 struct TestCosigner {
+    channels: RaftChannels,
     events: mpsc::UnboundedReceiver<LinkEvent>,
     stop: oneshot::Sender<()>,
     served: JoinHandle<()>,
@@ -122,6 +132,7 @@ impl TestCosigner {
         let (sink, events) = mpsc::unbounded_channel();
         let (stop, stopped) = oneshot::channel::<()>();
         let setup = Arc::new(setup);
+        let channels = RaftChannels::new(setup.clone()).unwrap();
         let served = tokio::spawn(async move {
             let served =
                 serve(listener, setup.clone(), sink.clone(), raft::Echo, std::future::pending());
@@ -132,7 +143,7 @@ impl TestCosigner {
             }
         });
 
-        Self { events, stop, served, faults: vec![] }
+        Self { channels, events, stop, served, faults: vec![] }
     }
 
     async fn stop(self) {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use prost::bytes::Bytes;
 use tonic::transport::Channel;
@@ -14,6 +14,7 @@ use tonic::{Code, Request, Response, Status};
 use super::close_reason::describe;
 use super::dial::Dialer;
 use super::refusal;
+use super::release::UnsupportedRelease;
 use super::setup::{Setup, SetupError};
 use super::wire::{MAX_MESSAGE_BYTES, PeerClient, RaftCall, RaftReply};
 use crate::types::{Member, MemberId, Refusal};
@@ -59,6 +60,8 @@ pub enum RaftCallError {
     TooLong { bytes: usize },
     #[error("cosigner {to} is running an older release that does not support this request")]
     UnknownCall { to: MemberId },
+    #[error(transparent)]
+    Release(UnsupportedRelease),
     /// The peer refused the call because it exceeds a limit.
     #[error("cosigner {to} refused the request: {reason}")]
     Refused { to: MemberId, reason: String },
@@ -120,12 +123,20 @@ impl RaftChannels {
         refusal::find(&self.setup, to).await
     }
 
+    /// The peer's release, if it is being refused as too old.
+    pub fn unsupported_release(&self, peer: MemberId) -> Option<UnsupportedRelease> {
+        self.setup.unsupported.get(peer, Instant::now())
+    }
+
     fn request(
         &self,
         to: MemberId,
         payload: Vec<u8>,
         deadline: Duration,
     ) -> Result<(PeerClient<Channel>, Request<RaftCall>), RaftCallError> {
+        if let Some(release) = self.unsupported_release(to) {
+            return Err(RaftCallError::Release(release));
+        }
         if payload.len() > MAX_RAFT_BYTES {
             return Err(RaftCallError::TooLong { bytes: payload.len() });
         }

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, oneshot};
@@ -179,12 +179,17 @@ impl<H: RaftHandler> Peer for PeerService<H> {
 }
 
 impl<H> PeerService<H> {
-    /// Returns the caller and its payload, if the caller has the same member list and protocol.
+    /// Returns the caller and its payload, if the caller has the same member list and protocol,
+    /// and its release has not been refused.
     fn check_same_cluster(
         &self,
         request: Request<RaftCall>,
     ) -> Result<(MemberId, Vec<u8>), Status> {
         let caller = caller(&request)?;
+        if let Some(release) = self.setup.unsupported.get(caller.member, Instant::now()) {
+            return Err(Status::failed_precondition(release.to_string()));
+        }
+
         let call = request.into_inner();
         let hello = &self.setup.hello;
         if (call.protocol, call.members.as_slice()) == (hello.protocol, &hello.members_hash.0) {
@@ -238,6 +243,6 @@ async fn receive_hello(
     let first = timeout(HANDSHAKE_TIMEOUT, inbound.message()).await;
     let first = first.map_err(|_| CloseReason::HandshakeTimeout)?;
     let first = first.map_err(|status| CloseReason::broken(&status))?.ok_or(CloseReason::Ended)?;
-    handshake::compare(setup.me, &setup.current_hello(), link.peer, first)
+    handshake::receive(setup, link, first)
         .map_err(|error| CloseReason::Handshake(error.to_string()))
 }

@@ -7,6 +7,7 @@ use rustls::version::TLS13;
 use tokio::sync::watch;
 use tracing::info;
 
+use super::release::UnsupportedPeers;
 use super::tls::{self, ExpectedPeer, PinnedCertificates};
 use crate::protocol::{Certificates, Hello, Identity};
 use crate::types::{CertificatePin, Cluster, Edition, Member, MemberId};
@@ -38,6 +39,7 @@ pub struct Setup {
     pub cluster: watch::Sender<Arc<Cluster>>,
     /// This cosigner's hello, as of its startup.
     pub hello: Hello,
+    pub unsupported: UnsupportedPeers,
 }
 
 /// Why this cosigner cannot connect to any peer.

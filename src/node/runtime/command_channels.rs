@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::ops::VERSION;
-use crate::peer::{RaftChannels, Setup};
+use crate::peer::{RaftChannels, Setup, UnsupportedPeers};
 use crate::protocol::{Certificates, Hello, Identity, PROTOCOL};
 use crate::types::{Cluster, Incarnation, MemberId};
 
@@ -33,6 +33,7 @@ pub(in crate::node) fn command_channels(
         certificates: watch::Sender::new(certificates),
         cluster: watch::Sender::new(Arc::new(list.clone())),
         hello,
+        unsupported: UnsupportedPeers::default(),
     };
     RaftChannels::new(Arc::new(setup)).map_err(|error| error.to_string())
 }

@@ -297,6 +297,7 @@ impl EngineThread {
             peer::LinkEvent::Fault { peer, kind } => {
                 self.handle_input(Input::Fault { member: peer, kind });
             }
+            peer::LinkEvent::UnsupportedRelease { peer } => self.engine.saw_earlier_release(peer),
             peer::LinkEvent::Down { peer, link, reason } => {
                 debug!(member = %peer, reason, "link down");
                 self.links.remove(&link);

@@ -160,6 +160,7 @@ impl PeerCaller {
                 RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
                 RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
                 RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),
+                RaftCallError::Release(release) => format!("was not asked: {release}"),
                 other => other.to_string(),
             })
         })?;

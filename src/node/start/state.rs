@@ -28,7 +28,7 @@ use crate::node::shares::storage::RunningHome;
 use crate::node::shares::unserved_key::unserved_key;
 use crate::node::status::explainer::{Explainer, HistoryResponder};
 use crate::ops::VERSION;
-use crate::peer::{RaftChannels, Setup};
+use crate::peer::{RaftChannels, Setup, UnsupportedPeers};
 use crate::protocol::{Hello, Identity, PROTOCOL};
 use crate::raft::{Raft, RaftError, raft_generation_of};
 use crate::rollback::{
@@ -265,6 +265,7 @@ impl StartupState {
             certificates: watch::Sender::new(certificates),
             cluster,
             hello,
+            unsupported: UnsupportedPeers::default(),
         });
         let channels = RaftChannels::new(Arc::clone(&setup))?;
 

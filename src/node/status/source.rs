@@ -24,17 +24,19 @@ use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
 use crate::node::status::standings::Standings;
 use crate::ops::{
-    BottleneckStatus, ChainStatus, KeyFaultStatus, MemberStatus, MisplacedStatus, MissingStatus,
-    PendingAction, RecoveryStatus, RequestSummary, Sample, SlowRouteStatus, Source, Status,
-    Timeline, VERSION, ValidatorStatus, View, WatermarkStatus, derive_findings, derive_readiness,
-    refusal_status,
+    BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MisplacedStatus,
+    MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
+    SlowRouteStatus, Source, Status, Timeline, VERSION, ValidatorStatus, View, WatermarkStatus,
+    derive_findings, derive_readiness, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
 use crate::signing::{
     Bottleneck, ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, SlowRoute, Snapshot,
 };
-use crate::types::{Algorithm, ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
+use crate::types::{
+    Algorithm, ChainId, Cluster, Height, Hrs, Member, MemberId, Refusal, UnixMillis,
+};
 use crate::validator::{ConnectionState, Control};
 
 /// A signing engine that takes longer to answer is shown as not responding.
@@ -256,7 +258,7 @@ impl StatusSource {
         let own = &engine.snapshot;
         let observed = self.observed.borrow();
 
-        let status = |member: &crate::types::Member| {
+        let status = |member: &Member| {
             let peer = own.reachable.get(&member.id);
             let lag = peer.and_then(|peer| {
                 let lags = peer.watermarks.iter().filter_map(|(chain, peer_watermark)| {
@@ -294,14 +296,26 @@ impl StatusSource {
                         .map(|(chain, reason)| (chain.to_string(), reason.clone()))
                         .collect()
                 }),
-                refusal: (observed.refusals.get(&member.id))
-                    .map(|refusal| refusal_status(self.me, member.id, &member.address, *refusal)),
+                refusal: self.refusal(member, &observed.refusals),
                 misbehaved: observed.misbehaved.get(&member.id).map(|(kind, _)| kind.to_string()),
             }
         };
 
         let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone());
         cluster.iter().flat_map(|cluster| cluster.members().values()).map(status).collect()
+    }
+
+    /// Why this cosigner is rejecting a peer, or the peer is rejecting it.
+    fn refusal(
+        &self,
+        peer: &Member,
+        observed: &BTreeMap<MemberId, Refusal>,
+    ) -> Option<RefusalStatus> {
+        if let Some(release) = self.explainer.others.as_ref()?.unsupported_release(peer.id) {
+            let (text, remedy) = (release.problem(), release.remedy());
+            return Some(RefusalStatus { word: Code::LinkRefused, text, remedy });
+        }
+        Some(refusal_status(self.me, peer.id, &peer.address, *observed.get(&peer.id)?))
     }
 
     fn chain(&self, chain: &ChainId, facts: &KeyFacts, engine: &EngineStatus) -> ChainStatus {

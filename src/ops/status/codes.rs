@@ -45,7 +45,7 @@ code_enum! {
         EarlierList,
         /// Finding: A cosigner is answering at another's address.
         WrongAddress,
-        /// Finding: A cosigner rejects another's certificate or member list.
+        /// Finding: A cosigner rejects another's certificate, member list or release.
         LinkRefused,
         /// Finding: A cosigner misbehaved in the last ten minutes.
         MemberMisbehaves,

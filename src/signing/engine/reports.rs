@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::types::ChainId;
+use super::Engine;
+use crate::types::{ChainId, MemberId};
 
 /// The minimum number of chains per group. Each ping asks about one group, because the reports of
 /// 20 chains would cost more than their votes.
@@ -40,6 +41,14 @@ impl SettingsMismatches {
     pub(super) fn current(&self, chain: &ChainId, now: Instant) -> Option<&String> {
         let (reason, at) = self.0.get(chain)?;
         (now < *at + MISMATCH_TIMEOUT).then_some(reason)
+    }
+}
+
+impl<R> Engine<R> {
+    /// Notes that a peer was refused for its release. Such a release may continue an incarnation
+    /// after a planned stop and sign with other peers, so that stop must not be confirmed (I8).
+    pub fn saw_earlier_release(&mut self, peer: MemberId) {
+        self.cx.participant.saw_earlier_release(peer);
     }
 }
 

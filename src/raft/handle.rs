@@ -2,22 +2,20 @@
 
 mod change;
 mod leader_transfer;
-mod vote;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{AppendError, TransferLeaderRequest};
-use tokio::sync::watch;
+use openraft::raft::AppendError;
+use tokio::sync::{Mutex, watch};
 
 use super::id::raft_generation_of;
 use super::leadership::{self, Leadership, Metrics, RaftStatus};
 use super::log_store::LogStore;
 use super::network::{MAX_TERM_JUMP, Message, Network, RequestSender};
-use super::request::{AppendReply, RaftReply, Request, UNKNOWN_REQUEST};
+use super::request::{AppendReply, RaftReply, Request};
 use super::state_machine::{StateMachine, StateView};
 use super::timing::REPLICATION_TIMEOUT;
 use super::types::{Snapshot, TypeConfig, Vote};
@@ -25,7 +23,6 @@ use super::{RaftError, RaftId, SettledSignature, SignatureBatch, Timing, Transpo
 use crate::store::Store;
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use change::convert_write_error;
-use leader_transfer::Transfers;
 
 /// The Raft generation of all members of a new cluster. Only members of this generation may create
 /// the cluster. A member of a later generation must be added by its peers.
@@ -45,9 +42,8 @@ pub(super) struct SharedState {
     view: StateView,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) timing: Timing,
-    transfers: Transfers,
-    /// The term of the last pre-vote request that this cosigner has received.
-    pre_vote_term: AtomicU64,
+    /// Held during a leadership transfer. An operator's transfer may coincide with an automatic one.
+    transfer_turn: Mutex<()>,
 }
 
 impl Raft {
@@ -106,8 +102,7 @@ impl Raft {
             view,
             leadership,
             timing,
-            transfers: Transfers::default(),
-            pre_vote_term: AtomicU64::default(),
+            transfer_turn: Mutex::default(),
         };
         Ok(Self { shared: Arc::new(shared) })
     }
@@ -117,7 +112,7 @@ impl Raft {
     pub async fn handle(&self, from: MemberId, payload: Vec<u8>) -> Vec<u8> {
         let reply = match serde_json::from_slice::<Message>(&payload) {
             Ok(message) => self.handle_message(from, message).await,
-            Err(error) => RaftReply::Refused(format!("{UNKNOWN_REQUEST}: {error}")),
+            Err(error) => RaftReply::Refused(format!("not a Raft message: {error}")),
         };
 
         // Encoding a reply of numbers and strings cannot fail. The peer would reject an empty
@@ -171,15 +166,14 @@ impl Raft {
                     })
                 });
             }
-            Request::Vote(rpc) => return self.answer_vote(rpc, current).await,
-            Request::PreVote(rpc) => return self.answer_pre_vote(rpc).await,
+            Request::Vote(rpc) => return to_reply(core.vote(rpc).await, RaftReply::Vote),
+            Request::PreVote(rpc) => return to_reply(core.pre_vote(rpc).await, RaftReply::Vote),
             Request::Snapshot { vote, meta, contents } => {
                 let snapshot = Snapshot { meta, snapshot: contents };
                 let installed = core.install_full_snapshot(vote, snapshot).await;
                 return to_reply(installed, RaftReply::Snapshot);
             }
             Request::Transfer(rpc) => rpc,
-            Request::Stand(vote) => TransferLeaderRequest::new(vote, self.shared.id.number(), None),
         };
 
         let from = *transfer.from_leader();

@@ -12,7 +12,7 @@ use openraft::raft::{
 use openraft::{EmptyNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use serde::{Deserialize, Serialize};
 
-use super::request::{AppendReply, RaftReply, Request, UNKNOWN_REQUEST};
+use super::request::{AppendReply, RaftReply, Request};
 use super::timing::CALL_TIMEOUT;
 use super::types::{LogId, Snapshot, SnapshotData, TypeConfig, Vote};
 use super::{RaftId, RaftIdError};
@@ -68,13 +68,6 @@ pub(super) enum CallError {
     TermJump { to: MemberId, term: u64, asked: u64 },
     #[error("cosigner {to} sent a response that does not match the request")]
     MismatchedResponse { to: MemberId },
-}
-
-impl CallError {
-    /// Whether the peer runs a release that does not know the request.
-    fn is_unknown_request(&self) -> bool {
-        matches!(self, Self::Refused { reason, .. } if reason.starts_with(UNKNOWN_REQUEST))
-    }
 }
 
 /// Sends a request directly, bypassing openraft.
@@ -212,12 +205,7 @@ impl<T: Transport> RaftNetworkV2<TypeConfig> for PeerClient<T> {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let vote = rpc.vote;
-        match self.call(Request::PreVote(rpc), vote_response).await {
-            // An earlier release can only answer the real vote, which may be needed for a majority.
-            Err(error) if error.is_unknown_request() => Ok(VoteResponse::new(vote, None, true)),
-            response => Ok(response?),
-        }
+        Ok(self.call(Request::PreVote(rpc), vote_response).await?)
     }
 
     async fn transfer_leader(
@@ -225,16 +213,8 @@ impl<T: Transport> RaftNetworkV2<TypeConfig> for PeerClient<T> {
         rpc: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let vote = *rpc.from_leader();
-        let is_successor = self.to.is_ok_and(|to| to.number() == *rpc.to_node_id());
         let accepted = |reply| matches!(reply, RaftReply::Stands).then_some(Ok(()));
-
-        match self.call(Request::Transfer(rpc), accepted).await {
-            Err(error) if error.is_unknown_request() && is_successor => {
-                Ok(self.call(Request::Stand(vote), accepted).await?)
-            }
-            response => Ok(response?),
-        }
+        Ok(self.call(Request::Transfer(rpc), accepted).await?)
     }
 
     async fn full_snapshot(

@@ -1,5 +1,5 @@
-//! The Raft requests and replies between cosigners. Their JSON forms are shared with earlier
-//! releases, which refuse the requests that they do not know.
+//! The Raft requests and replies between cosigners. Their JSON forms are shared with the previous
+//! release.
 
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -24,9 +24,6 @@ pub(super) enum Request {
     },
     /// Ends the leader's lease, and names the successor that stands for election immediately.
     Transfer(TransferLeaderRequest<TypeConfig>),
-    /// The form of `Transfer` that earlier releases know. It carries the leader's vote, and goes
-    /// only to the successor.
-    Stand(Vote),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -34,7 +31,7 @@ pub(super) enum RaftReply {
     Append(AppendReply),
     Vote(VoteResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),
-    /// Accepts `Transfer` or `Stand`.
+    /// Accepts `Transfer`.
     Stands,
     Refused(String),
 }
@@ -47,9 +44,6 @@ pub(super) enum AppendReply {
     Conflict,
     HigherVote(Vote),
 }
-
-/// How the refusal of an unreadable or unknown request begins, in every release.
-pub(super) const UNKNOWN_REQUEST: &str = "not a Raft message";
 
 impl RaftReply {
     /// The term to which this reply would raise the local term, or 0 if the reply carries none.
@@ -69,7 +63,7 @@ impl Request {
             Self::Append(rpc) => &rpc.vote,
             Self::Vote(rpc) | Self::PreVote(rpc) => &rpc.vote,
             Self::Transfer(rpc) => rpc.from_leader(),
-            Self::Snapshot { vote, .. } | Self::Stand(vote) => vote,
+            Self::Snapshot { vote, .. } => vote,
         }
     }
 

@@ -2,10 +2,10 @@
 
 mod cluster;
 mod distance;
-mod earlier_releases;
 mod faults;
 mod leader_transfer;
 mod offline;
+mod released_json;
 mod suite;
 
 use super::*;

@@ -46,7 +46,7 @@ pub(super) fn find_violation(request: &Request, applied: Option<LogId>) -> Optio
             (meta.last_log_id.is_some() && !is_valid_membership(members))
                 .then_some("an invalid Raft membership")
         }
-        Request::Transfer(_) | Request::Stand(_) => None,
+        Request::Transfer(_) => None,
     }
 }
 

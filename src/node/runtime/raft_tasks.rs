@@ -137,7 +137,6 @@ pub(in crate::node) async fn serve_raft_commands(
 ) {
     let Some(raft) = wait_for_raft(&mut raft_rx, &mut raft_commands).await else { return };
     let mut waiting: BTreeMap<ChainId, SettledSignature> = BTreeMap::new();
-    let mut first_chain = None;
     // At most one proposal is in flight.
     let mut proposing = JoinSet::new();
     loop {
@@ -156,15 +155,8 @@ pub(in crate::node) async fn serve_raft_commands(
             continue;
         }
 
-        let mut signatures: Vec<SettledSignature> =
+        let signatures: Vec<SettledSignature> =
             std::mem::take(&mut waiting).into_values().collect();
-        // Release 0.1.0 reads only the first signature of an entry, so rotate which chain comes
-        // first.
-        let turn =
-            signatures.iter().position(|settled| Some(&settled.chain) > first_chain.as_ref());
-        signatures.rotate_left(turn.unwrap_or(0));
-        first_chain = signatures.first().map(|settled| settled.chain.clone());
-
         let raft = raft.clone();
         proposing.spawn(async move {
             let delay = tokio::time::sleep(MIN_ENTRY_INTERVAL);

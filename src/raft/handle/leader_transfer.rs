@@ -1,8 +1,6 @@
 //! Planned transfers of leadership. openraft carries out the transfer. This module first makes sure
 //! that the successor can win, because a failed transfer costs an election.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver as _;
@@ -20,25 +18,6 @@ use crate::types::MemberId;
 /// How long a leader waits for a successor, in multiples of the maximum election timeout. This
 /// leaves time for an ordinary election if the chosen successor does not stand.
 const TRANSFER_TIMEOUT_FACTOR: u32 = 3;
-
-/// The transfers that this cosigner starts.
-#[derive(Default)]
-pub(super) struct Transfers {
-    /// Held during a transfer. An operator's transfer may coincide with an automatic one.
-    turn: tokio::sync::Mutex<()>,
-    /// The Raft ID of the latest successor, with the term that it was asked to end.
-    successor: Mutex<Option<(u64, u64)>>,
-}
-
-impl Transfers {
-    fn successor(&self) -> MutexGuard<'_, Option<(u64, u64)>> {
-        self.successor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn is_successor(&self, raft_id: u64, term: u64) -> bool {
-        *self.successor() == Some((raft_id, term))
-    }
-}
 
 impl Raft {
     /// Starts [`Self::transfer_leadership`] in the background. [`Self::leadership`] reports the new
@@ -64,7 +43,7 @@ impl Raft {
     /// there is no leader yet. The other errors are [`RaftError::NotLeader`] and
     /// [`RaftError::Stopped`].
     pub async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<MemberId, RaftError> {
-        let _turn = self.shared.transfers.turn.lock().await;
+        let _turn = self.shared.transfer_turn.lock().await;
         let leadership = self.shared.leadership.borrow().clone();
         if let Some(leader) = leadership.leader.filter(|leader| to == Some(*leader)) {
             return Ok(leader);
@@ -74,14 +53,13 @@ impl Raft {
         }
 
         let successor = self.choose_successor(to).await?.number();
-        *self.shared.transfers.successor() = Some((successor, leadership.term));
         self.shared.core.trigger().transfer_leader(successor).await.map_err(stopped_error)?;
         self.wait_for_next_leader(leadership.term).await
     }
 
     /// Refuses writes during a transfer, because the successor needs the whole log.
     pub(super) fn check_may_write(&self) -> Result<(), RaftError> {
-        self.shared.transfers.turn.try_lock().map(drop).map_err(|_| RaftError::SteppingDown)
+        self.shared.transfer_turn.try_lock().map(drop).map_err(|_| RaftError::SteppingDown)
     }
 
     async fn choose_successor(&self, to: Option<MemberId>) -> Result<RaftId, RaftError> {

@@ -156,7 +156,7 @@ impl Cluster {
         self.wires.members.lock().unwrap().remove(&id(number));
     }
 
-    /// Makes a member refuse the requests with these names, as an earlier release does.
+    /// Makes a member refuse the requests with these names.
     pub(super) fn forget_requests(&self, member: MemberId, names: &'static [&'static str]) {
         self.wires.unknown_requests.lock().unwrap().insert(member, names);
     }

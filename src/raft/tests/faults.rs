@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use tokio::time::timeout;
 
 use super::cluster::{
@@ -74,10 +74,8 @@ async fn only_the_current_leader_can_ask_a_follower_to_start_an_election() {
 
     let [append, ..] = requests_from(2);
     let vote = *append.vote();
-    assert!(matches!(
-        send_request(&raft, 2, 0x101, Request::Stand(vote)).await,
-        RaftReply::Refused(_)
-    ));
+    let transfer = |vote| Request::Transfer(TransferLeaderRequest::new(vote, 0x101, None));
+    assert!(matches!(send_request(&raft, 2, 0x101, transfer(vote)).await, RaftReply::Refused(_)));
     assert!(matches!(send_request(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
     assert_eq!(wait_for_leader(&raft, None).await, id(2));
 
@@ -86,13 +84,13 @@ async fn only_the_current_leader_can_ask_a_follower_to_start_an_election() {
     // is not committed.
     for (from, vote) in [(3, vote), (3, other), (2, Vote { committed: false, ..vote })] {
         assert!(matches!(
-            send_request(&raft, from, 0x101, Request::Stand(vote)).await,
+            send_request(&raft, from, 0x101, transfer(vote)).await,
             RaftReply::Refused(_)
         ));
     }
     assert_eq!(raft.status().term, vote.leader_id.term);
 
-    assert!(matches!(send_request(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Stands));
+    assert!(matches!(send_request(&raft, 2, 0x101, transfer(vote)).await, RaftReply::Stands));
     let mut leadership = raft.leadership();
     let stands = leadership.wait_for(|now| now.term > vote.leader_id.term);
     assert_eq!(timeout(TEST_TIMEOUT, stands).await.expect("does not stand").unwrap().leader, None);

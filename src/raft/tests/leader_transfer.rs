@@ -111,7 +111,7 @@ async fn cluster_has_a_leader_again_if_the_successor_refuses_to_campaign() {
     let rafts = cluster.start_all().await;
     let leader_id = replicate(&rafts, &settled("chain-1", 1, 1)).await;
     let successor = next_member(leader_id);
-    cluster.forget_requests(successor, &["Transfer", "Stand"]);
+    cluster.forget_requests(successor, &["Transfer"]);
 
     match member(&rafts, leader_id).transfer_leadership(Some(successor)).await {
         Ok(new_leader) => assert_ne!(new_leader, leader_id),

@@ -28,7 +28,7 @@ pub struct BeginReply {
     /// The last signature that it knows of.
     #[serde(rename = "last_known")]
     pub(super) last_signature: Option<Hrs>,
-    /// When it last handed the key over or activated it. Earlier releases do not report this.
+    /// When it last handed the key over or activated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) handover_epoch: Option<u64>,
 }
@@ -49,11 +49,6 @@ impl BeginReply {
             last_signature: last_signature(&stored.record),
             handover_epoch: Some(stored.record.epochs().handover.0),
         }
-    }
-
-    /// The reply as earlier releases can read it.
-    pub fn without_epoch(self) -> Self {
-        Self { handover_epoch: None, ..self }
     }
 
     const fn is_signing(&self) -> bool {

@@ -57,12 +57,6 @@ const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Asks a peer how far it has come with activating a chain's key.
 #[derive(Serialize, Deserialize)]
-pub(in crate::node) struct HasBegun(ChainId);
-peer_call!(HasBegun: "has_begun" => BeginReply, PEER_TIMEOUT);
-
-/// Like [`HasBegun`], but the reply also identifies the key's last handover or activation by its
-/// epoch. Earlier releases would reject that field.
-#[derive(Serialize, Deserialize)]
 pub(in crate::node) struct HasBegunSince(ChainId);
 peer_call!(HasBegunSince: "has_begun_since" => BeginReply, PEER_TIMEOUT);
 
@@ -292,13 +286,6 @@ impl BeginKeeper {
             None => watches.remove(&chain),
         };
         Ok(Changed { changed: true })
-    }
-
-    pub(in crate::node) async fn has_begun(
-        &self,
-        HasBegun(chain): HasBegun,
-    ) -> Result<BeginReply, CallError> {
-        self.has_begun_since(HasBegunSince(chain)).await.map(BeginReply::without_epoch)
     }
 
     pub(in crate::node) async fn has_begun_since(
@@ -538,16 +525,7 @@ impl BeginKeeper {
     /// Asks the other holders of the chain's key for their progress. Omits holders that do not
     /// answer.
     async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
-        let ask = async |member: MemberId| {
-            let reply = match self.peers.ask(member, &HasBegunSince(chain.clone())).await {
-                Err(CallError::Unsupported) => {
-                    self.peers.ask(member, &HasBegun(chain.clone())).await
-                }
-                reply => reply,
-            };
-            Some((member, reply.ok()?))
-        };
-        let others: Vec<_> = own.holders.iter().copied().filter(|id| *id != self.me).collect();
-        BeginReplies(join_all(others.into_iter().map(ask)).await.into_iter().flatten().collect())
+        let holders = own.holders.iter().copied();
+        BeginReplies(self.peers.ask_all(holders, &HasBegunSince(chain.clone())).await)
     }
 }

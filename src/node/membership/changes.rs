@@ -220,7 +220,6 @@ impl ChangeKeeper {
         ApproveChange(change): ApproveChange,
     ) -> Result<Changed, CallError> {
         self.check(&change).await?;
-        self.check_releases(&change).await?;
         if self.change().is_none() {
             self.check_mistakes(&change).await?;
         }

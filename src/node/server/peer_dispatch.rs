@@ -11,7 +11,7 @@ use crate::node::chain_check::ChainChecker;
 use crate::node::chain_check::calls::{
     Examine, ResumeKey, ShowSightings, Testify, TestifyStep, Vouch,
 };
-use crate::node::key_state::activation::{BeginKeeper, HasBegun, HasBegunSince};
+use crate::node::key_state::activation::{BeginKeeper, HasBegunSince};
 use crate::node::key_state::chain_actions::{
     ApplyProposal, ApplyRename, ChainActions, OpenProposals, OpenRenames, RemoveHere, ReportKey,
     ReportRename, StoreFirstUse,
@@ -87,7 +87,6 @@ impl CallDispatcher {
         let call = Incoming(envelope.open(from, &maker.vault().status().await?.snapshot)?);
 
         match call.tag(&[]).as_str() {
-            HasBegun::TAG => reply(call, |call| begins.has_begun(call)).await,
             HasBegunSince::TAG => reply(call, |call| begins.has_begun_since(call)).await,
 
             ReportKey::TAG => reply(call, |call| actions.report_key(call)).await,

@@ -10,7 +10,7 @@ use crate::custody::{self, CallReply, Shard};
 use crate::home::MemberChange;
 use crate::node::chain_check::calls::*;
 use crate::node::control::*;
-use crate::node::key_state::activation::HasBegun;
+use crate::node::key_state::activation::HasBegunSince;
 use crate::node::key_state::chain_actions::{ApplyProposal, OpenProposals, RemoveHere, ReportKey};
 use crate::node::lifecycle::reload::{Serve, WantsTurn};
 use crate::node::membership::changes::{Leave, Moved, ShowProgress};
@@ -65,7 +65,7 @@ fn released_peer_calls_are_read_and_written_unchanged() {
             Channel::Peer,
             &[],
             [
-                HasBegun,
+                HasBegunSince,
                 ReportKey,
                 OpenProposals,
                 ApplyProposal,

@@ -70,13 +70,6 @@ impl AnnounceKey {
         let problem = |(member, reply): (MemberId, Result<bool, CallError>)| match reply {
             Ok(true) => None,
             Ok(false) => Some((member, DIFFERENT_SETTINGS.to_owned())),
-            // Earlier releases lack this call. That is harmless if only `rpc` is set, because they
-            // are offered that setting after the DKG.
-            Err(CallError::Unsupported) if bech32_prefix.is_none() && validators.is_empty() => None,
-            Err(error @ CallError::Unsupported) => Some((
-                member,
-                format!("{error}. Upgrade it, or leave out --validator and --bech32-prefix"),
-            )),
             // The key already exists, so the command succeeds even if a peer does not answer.
             Err(_) if is_repeated && member != peers.me => None,
             Err(CallError::Failed(reason) | CallError::Rejected(reason)) => {

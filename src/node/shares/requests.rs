@@ -162,12 +162,12 @@ impl ShareRequest for GenerateKey {
             key => key?,
         };
 
-        // Earlier releases do not support the announcement, so offer them `rpc` separately.
+        // A cosigner that restarted during the run has lost the announcement. It can still adopt
+        // `rpc`, but the operator must add the other settings.
         if let Some(urls) = &rpc {
             let holders = key.verifying_shares.keys();
             maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
         }
-        // A cosigner that restarted during the run has lost the announcement.
         for (member, problem) in announcement.send(maker.vault(), &requests.peers).await {
             report_step(format!("WARNING: check the settings of cosigner {member}: {problem}"));
         }

@@ -15,7 +15,7 @@ use crate::custody::{Change, Vault as _};
 use crate::home::MemberChange;
 use crate::node::control::{AnnounceAddress, Changed};
 use crate::node::runtime::peer_calls::peer_call;
-use crate::types::{HostPort, MemberId, name_members};
+use crate::types::{HostPort, MemberId};
 
 /// How long a peer may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -159,27 +159,6 @@ impl ChangeKeeper {
         peers.ask_all(peers.others(), &ShowProgress(change.cloned())).await
     }
 
-    /// Refuses a change before anything is stored, if a peer's release is too old to approve it.
-    pub(super) async fn check_releases(&self, change: &Change) -> Result<(), CallError> {
-        let peers = &self.context.peers;
-        let replies: BTreeMap<_, _> =
-            peers.ask_each(peers.others(), &ShowProgress(None)).collect().await;
-        let is_outdated = |member: &MemberId| {
-            matches!(replies.get(member), Some(Err(CallError::Unsupported)))
-                && !change.is_new(*member)
-        };
-        let outdated: Vec<MemberId> = replies.keys().copied().filter(is_outdated).collect();
-
-        if outdated.is_empty() {
-            Ok(())
-        } else {
-            Err(CallError::Rejected(format!(
-                "upgrade {} first: older releases do not support `cosigner approve`",
-                name_members(&outdated)
-            )))
-        }
-    }
-
     /// Stores this cosigner's new address here and on all peers. That needs no approval, because
     /// the machine at the address must still present the member's certificate.
     pub(in crate::node) async fn announce_address(
@@ -194,10 +173,6 @@ impl ChangeKeeper {
             Err(CallError::Rejected(reason)) => {
                 Some(format!("cosigner {member} refused: {reason}"))
             }
-            Err(CallError::Unsupported) => Some(format!(
-                "cosigner {member} is running an older release, so set `addresses` under [node] in \
-                 its cosigner.toml"
-            )),
             Err(error) => Some(format!("cosigner {member} {error}")),
         };
         let peers = &self.context.peers;

@@ -17,7 +17,6 @@ use tracing::error;
 
 use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
-use crate::call::CallError;
 use crate::history::Author;
 use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::PeerCall;
@@ -217,18 +216,7 @@ impl ChainChecker {
                 continue;
             };
             let Some((member, reply)) = next else { break };
-            let statement = match reply {
-                Ok(statement) => Some(statement),
-                // An older release can sign but never answers, so it counts as unable to tell.
-                Err(CallError::Unsupported) => Some(Statement {
-                    member,
-                    incarnations: BTreeMap::new(),
-                    testimony: Testimony::Covered,
-                    ..inquiry.own
-                }),
-                Err(_) => None,
-            };
-            inquiry.others.extend(statement.map(|statement| (member, statement)));
+            inquiry.others.extend(reply.ok().map(|statement| (member, statement)));
 
             let possible_denials = inquiry.count(Testimony::Denied) + replies.len();
             let can_be_foreign = possible_denials >= inquiry.own.threshold.into();

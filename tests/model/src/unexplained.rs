@@ -1,7 +1,7 @@
 //! Models unexplained votes: a cosigner sees a vote with the validator's key on the chain, and too
 //! few peers say whether they signed it. Both the cluster and another signer vote. A cosigner may
 //! see any vote at any time, and any subset of its peers may answer. Cosigners restart and forget
-//! what they agreed to. One may run an older release, or be inactive.
+//! what they agreed to. One may be inactive.
 //!
 //! Three properties are checked, each named after its violation. A cosigner never signs at the
 //! height of a foreign vote that it has seen. It stops signing altogether if no cosigner could have
@@ -41,8 +41,6 @@ pub enum Condition {
     SignsOnlyAboveSeenVote,
     /// A cosigner whose watermark covers the vote counts as an answer.
     CoveringWatermarkCounts,
-    /// A running cosigner on an older release counts as one that cannot tell.
-    OlderReleaseCounts,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +59,6 @@ pub struct Unexplained {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LastMember {
     Normal,
-    OlderRelease,
     Inactive,
 }
 
@@ -125,11 +122,6 @@ impl Unexplained {
     /// What cosigner `at` knows about a vote. `Covered` means that it cannot tell whether it signed
     /// the vote, and counts as an answer. `Unknown` does not count.
     fn testimony(&self, state: &State, at: usize, vote: &SeenVote) -> Testimony {
-        if at == self.members - 1 && self.last_member == LastMember::OlderRelease {
-            let counts = self.enforces(Condition::OlderReleaseCounts);
-            return if counts { Testimony::Covered } else { Testimony::Unknown };
-        }
-
         let member = &state.members[at];
         let claim = Claim::Vote(vote.1.clone(), VoteEncoding::Standard);
         member.agreements.testify(&member.key.record(), &claim)
@@ -317,10 +309,6 @@ const TWO_OF_THREE: Unexplained = Unexplained {
 
 const RESTARTS: Case<Unexplained> =
     Case { name: "2-of-3, unexplained votes", protocol: TWO_OF_THREE };
-const OLDER_RELEASE: Case<Unexplained> = Case {
-    name: "2-of-3, unexplained, one older release",
-    protocol: Unexplained { last_member: LastMember::OlderRelease, restarts: 1, ..TWO_OF_THREE },
-};
 const INACTIVE: Case<Unexplained> = Case {
     name: "2-of-3, unexplained, one inactive",
     protocol: Unexplained { last_member: LastMember::Inactive, ..TWO_OF_THREE },
@@ -331,12 +319,7 @@ impl Cases for Unexplained {
 
     fn cases() -> Vec<Case<Self>> {
         let five = Self { threshold: 3, members: 5, heights: 2, readers: 1, ..TWO_OF_THREE };
-        vec![
-            RESTARTS,
-            OLDER_RELEASE,
-            INACTIVE,
-            Case { name: "3-of-5, unexplained votes", protocol: five },
-        ]
+        vec![RESTARTS, INACTIVE, Case { name: "3-of-5, unexplained votes", protocol: five }]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -347,7 +330,6 @@ impl Cases for Unexplained {
             (Condition::ExpectedVoteIsNoAnswer, INACTIVE),
             (Condition::SignsOnlyAboveSeenVote, RESTARTS),
             (Condition::CoveringWatermarkCounts, RESTARTS),
-            (Condition::OlderReleaseCounts, OLDER_RELEASE),
         ]
     }
 

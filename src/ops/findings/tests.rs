@@ -119,7 +119,7 @@ fn every_not_ready_reason_has_a_line_and_a_finding() {
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
              that is offline\n",
         ),
-        (|status| status.chains[0].ceiling = Some(1), "ceiling_reached\n"),
+        (|status| status.chains[0].key_state = Some("handed_over".into()), "ceiling_reached\n"),
         (
             |status| status.validators.iter_mut().for_each(|node| node.state = "dialling".into()),
             "no_validator\n",
@@ -213,7 +213,7 @@ fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
     );
 
     let handed_over = |all: &mut Vec<Status>| {
-        all.iter_mut().for_each(|status| status.chains[1].ceiling = Some(1))
+        all.iter_mut().for_each(|status| status.chains[1].key_state = Some("handed_over".into()))
     };
     assert_one_finding(
         handed_over,

@@ -19,21 +19,14 @@ impl ChainStatus {
             return KeyState::Suspended(height);
         }
 
-        // Older releases report an inactive key only as a ceiling of 1.
-        let is_active = match &self.key_state {
-            Some(code) => *code == KeyStateCode::Active,
-            None => self.ceiling != Some(1),
-        };
-        if is_active {
-            let ceiling = self.ceiling.and_then(|ceiling| Height::new(ceiling).ok());
-            return ceiling.map_or(KeyState::Active, KeyState::ActiveUpTo);
+        match &self.key_state {
+            None | Some(KeyStateCode::Active) => {
+                let ceiling = self.ceiling.and_then(|ceiling| Height::new(ceiling).ok());
+                ceiling.map_or(KeyState::Active, KeyState::ActiveUpTo)
+            }
+            Some(KeyStateCode::Staged) => KeyState::Staged,
+            Some(_) => KeyState::HandedOver,
         }
-
-        let is_staged = match &self.key_state {
-            Some(code) => *code == KeyStateCode::Staged,
-            None => self.watermark.is_some_and(|mark| mark.height == 1 && mark.is_raised()),
-        };
-        if is_staged { KeyState::Staged } else { KeyState::HandedOver }
     }
 
     /// The `chain_check` setting. Releases without the check have none.

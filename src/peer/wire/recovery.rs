@@ -100,11 +100,7 @@ pub(super) fn decode_answer(
             check_limit("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
 
             let signers = decode_signers(given.signers);
-            // Only releases up to 0.2.0 leave `present` empty.
-            let is_legacy = signers.present.is_empty();
-            let watermarks = given.watermarks.into_iter().map(|known| {
-                decode_watermark(if is_legacy { from_legacy_watermark(known) } else { known })
-            });
+            let watermarks = given.watermarks.into_iter().map(decode_watermark);
             let (incarnations, replaced) = reported_incarnations(given.incarnations, certificates)?;
 
             RecoveryBody::Given {
@@ -209,14 +205,6 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
         resumed_through: known.resumed_through.map_or(0, Height::get),
         mark,
     }
-}
-
-/// Releases up to 0.2.0 read the file of an inactive key as a ceiling of 1, and report it as such.
-/// If it were adopted as a ceiling, it would outlast the key's activation and deny every vote.
-fn from_legacy_watermark(known: pb::KnownWatermark) -> pb::KnownWatermark {
-    let is_inactive = known.ceiling == Height::FIRST.get();
-    let left_out = is_inactive.then_some(pb::Elsewhere { ceiling: 0, left_out: true });
-    pb::KnownWatermark { elsewhere: known.elsewhere.or(left_out), ..known }
 }
 
 fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireError> {

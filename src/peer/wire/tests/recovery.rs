@@ -10,7 +10,7 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
+use crate::watermark::{Epoch, Epochs, Mark};
 
 /// The identities of the largest possible cluster, and one more that belongs to no member.
 static IDENTITIES: LazyLock<Vec<Identity>> =
@@ -161,25 +161,6 @@ fn decode_changed_answer(change: impl FnOnce(&mut pb::Given)) -> Result<Recovery
         Message::RecoveryAnswer(answer) => Ok(answer.body),
         other => panic!("expected a recovery answer, got {other:?}"),
     }
-}
-
-#[test]
-fn a_ceiling_of_1_from_0_2_0_means_that_the_key_is_inactive() {
-    let limits = |ceiling: i64, signers: u32| {
-        let body = decode_changed_answer(|given| {
-            given.watermarks[0].ceiling = ceiling;
-            given.signers = signers;
-        });
-        let Ok(RecoveryBody::Given { watermarks, .. }) = body else { panic!("{body:?}") };
-        (watermarks[0].ceiling.map(Height::get), watermarks[0].elsewhere)
-    };
-    // `signers` holds bit masks of member IDs. Release 0.2.0 leaves the upper 16 bits empty.
-    let legacy = 0b1110;
-    let current = 0b1110 << 16 | 0b1110;
-
-    assert_eq!(limits(1, legacy), (None, Some(InactiveReason::LeftOut)));
-    assert_eq!(limits(2, legacy), (Some(2), None));
-    assert_eq!(limits(1, current), (Some(1), None));
 }
 
 fn decode_incarnations(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {

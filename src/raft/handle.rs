@@ -67,7 +67,7 @@ impl Raft {
         let raft_generation = raft_generation_of(&store)?.ok_or(RaftError::NoState)?;
         let id = RaftId::new(me, raft_generation)?;
         let config = Arc::new(timing.config()?);
-        let network = Network { transport, retry_delay: timing.heartbeat };
+        let network = Network { transport, retry_delay: timing.retry_delay() };
         let send_request = network.request_sender();
 
         let (uncovered_sender, uncovered) = watch::channel(0);
@@ -167,7 +167,12 @@ impl Raft {
                 });
             }
             Request::Vote(rpc) => return to_reply(core.vote(rpc).await, RaftReply::Vote),
-            Request::PreVote(rpc) => return to_reply(core.pre_vote(rpc).await, RaftReply::Vote),
+            Request::PreVote(rpc) => {
+                // A peer that has just started should not wait an interval to learn who leads. Only
+                // a leader sends this heartbeat. If Raft has stopped, the pre-vote reports that.
+                let _ = core.trigger().heartbeat().await;
+                return to_reply(core.pre_vote(rpc).await, RaftReply::Vote);
+            }
             Request::Snapshot { vote, meta, contents } => {
                 let snapshot = Snapshot { meta, snapshot: contents };
                 let installed = core.install_full_snapshot(vote, snapshot).await;

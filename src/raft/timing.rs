@@ -34,15 +34,15 @@ pub struct Timing {
 }
 
 impl Default for Timing {
-    /// Settings for round trips of up to 400 ms. The lease outlasts a heartbeat that is lost and
-    /// retransmitted at that distance. A lost leader is replaced after 2.25 to 3 s, and no signature
-    /// waits for that.
+    /// Settings for round trips of up to 400 ms. A lost leader is replaced 2.25 to 3 s after its last
+    /// message, and no signature waits for that.
     ///
-    /// The heartbeat is short because releases up to commit 2e82c07 stand for election after 450 ms
-    /// without one.
+    /// The leader counts its lease from when it sent the last acknowledged heartbeat. The lease must
+    /// therefore outlast one interval, one round trip, and TCP's retransmission of a lost packet
+    /// (600 ms at that distance). Peers on the previous release have the same lease.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(50),
+            heartbeat: Duration::from_millis(400),
             election_min: Duration::from_millis(750),
             election_max: Duration::from_millis(1500),
             snapshot_after: 500,
@@ -52,6 +52,11 @@ impl Default for Timing {
 }
 
 impl Timing {
+    /// The delay before entries are sent again to an unreachable peer.
+    pub(super) fn retry_delay(&self) -> Duration {
+        self.heartbeat / 4
+    }
+
     pub(super) fn config(&self) -> Result<Config, RaftError> {
         let invalid = || RaftError::Timing(*self);
         let millis =

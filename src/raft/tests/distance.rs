@@ -26,6 +26,12 @@ async fn cluster_at_400_ms_commits_keeps_its_term_and_transfers_leadership() {
         assert_eq!(raft.status().term, term);
     }
 
+    // Without entries, only heartbeats renew the leases.
+    let mut leadership = member(&rafts, next_member(leader_id)).leadership();
+    let lost = leadership.wait_for(|state| state.leader != Some(leader_id));
+    assert!(timeout(Timing::default().election_max * 2, lost).await.is_err());
+    leader.replicate(vec![settled("chain-1", 12, 1)]).await.unwrap();
+
     let successor = next_member(leader_id);
     assert_eq!(leader.transfer_leadership(Some(successor)).await.unwrap(), successor);
 }

@@ -15,7 +15,9 @@ use tracing::{debug, warn};
 use crate::node::clock::wall;
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
-use crate::node::runtime::event::{EngineEvent, EngineStatus, Requester, StopReason};
+use crate::node::runtime::event::{
+    EngineEvent, EngineStatus, KnownIncarnations, Requester, StopReason,
+};
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
 use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};
 use crate::node::runtime::steps;
@@ -245,6 +247,12 @@ impl EngineThread {
                 let versions = self.versions.clone();
                 // The caller may have stopped waiting.
                 let _ = reply.send(EngineStatus { snapshot, versions, request_stats });
+            }
+            EngineEvent::Incarnations(peer, reply) => {
+                let own = self.engine.own_incarnation();
+                let peer = self.engine.peer_incarnation(peer);
+                // The call may have timed out.
+                let _ = reply.send(KnownIncarnations { own, peer });
             }
             EngineEvent::Testify(chain, claim, reply) => {
                 // The inquiry may have ended.

@@ -28,6 +28,8 @@ pub(in crate::node) enum EngineEvent {
     /// Asks for a reply once all watermark writes that have started for this chain have returned.
     Flush(ChainId, oneshot::Sender<()>),
     EngineStatus(oneshot::Sender<EngineStatus>),
+    /// Asks for the incarnations that a call to or from this peer is checked against.
+    Incarnations(MemberId, oneshot::Sender<KnownIncarnations>),
     /// The shares or the member list are about to change. The change must be counted first, so that
     /// an earlier copy of this disk is detected as rolled back.
     CountHomeChange(oneshot::Sender<()>),
@@ -51,6 +53,13 @@ pub(in crate::node) struct EngineStatus {
     /// The software version that each peer is running or last ran.
     pub(in crate::node) versions: BTreeMap<MemberId, String>,
     pub(in crate::node) request_stats: RequestStats,
+}
+
+/// The incarnations of both ends of a call, as far as this cosigner knows them.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct KnownIncarnations {
+    pub(in crate::node) own: Incarnation,
+    pub(in crate::node) peer: Option<Incarnation>,
 }
 
 /// Why the engine stopped on its own.

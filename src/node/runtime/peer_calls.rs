@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 
 use crate::call::{self, Call, CallError};
 use crate::custody::{self, CallReply, Peers};
-use crate::node::runtime::event::{EngineEvent, EngineStatus};
+use crate::node::runtime::event::{EngineEvent, EngineStatus, KnownIncarnations};
 use crate::peer::{RaftCallError, RaftChannels};
-use crate::signing::{ChainSnapshot, Snapshot};
+use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, Incarnation, MemberId};
 
 /// How long a peer may take for one step of creating shares, in which it writes to its disk and
@@ -75,20 +75,19 @@ const fn to_wire(incarnation: Incarnation) -> WireIncarnation {
 }
 
 impl<C> Envelope<C> {
-    fn new(call: C, to: MemberId, caller: &Snapshot) -> Self {
-        let known = caller.incarnations.get(&to).copied();
-        Self { call, by: to_wire(caller.incarnation), to: known.map(to_wire) }
+    fn new(call: C, known: KnownIncarnations) -> Self {
+        Self { call, by: to_wire(known.own), to: known.peer.map(to_wire) }
     }
 
     /// Returns the call, unless either process knows that the other is superseded.
-    pub(in crate::node) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, CallError> {
-        let latest = own.incarnations.get(&from).copied().map(to_wire);
+    pub(in crate::node) fn open(self, known: KnownIncarnations) -> Result<C, CallError> {
+        let latest = known.peer.map(to_wire);
         if latest > Some(self.by) {
             return Err(CallError::rejected(
                 "the calling cosigner has been superseded by a newer process",
             ));
         }
-        if self.to > Some(to_wire(own.incarnation)) {
+        if self.to > Some(to_wire(known.own)) {
             return Err(CallError::rejected(
                 "the called cosigner has been superseded by a newer process",
             ));
@@ -141,6 +140,14 @@ impl PeerCaller {
         results.into_iter().filter_map(|(member, reply)| Some((member, reply.ok()?))).collect()
     }
 
+    /// Asks the engine for each call, so that the answer reflects every event that is already queued.
+    pub(in crate::node) async fn incarnations(
+        &self,
+        peer: MemberId,
+    ) -> Result<KnownIncarnations, CallError> {
+        query(&self.events, |reply| EngineEvent::Incarnations(peer, reply)).await
+    }
+
     async fn send(
         &self,
         to: MemberId,
@@ -148,11 +155,11 @@ impl PeerCaller {
         limit: Duration,
     ) -> Result<Bytes, CallError> {
         let channels = self.channels.as_ref().ok_or_else(|| CallError::no_answer("is unknown"))?;
-        let own = status(&self.events)
+        let known = self
+            .incarnations(to)
             .await
-            .map_err(|error| CallError::no_answer(format!("was not asked, because {error}")))?
-            .snapshot;
-        let call = serde_json::to_vec(&Envelope::new(call, to, &own)).map_err(CallError::failed)?;
+            .map_err(|error| CallError::no_answer(format!("was not asked, because {error}")))?;
+        let call = serde_json::to_vec(&Envelope::new(call, known)).map_err(CallError::failed)?;
 
         let reply = channels.call_peer(to, call, limit).await.map_err(|error| {
             CallError::no_answer(match error {
@@ -176,12 +183,20 @@ pub(in crate::node) fn stopping() -> CallError {
 }
 
 /// Queries the signing engine. Fails if it has stopped.
+pub(in crate::node) async fn query<T>(
+    events: &UnboundedSender<EngineEvent>,
+    event: impl FnOnce(oneshot::Sender<T>) -> EngineEvent,
+) -> Result<T, CallError> {
+    let (reply, answer) = oneshot::channel();
+    events.send(event(reply)).map_err(|_| stopping())?;
+    answer.await.map_err(|_| stopping())
+}
+
+/// Copies the state of all chains on the signing thread, so avoid it in frequent work.
 pub(in crate::node) async fn status(
     events: &UnboundedSender<EngineEvent>,
 ) -> Result<EngineStatus, CallError> {
-    let (reply, status) = oneshot::channel();
-    let sent = events.send(EngineEvent::EngineStatus(reply)).is_ok();
-    status.await.ok().filter(|_| sent).ok_or_else(stopping)
+    query(events, EngineEvent::EngineStatus).await
 }
 
 /// Returns the served chains. Fails unless the disk is proven to be current (I8).
@@ -212,47 +227,32 @@ pub(in crate::node) fn not_served(chain: &ChainId) -> CallError {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]
     fn calls_from_or_to_a_superseded_process_are_refused() {
-        let id = |member| MemberId::new(member).unwrap();
         let incarnation = |number| Incarnation { number, id: [7; 16] };
-        // Takes the cosigner's own incarnation, and one known `(member ID, incarnation)`.
-        let snapshot_with = |own, other: (u64, u64)| Snapshot {
-            reachable: BTreeMap::new(),
-            incarnation: incarnation(own),
-            incarnations: BTreeMap::from([(id(other.0), incarnation(other.1))]),
-            recovery: None,
-            quorum_shortfall: None,
-            faults: BTreeMap::new(),
-            chains: BTreeMap::new(),
-            unserved: Vec::new(),
+        let known = |own, peer: Option<u64>| KnownIncarnations {
+            own: incarnation(own),
+            peer: peer.map(incarnation),
         };
 
         // Cosigner 1, in its second incarnation, calls cosigner 2, in its third.
-        let opened = |caller: Snapshot, receiver: Snapshot| {
-            let sent = serde_json::to_vec(&Envelope::new("call", id(2), &caller)).unwrap();
-            serde_json::from_slice::<Envelope<String>>(&sent).unwrap().open(id(1), &receiver)
+        let opened = |caller, receiver| {
+            let sent = serde_json::to_vec(&Envelope::new("call", caller)).unwrap();
+            serde_json::from_slice::<Envelope<String>>(&sent).unwrap().open(receiver)
         };
 
+        assert_eq!(opened(known(2, Some(3)), known(3, Some(2))), Ok("call".to_owned()));
         assert_eq!(
-            opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 2))),
-            Ok("call".to_owned())
-        );
-        assert_eq!(
-            opened(snapshot_with(2, (3, 9)), snapshot_with(3, (3, 9))),
+            opened(known(2, None), known(3, None)),
             Ok("call".to_owned()),
             "unknown incarnations must be accepted"
         );
 
-        let reason =
-            opened(snapshot_with(2, (2, 3)), snapshot_with(3, (1, 4))).unwrap_err().to_string();
+        let reason = opened(known(2, Some(3)), known(3, Some(4))).unwrap_err().to_string();
         assert!(reason.contains("the calling cosigner"), "{reason}");
-        let reason =
-            opened(snapshot_with(2, (2, 4)), snapshot_with(3, (1, 2))).unwrap_err().to_string();
+        let reason = opened(known(2, Some(4)), known(3, Some(2))).unwrap_err().to_string();
         assert!(reason.contains("the called cosigner"), "{reason}");
     }
 }

@@ -84,7 +84,7 @@ impl CallDispatcher {
         let envelope: Envelope<&RawValue> =
             serde_json::from_slice(call).map_err(|_| CallError::Unsupported)?;
         // Opening fails if either process has been superseded by a newer one.
-        let call = Incoming(envelope.open(from, &maker.vault().status().await?.snapshot)?);
+        let call = Incoming(envelope.open(shares.peers.incarnations(from).await?)?);
 
         match call.tag(&[]).as_str() {
             HasBegunSince::TAG => reply(call, |call| begins.has_begun_since(call)).await,

@@ -44,7 +44,7 @@ peer_call!(IsLeading: "is_leading" => bool, Duration::from_secs(2));
 /// part in only one DKG or reshare at a time.
 pub(in crate::node) struct ShareRequests {
     pub(in crate::node) maker: Arc<ShareMaker>,
-    peers: PeerCaller,
+    pub(in crate::node) peers: PeerCaller,
     reloader: Reloader,
     turn: Turn,
     running: Mutex<()>,

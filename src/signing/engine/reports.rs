@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::Engine;
-use crate::types::{ChainId, MemberId};
+use crate::types::{ChainId, Incarnation, MemberId};
 
 /// The minimum number of chains per group. Each ping asks about one group, because the reports of
 /// 20 chains would cost more than their votes.
@@ -45,6 +45,15 @@ impl SettingsMismatches {
 }
 
 impl<R> Engine<R> {
+    pub fn own_incarnation(&self) -> Incarnation {
+        self.cx.participant.incarnation()
+    }
+
+    /// The latest incarnation that is recorded for a peer.
+    pub fn peer_incarnation(&self, peer: MemberId) -> Option<Incarnation> {
+        Some(self.cx.incarnations.get(&peer)?.incarnation())
+    }
+
     /// Notes that a peer was refused for its release. Such a release may continue an incarnation
     /// after a planned stop and sign with other peers, so that stop must not be confirmed (I8).
     pub fn saw_earlier_release(&mut self, peer: MemberId) {

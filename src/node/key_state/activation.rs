@@ -36,7 +36,7 @@ use crate::node::control::{
 };
 use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
 use crate::node::runtime::event::EngineEvent;
-use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains};
+use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains, query};
 use crate::signing::{ChainSnapshot, InitialChainState, Input};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record, file_name, peek};
@@ -299,8 +299,10 @@ impl BeginKeeper {
         // Lock before reading the record. During an activation, the reply then shows either the
         // approval or the active key.
         let approved = self.approved.lock().await;
-        let own = self.chain(chain).await.ok()?;
-        Some(approved.reply(chain, *self.keys.get(chain)?, own.record?, own.unable.is_none()))
+        let own = query(&self.events, |reply| EngineEvent::ProvenKey(chain.clone(), reply))
+            .await
+            .ok()??;
+        Some(approved.reply(chain, *self.keys.get(chain)?, own.record, own.is_signing))
     }
 
     /// The highest state that a peer has approved, for each key that is inactive here.

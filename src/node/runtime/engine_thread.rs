@@ -16,7 +16,7 @@ use crate::node::clock::wall;
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
 use crate::node::runtime::event::{
-    EngineEvent, EngineStatus, KnownIncarnations, Requester, StopReason,
+    EngineEvent, EngineStatus, KnownIncarnations, ProvenKey, Requester, StopReason,
 };
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
 use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};
@@ -253,6 +253,12 @@ impl EngineThread {
                 let peer = self.engine.peer_incarnation(peer);
                 // The call may have timed out.
                 let _ = reply.send(KnownIncarnations { own, peer });
+            }
+            EngineEvent::ProvenKey(chain, reply) => {
+                let record = self.engine.proven_record(&chain).cloned();
+                let is_signing = self.engine.can_take_part(&chain);
+                // The call may have timed out.
+                let _ = reply.send(record.map(|record| ProvenKey { record, is_signing }));
             }
             EngineEvent::Testify(chain, claim, reply) => {
                 // The inquiry may have ended.

@@ -12,6 +12,7 @@ use crate::raft::SettledSignature;
 use crate::signing::{Input, RawVerdict, RouteReport, SignVerdict, Snapshot};
 use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
+use crate::watermark::Record;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
 pub(in crate::node) enum EngineEvent {
@@ -30,6 +31,8 @@ pub(in crate::node) enum EngineEvent {
     EngineStatus(oneshot::Sender<EngineStatus>),
     /// Asks for the incarnations that a call to or from this peer is checked against.
     Incarnations(MemberId, oneshot::Sender<KnownIncarnations>),
+    /// Asks for one chain's key. The reply is `None` in state recovery, or if it is not served.
+    ProvenKey(ChainId, oneshot::Sender<Option<ProvenKey>>),
     /// The shares or the member list are about to change. The change must be counted first, so that
     /// an earlier copy of this disk is detected as rolled back.
     CountHomeChange(oneshot::Sender<()>),
@@ -60,6 +63,12 @@ pub(in crate::node) struct EngineStatus {
 pub(in crate::node) struct KnownIncarnations {
     pub(in crate::node) own: Incarnation,
     pub(in crate::node) peer: Option<Incarnation>,
+}
+
+/// The state of a key on a disk that is proven to be current.
+pub(in crate::node) struct ProvenKey {
+    pub(in crate::node) record: Record,
+    pub(in crate::node) is_signing: bool,
 }
 
 /// Why the engine stopped on its own.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::Engine;
 use crate::types::{ChainId, Incarnation, MemberId};
+use crate::watermark::Record;
 
 /// The minimum number of chains per group. Each ping asks about one group, because the reports of
 /// 20 chains would cost more than their votes.
@@ -52,6 +53,18 @@ impl<R> Engine<R> {
     /// The latest incarnation that is recorded for a peer.
     pub fn peer_incarnation(&self, peer: MemberId) -> Option<Incarnation> {
         Some(self.cx.incarnations.get(&peer)?.incarnation())
+    }
+
+    /// A served chain's record. `None` until the disk is proven to be current (I8).
+    pub fn proven_record(&self, chain: &ChainId) -> Option<&Record> {
+        let cx = &self.cx;
+        let is_proven = self.recovery.snapshot(cx).is_none();
+        cx.participant.record(chain).filter(|_| is_proven && cx.keys.contains_key(chain))
+    }
+
+    /// Whether nothing keeps this cosigner from taking part in a chain's signatures.
+    pub fn can_take_part(&self, chain: &ChainId) -> bool {
+        self.cx.inability(chain, self.cx.me).is_none()
     }
 
     /// Notes that a peer was refused for its release. Such a release may continue an incarnation

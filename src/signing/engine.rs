@@ -15,6 +15,7 @@ pub(crate) mod context;
 mod faults;
 pub(crate) mod io;
 mod nonces;
+mod queries;
 pub(crate) mod quorum_shortfall;
 mod reports;
 
@@ -35,7 +36,6 @@ use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin};
 use crate::signing::local_delays::LocalDelays;
 use crate::signing::placement::Placement;
-use crate::signing::placement::route::RouteReport;
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
@@ -197,6 +197,7 @@ impl<R: TryCryptoRng> Engine<R> {
             }
             Input::Up { peer, link, incarnation } => self.on_link_up(peer, link, incarnation),
             Input::Down { peer, link } => self.on_link_down(peer, link),
+            Input::UnsupportedRelease(peer) => cx.participant.saw_earlier_release(peer),
             Input::Message { peer, link, message } => self.on_message(peer, link, message),
             Input::Written { chain, receipt } => {
                 cx.delays.end_write(&chain, now);
@@ -905,22 +906,6 @@ impl<R: TryCryptoRng> Engine<R> {
     /// This cosigner's statement about a vote that was seen on a chain.
     pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
         self.cx.participant.testify(chain, claim)
-    }
-
-    /// What to tell a relay of this chain. `None` if this cosigner is not one of its signers.
-    pub fn route_report(&self, chain: &ChainId) -> Option<RouteReport> {
-        let cx = &self.cx;
-        let key = cx.keys.get(chain).filter(|key| key.members.contains(&cx.me))?;
-        let route = cx.routes.get(chain);
-        let best_cost = route.and_then(|route| route.costs.values().min().copied());
-        let coordinator = cx.assigned(chain).or(cx.last_leader);
-        let distance = route.and_then(|route| route.distances.get(&coordinator?).copied());
-        Some(RouteReport {
-            member: cx.me,
-            best_cost,
-            distance: distance.or(best_cost),
-            final_denials: key.threshold.intersecting(),
-        })
     }
 
     /// The state that `/status` shows.

@@ -311,7 +311,9 @@ impl EngineThread {
             peer::LinkEvent::Fault { peer, kind } => {
                 self.handle_input(Input::Fault { member: peer, kind });
             }
-            peer::LinkEvent::UnsupportedRelease { peer } => self.engine.saw_earlier_release(peer),
+            peer::LinkEvent::UnsupportedRelease { peer } => {
+                self.handle_input(Input::UnsupportedRelease(peer))
+            }
             peer::LinkEvent::Down { peer, link, reason } => {
                 debug!(member = %peer, reason, "link down");
                 self.links.remove(&link);

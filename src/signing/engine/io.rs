@@ -95,6 +95,9 @@ pub enum Input {
         link: LinkId,
         message: Message,
     },
+    /// A peer was refused for its release. Such a release may continue an incarnation after a
+    /// planned stop and sign with other peers, so that stop must not be confirmed (I8).
+    UnsupportedRelease(MemberId),
     /// `Effect::Write` is done: the watermark is durable.
     Written {
         chain: ChainId,

@@ -6,9 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::Engine;
-use crate::types::{ChainId, Incarnation, MemberId};
-use crate::watermark::Record;
+use crate::types::ChainId;
 
 /// The minimum number of chains per group. Each ping asks about one group, because the reports of
 /// 20 chains would cost more than their votes.
@@ -42,35 +40,6 @@ impl SettingsMismatches {
     pub(super) fn current(&self, chain: &ChainId, now: Instant) -> Option<&String> {
         let (reason, at) = self.0.get(chain)?;
         (now < *at + MISMATCH_TIMEOUT).then_some(reason)
-    }
-}
-
-impl<R> Engine<R> {
-    pub fn own_incarnation(&self) -> Incarnation {
-        self.cx.participant.incarnation()
-    }
-
-    /// The latest incarnation that is recorded for a peer.
-    pub fn peer_incarnation(&self, peer: MemberId) -> Option<Incarnation> {
-        Some(self.cx.incarnations.get(&peer)?.incarnation())
-    }
-
-    /// A served chain's record. `None` until the disk is proven to be current (I8).
-    pub fn proven_record(&self, chain: &ChainId) -> Option<&Record> {
-        let cx = &self.cx;
-        let is_proven = self.recovery.snapshot(cx).is_none();
-        cx.participant.record(chain).filter(|_| is_proven && cx.keys.contains_key(chain))
-    }
-
-    /// Whether nothing keeps this cosigner from taking part in a chain's signatures.
-    pub fn can_take_part(&self, chain: &ChainId) -> bool {
-        self.cx.inability(chain, self.cx.me).is_none()
-    }
-
-    /// Notes that a peer was refused for its release. Such a release may continue an incarnation
-    /// after a planned stop and sign with other peers, so that stop must not be confirmed (I8).
-    pub fn saw_earlier_release(&mut self, peer: MemberId) {
-        self.cx.participant.saw_earlier_release(peer);
     }
 }
 

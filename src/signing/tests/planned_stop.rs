@@ -198,6 +198,16 @@ fn stop_is_not_confirmed_after_an_earlier_release_has_continued_its_incarnation(
     assert!(!cluster.resumes(b, &image, After::Reboot, &[a]));
 }
 
+#[test]
+fn stop_is_not_confirmed_after_its_cosigner_was_refused_for_its_release() {
+    let [a, b, c] = members();
+    let mut cluster = Cluster::all_leaders(2, 3);
+    let image = cluster.stop_without(b, &[c]);
+
+    cluster.input(a, Input::UnsupportedRelease(b));
+    assert!(!cluster.resumes(b, &image, After::Reboot, &[a]));
+}
+
 /// Stops B. Then A signs height 5 with C, and runs a command.
 fn stopped_before(command: Option<KeyCommand>) -> (Cluster, Image) {
     let [a, b, c] = members();

@@ -523,7 +523,7 @@ pub struct MisplacedStatus {
     pub successor_vote_ms: u64,
     /// The cosigner that may have a dead connection in the node's backlog.
     pub blocked_by: u16,
-    /// Whether that is only because it is offline or runs an earlier release.
+    /// Whether that is only because it is offline.
     pub is_unreported: bool,
 }
 

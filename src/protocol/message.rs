@@ -170,17 +170,15 @@ pub struct Report {
     pub key_ready: bool,
     /// What one of the sender's nodes requests that the sender's settings do not allow.
     pub mismatch: Option<String>,
-    /// The share generations that the sender signs with. Empty for a whole key, and from releases
-    /// up to 0.2.0.
+    /// The share generations that the sender signs with. Empty for a whole key.
     pub setups: Vec<SetupHash>,
-    /// Why the sender cannot take part in a signature. Always `None` from releases up to 0.2.0.
+    /// Why the sender cannot take part in a signature.
     pub unable: Option<String>,
-    /// Whether the sender does not serve the chain. Always `false` from releases up to 0.2.0.
+    /// Whether the sender does not serve the chain.
     pub unserved: bool,
-    /// Whether the sender's key is neither handed over nor staged. Always `false` from releases up
-    /// to 0.2.0.
+    /// Whether the sender's key is neither handed over nor staged.
     pub is_activated: bool,
-    /// The sender's clock. Always 0 from releases up to 0.2.0.
+    /// The sender's clock.
     pub now: UnixMillis,
 }
 

@@ -628,7 +628,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &mut self.cx;
         // Record only chains that are served here, because a peer could name any number of others.
         if let Some(known) = cx.peers.get_mut(&peer)
-            && let Some(key) = cx.keys.get(&report.chain)
+            && cx.keys.contains_key(&report.chain)
         {
             cx.coordinator.record_generations(&report.chain, peer, &report.setups, cx.now);
             known.status.clock_ahead_ms = (report.now.0 > 0).then(|| {
@@ -636,10 +636,7 @@ impl<R: TryCryptoRng> Engine<R> {
             });
             known.status.key_ready.insert(report.chain.clone(), report.key_ready);
 
-            // Releases up to 0.2.0 do not report why their key is not ready. For a split key,
-            // assume that such a peer does not serve the chain.
-            let is_served = report.key_ready || key.is_whole();
-            if report.unserved || (!is_served && report.unable.is_none()) {
+            if report.unserved {
                 known.status.unserved.insert(report.chain.clone());
             } else {
                 known.status.unserved.remove(&report.chain);
@@ -651,11 +648,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 known.status.active_chains.remove(&report.chain);
             }
 
-            let unable = report
-                .unable
-                .clone()
-                .or((!is_served).then(|| "it is not serving this chain".to_owned()));
-            match unable {
+            match report.unable.clone() {
                 Some(reason) => known.status.unable.insert(report.chain.clone(), reason),
                 None => known.status.unable.remove(&report.chain),
             };

@@ -163,7 +163,7 @@ fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
 
     let remedy = if is_unreported {
         format!(
-            "cosigner {blocked_by} must be online and upgraded. Until then, a dead connection in \
+            "cosigner {blocked_by} must be online. Until then, a dead connection in \
              the node's backlog cannot be ruled out, and a handover could stall the node for 5 s"
         )
     } else {

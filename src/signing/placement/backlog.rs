@@ -25,7 +25,7 @@ const ORDER_TOLERANCE: Duration = Duration::from_millis(500);
 pub enum Obstacle {
     /// This cosigner may have left a dead entry ahead of the successor.
     DeadEntry(MemberId),
-    /// This cosigner was already offline when the successor dialled, or runs an earlier release.
+    /// This cosigner was already offline when the successor dialled.
     Unreported(MemberId),
 }
 

@@ -1,7 +1,7 @@
 //! Remembers across restarts that a relay has served the node at its address.
 //!
 //! After a reboot, nothing else tells a node's own relay from one with a wrong `--node`. A relay
-//! without this record dials late (see [`Doubt`]), so a missing record costs only time.
+//! without this record dials late (see [`Doubt`]), which leaves a starting node less margin.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -123,21 +123,24 @@ mod tests {
     use super::*;
 
     /// `listener` says what is visible after so many milliseconds. Returns the time of the dial.
-    async fn dials_at(listener: impl Fn(u128) -> Option<Listener>) -> u128 {
+    async fn dials_at(doubt: Doubt, listener: impl Fn(u128) -> Option<Listener>) -> u128 {
         let began = Instant::now();
-        wait_for_turn(|| listener(began.elapsed().as_millis()), Doubt::NeverServed, || true).await;
+        wait_for_turn(|| listener(began.elapsed().as_millis()), doubt, || true).await;
         began.elapsed().as_millis()
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_is_dialled_late_in_its_first_three_seconds_whenever_it_restarts() {
-        for start in (141..=1400).step_by(7).chain([1400]) {
+        let starts = |doubt, last| (141..last).step_by(7).chain([last]).map(move |at| (doubt, at));
+        for (doubt, start) in
+            starts(Doubt::NeverServed, 1400).chain(starts(Doubt::OtherChain, 1500))
+        {
             let tcp = |now| (!(100..start).contains(&now)).then_some(Listener::Tcp);
             let unix = |now| {
                 let age = Duration::from_secs(u64::from(now >= start));
                 Some(Listener::Unix { created: SystemTime::UNIX_EPOCH + age })
             };
-            for dialled in [dials_at(tcp).await, dials_at(unix).await] {
+            for dialled in [dials_at(doubt, tcp).await, dials_at(doubt, unix).await] {
                 assert!((start + 2000..start + 2500).contains(&dialled), "{start}: {dialled}");
             }
         }
@@ -145,13 +148,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn invisible_node_is_still_dialled() {
-        assert_eq!(dials_at(|_| None).await, 1400);
+        assert_eq!(dials_at(Doubt::NeverServed, |_| None).await, 1400);
     }
 
     #[tokio::test(start_paused = true)]
     async fn node_that_starts_with_its_new_relay_is_dialled_in_time() {
-        assert_eq!(dials_at(|now| (now >= 1000).then_some(Listener::Tcp)).await, 1000 + 2200);
-        assert_eq!(dials_at(|_| Some(Listener::Tcp)).await, 1400);
+        assert_eq!(
+            dials_at(Doubt::NeverServed, |now| (now >= 1000).then_some(Listener::Tcp)).await,
+            1000 + 2200
+        );
+        assert_eq!(dials_at(Doubt::NeverServed, |_| Some(Listener::Tcp)).await, 1400);
     }
 
     /// Returns the time of the dial, for a signer that is ready after `ready_ms`.

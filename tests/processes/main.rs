@@ -62,6 +62,7 @@ mod distance {
     pub mod letting_go;
     pub mod raft;
     pub mod relay;
+    pub mod slow_route;
 }
 
 /// Adding, activating and migrating keys.

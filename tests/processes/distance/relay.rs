@@ -9,9 +9,10 @@ use crate::support::cluster::CHAIN;
 use crate::support::mock_node::MockNode;
 use crate::support::network::namespaces::isolated;
 use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::wait_served_by;
+use crate::support::placement::{holder, wait_served_by};
 use crate::support::relay::Relay;
 use crate::support::sites::Sites;
+use crate::support::wait::{self, TIMEOUT};
 
 #[test]
 #[ignore = "needs network namespaces and Python; step: distance"]
@@ -37,5 +38,22 @@ fn relay_uses_the_nearest_cosigner_and_the_node_does_not_notice_it_vanish() {
         assert!(node.votes().iter().all(|vote| vote.connections == 1));
         assert_eq!(relay.metric("sign_requests_total", "failed"), 0);
         assert!(sites.cluster.logs().iter().all(|log| !log.contains("handing over")));
+    });
+}
+
+#[test]
+#[ignore = "needs network namespaces and Python; step: distance"]
+fn relay_leaves_the_nearest_cosigner_for_one_with_a_near_peer() {
+    isolated(|| {
+        // The node is at a fourth site: 20 ms from cosigner 1, and 60 ms from the others.
+        let mut sites = Sites::routed_with(2, 3, &[200, 200, 2, 20, 60, 60]);
+        let (node, relay) = sites.add_relayed_node(4);
+        sites.cluster.start_all();
+        let node = PacedNode::start(node, Pace::new(1, Duration::from_secs(1)));
+        node.pass_heights(5);
+
+        let is_moved = || holder(&sites.cluster, &relay.address).is_some_and(|id| id != 1);
+        wait::until(TIMEOUT, || "a primary other than cosigner 1".to_owned(), is_moved);
+        node.assert_all_signed();
     });
 }

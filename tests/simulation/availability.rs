@@ -62,6 +62,10 @@ impl World {
         self.stats.node_phases += 1;
         self.availability.has_started = true;
         self.availability.stages_left = plan.stages;
+        // A node that may use a relay or a direct connection has no single best route.
+        if plan.hiccups > 0 && plan.route != Route::Both && self.processes.values().all(can_sign) {
+            self.begin_hiccups(plan.hiccups);
+        }
 
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
             self.start_dialling(pid);
@@ -112,6 +116,7 @@ impl World {
         let stage = &self.availability.stage;
         let is_outage_over = !has_quorum && (!stage.is_patient || stage.lost_votes > 0);
         let is_stage_over = self.now >= stage.earliest_end
+            && !self.has_hiccups()
             && (stage.signed_votes >= VOTES_PER_STAGE || is_outage_over);
         if is_stage_over && self.availability.stages_left > 0 {
             self.availability.stages_left -= 1;
@@ -175,6 +180,7 @@ impl World {
             return;
         }
 
+        self.check_route(duration);
         self.stats.node_votes += 1;
         self.availability.stage.signed_votes += 1;
         self.restart_wait();

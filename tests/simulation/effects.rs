@@ -155,7 +155,8 @@ impl World {
             draw if draw < self.plan.rates.slow_write => self.rng.between(5, 400) * MS,
             _ => self.rng.between(50, 3000),
         };
-        self.after(latency, QueuedEvent::Write { pid });
+        let stall = self.disk_stall(self.seats[self.processes[&pid].seat].machine);
+        self.after(stall + latency, QueuedEvent::Write { pid });
     }
 
     pub fn finish_write(&mut self, pid: Pid) {

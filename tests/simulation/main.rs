@@ -25,6 +25,7 @@ mod commands;
 mod disk;
 mod effects;
 mod faults;
+mod hiccups;
 mod home;
 mod keeper;
 mod key_shares;

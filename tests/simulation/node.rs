@@ -175,6 +175,7 @@ impl World {
 
         self.log_node(|| format!("accepts p{pid}"));
         self.stats.node_connections += 1;
+        self.note_new_signer();
         self.placement.quiet_since = self.now;
         self.node.listener = Listener::Connected(socket);
         if self.node.client == Client::AwaitingConnection {

@@ -31,6 +31,8 @@ pub struct NodePlan {
     pub give_up_after: Option<Duration>,
     /// The duration of one height, without the time that the node waits for its signer.
     pub block_interval: Micros,
+    /// How many short faults come before the persistent ones.
+    pub hiccups: u64,
     /// How many times the faults change.
     pub stages: u64,
     /// Whether the last faults stay until automatic placement has stopped moving the leader and the
@@ -71,6 +73,11 @@ impl NodePlan {
             node_site: if rng.per_mille(700) { rng.pick(&sites) } else { own_site },
             ends_steady: rng.per_mille(400),
             route: rng.pick(&[Route::Direct, Route::Direct, Route::Relay, Route::Both]),
+            hiccups: if rng.per_mille(if plan.key_setup.is_whole() { 150 } else { 500 }) {
+                4
+            } else {
+                0
+            },
             sites,
         })
     }

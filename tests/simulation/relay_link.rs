@@ -73,11 +73,12 @@ impl World {
         self.input(pid, Input::Node { chain: chain().clone(), address: ADDRESS.to_owned(), event });
     }
 
-    /// Carries a message in either direction. The delay is constant, which keeps them in order.
+    /// Carries a message in either direction. There is no jitter, which keeps them in order.
     fn carry_on_link(&mut self, id: LinkId, arrive: impl FnOnce(&mut Self) + 'static) {
         let Some(link) = self.relay.links.get(&id).filter(|link| !link.is_broken) else { return };
         if self.reaches_relay(link.machine) {
-            return self.run_after(self.node_plan().round_trip_to_node(link.machine) / 2, arrive);
+            let delay = self.node_plan().round_trip_to_node(link.machine) / 2;
+            return self.run_after(self.pause(link.machine) + delay, arrive);
         }
         self.relay.links.entry(id).and_modify(|link| link.is_broken = true);
         self.run_after(IDLE_TIMEOUT, move |world| world.close_relay_link(id));

@@ -85,6 +85,7 @@ counters! {
     tampered: "messages corrupted by a malicious member",
     injections: "injections by a malicious member",
     node_phases: "schedules with a node phase",
+    hiccups: "hiccups",
     stages: "stages of persistent faults",
     node_votes: "votes that the node got",
     relayed_votes: "of them through a relay",

@@ -21,6 +21,7 @@ use super::adversary::Adversary;
 use super::availability::Availability;
 use super::begin::OldSigner;
 use super::commands::HandOver;
+use super::hiccups::Hiccups;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
 use super::keys::{InitialKey, initial_key};
@@ -240,6 +241,7 @@ pub struct World {
     pub relay: Relay,
     pub availability: Availability,
     pub placement: PlacementCheck,
+    pub hiccups: Hiccups,
     pub done: bool,
     pub violation: Option<Violation>,
     next_pid: Pid,
@@ -313,6 +315,7 @@ impl World {
             relay: Relay::default(),
             availability: Availability::default(),
             placement: PlacementCheck::default(),
+            hiccups: Hiccups::default(),
             done: false,
             violation: None,
             next_pid: 1,

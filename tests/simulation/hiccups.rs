@@ -1,0 +1,169 @@
+//! Checks that votes take the best route, and return to it after a *hiccup*: a fault on that route
+//! that lasts one to five seconds. Some node phases begin with this, before any fault persists.
+
+use cosigner::types::MemberId;
+
+use super::plan::{MS, Micros, SECOND};
+use super::world::World;
+
+/// The cosigners need this long to measure the distances, and to move the leader and the connection.
+const PLACEMENT_TIME: Micros = 40 * SECOND;
+/// If the node has kept its connection, votes must be fast again after this time or two blocks.
+const RECOVERY_TIME: Micros = 5 * SECOND;
+/// If the leader has changed, placement has this time and one block to move it back.
+const LEADER_RETURN_TIME: Micros = 8 * SECOND;
+/// The number of votes that are checked each time.
+const CHECKED_VOTES: u64 = 9;
+/// The longest time that a simulated disk and whole key add to a vote.
+const WRITE_TIME: Micros = MS;
+const KEY_TIME: Micros = 20 * MS;
+
+#[derive(Clone, Copy, Debug)]
+enum Hiccup {
+    LinkDrop,
+    DiskStall,
+    /// A machine is silent towards its peers and the relay, and loses leadership.
+    Pause,
+}
+
+#[derive(Default)]
+pub struct Hiccups {
+    left: u64,
+    /// Votes that are requested from this time on must take the best route.
+    fast_from: Option<Micros>,
+    fast_votes: u64,
+    /// When the latest hiccup ends.
+    until: Micros,
+    stalled_machine: Option<usize>,
+    paused_machine: Option<usize>,
+}
+
+impl World {
+    pub fn begin_hiccups(&mut self, count: u64) {
+        let leader = self.random_member();
+        // The news of an earlier election must not overtake this one.
+        self.run_after(SECOND, move |world| world.elect(Some(leader)));
+        self.hiccups.left = count;
+        self.hiccups.fast_from = Some(self.now + PLACEMENT_TIME);
+    }
+
+    pub const fn has_hiccups(&self) -> bool {
+        self.hiccups.fast_from.is_some()
+    }
+
+    /// How long a machine's disk is still stalled.
+    pub fn disk_stall(&self, machine: usize) -> Micros {
+        self.time_left_if(self.hiccups.stalled_machine == Some(machine))
+    }
+
+    /// How long a machine is still paused.
+    pub fn pause(&self, machine: usize) -> Micros {
+        self.time_left_if(self.hiccups.paused_machine == Some(machine))
+    }
+
+    const fn time_left_if(&self, is_affected: bool) -> Micros {
+        if is_affected { self.hiccups.until.saturating_sub(self.now) } else { 0 }
+    }
+
+    /// Allows time for a handover, if the node has changed its signer because of the hiccup.
+    pub fn note_new_signer(&mut self) {
+        self.allow_recovery_time(PLACEMENT_TIME);
+    }
+
+    pub fn note_new_leader(&mut self) {
+        self.allow_recovery_time(LEADER_RETURN_TIME + self.node_plan().block_interval);
+    }
+
+    fn allow_recovery_time(&mut self, time: Micros) {
+        if let Some(from) = self.hiccups.fast_from.as_mut().filter(|from| self.now < **from) {
+            *from = (*from).max(self.hiccups.until + time);
+        }
+    }
+
+    pub fn check_route(&mut self, took: Micros) {
+        if self.hiccups.fast_from.is_none_or(|from| self.now - took < from) {
+            return;
+        }
+
+        // The holder and the coordinator may each be 5 % plus 2 ms worse than the best, and jitter
+        // can hide a further 10 %.
+        let (best, _) = self.best_route();
+        let work = WRITE_TIME + if self.plan.key_setup.is_whole() { KEY_TIME } else { 0 };
+        if took > best + best / 5 + 4 * MS + work {
+            let (took, best) = (took / MS, best / MS);
+            let property = format!("votes take the best route ({took} ms instead of {best} ms)");
+            return self.report_violation(property, None);
+        }
+
+        self.hiccups.fast_votes += 1;
+        if self.hiccups.fast_votes == CHECKED_VOTES {
+            self.begin_next_hiccup();
+        }
+    }
+
+    fn machine(&self, member: MemberId) -> usize {
+        self.seats[self.own_seat(member)].machine
+    }
+
+    /// The shortest way from the node to a cosigner, and from there to t signers. Returns its
+    /// distance and the signers, nearest first.
+    fn best_route(&self) -> (Micros, Vec<MemberId>) {
+        let plan = self.node_plan();
+        let through = |coordinator: MemberId| {
+            let from = self.machine(coordinator);
+            let distance = |signer: &MemberId| plan.round_trip(from, self.machine(*signer));
+            let mut signers = Vec::from_iter(self.plan.members());
+            signers.sort_by_key(distance);
+            signers.truncate(self.plan.key_setup.t().into());
+            (plan.round_trip_to_node(from) + distance(signers.last().unwrap()), signers)
+        };
+        self.plan.members().into_iter().map(through).min().unwrap()
+    }
+
+    fn begin_next_hiccup(&mut self) {
+        let Some(left) = self.hiccups.left.checked_sub(1) else {
+            self.hiccups.fast_from = None;
+            return;
+        };
+
+        let hiccup = self.rng.pick(&[Hiccup::LinkDrop, Hiccup::DiskStall, Hiccup::Pause]);
+        let (_, mut signers) = self.best_route();
+        let member = self.rng.pick(&signers);
+        signers.retain(|signer| *signer != member);
+        let machine = self.machine(member);
+        let duration = self.rng.between(SECOND, 5 * SECOND);
+        self.trace
+            .log(self.now, 0, || format!("hiccup: {hiccup:?}, member {member}, {duration} µs"));
+        self.stats.hiccups += 1;
+        self.hiccups = Hiccups { left, until: self.now + duration, ..Hiccups::default() };
+
+        let recovery = RECOVERY_TIME.max(2 * self.node_plan().block_interval);
+        match hiccup {
+            Hiccup::LinkDrop => {
+                self.drop_links(machine, &[self.machine(signers[0])], duration);
+            }
+            Hiccup::DiskStall => self.hiccups.stalled_machine = Some(machine),
+            Hiccup::Pause => {
+                self.hiccups.paused_machine = Some(machine);
+                let peers: Vec<_> =
+                    (0..self.machines.len()).filter(|peer| *peer != machine).collect();
+                self.drop_links(machine, &peers, duration);
+                if self.validators.leader == Some(member) {
+                    let successor = self.random_member();
+                    self.run_after(SECOND, move |world| {
+                        world.elect(Some(successor));
+                        world.note_new_leader();
+                    });
+                }
+            }
+        }
+        self.hiccups.fast_from = Some(self.hiccups.until + recovery);
+    }
+
+    fn drop_links(&mut self, machine: usize, peers: &[usize], duration: Micros) {
+        let pairs: Vec<_> =
+            peers.iter().flat_map(|&peer| [(machine, peer), (peer, machine)]).collect();
+        self.cut(&pairs);
+        self.run_after(duration, move |world| world.heal(&pairs));
+    }
+}

@@ -24,6 +24,7 @@ pub struct RelayLink {
     machine: usize,
     /// A message was lost, so nothing more arrives.
     is_broken: bool,
+    last_arrival: Micros,
     is_in_use: bool,
     is_second_opinion: bool,
     /// The ticket of the vote that the engine is working on.
@@ -55,6 +56,7 @@ impl World {
             pid,
             machine,
             is_broken: false,
+            last_arrival: 0,
             is_in_use: false,
             is_second_opinion: false,
             ticket: None,
@@ -73,12 +75,15 @@ impl World {
         self.input(pid, Input::Node { chain: chain().clone(), address: ADDRESS.to_owned(), event });
     }
 
-    /// Carries a message in either direction. There is no jitter, which keeps them in order.
+    /// Carries a message in either direction. Simultaneous events run in a random order, so each
+    /// message arrives after the previous one.
     fn carry_on_link(&mut self, id: LinkId, arrive: impl FnOnce(&mut Self) + 'static) {
         let Some(link) = self.relay.links.get(&id).filter(|link| !link.is_broken) else { return };
         if self.reaches_relay(link.machine) {
             let delay = self.node_plan().round_trip_to_node(link.machine) / 2;
-            return self.run_after(self.pause(link.machine) + delay, arrive);
+            let arrival = (self.now + self.pause(link.machine) + delay).max(link.last_arrival + 1);
+            self.relay.links.entry(id).and_modify(|link| link.last_arrival = arrival);
+            return self.run_after(arrival - self.now, arrive);
         }
         self.relay.links.entry(id).and_modify(|link| link.is_broken = true);
         self.run_after(IDLE_TIMEOUT, move |world| world.close_relay_link(id));

@@ -16,7 +16,9 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(1061);
 
 pub(super) struct LocalDelays {
     /// One write is timed at a time, so that a stall is one sample however many chains it hits.
-    open_write: Option<(ChainId, Instant)>,
+    write_began: Option<Instant>,
+    /// The chain of that write. The buffer is reused, so that timing a vote allocates nothing.
+    timed_chain: String,
     writes: Samples,
     written_at: Instant,
     wakes: Samples,
@@ -26,7 +28,8 @@ pub(super) struct LocalDelays {
 impl LocalDelays {
     pub(super) fn new(now: Instant) -> Self {
         Self {
-            open_write: None,
+            write_began: None,
+            timed_chain: String::new(),
             writes: Samples::default(),
             written_at: now,
             wakes: Samples::default(),
@@ -35,11 +38,14 @@ impl LocalDelays {
     }
 
     pub(super) fn begin_write(&mut self, chain: &ChainId, now: Instant) {
-        self.open_write.get_or_insert_with(|| (chain.clone(), now));
+        if self.write_began.is_none() {
+            self.write_began = Some(now);
+            chain.as_str().clone_into(&mut self.timed_chain);
+        }
     }
 
     pub(super) fn end_write(&mut self, chain: &ChainId, now: Instant) {
-        if let Some((_, began)) = self.open_write.take_if(|(timed, _)| timed == chain) {
+        if let Some(began) = self.write_began.take_if(|_| self.timed_chain == chain.as_str()) {
             self.writes.record(now.saturating_duration_since(began));
             self.written_at = now;
         }
@@ -57,7 +63,7 @@ impl LocalDelays {
     }
 
     pub(super) fn disk(&self, now: Instant) -> Duration {
-        let open = self.open_write.as_ref().map(|(_, began)| now.saturating_duration_since(*began));
+        let open = self.write_began.map(|began| now.saturating_duration_since(began));
         let hung = open.filter(|open| *open >= HUNG_WRITE_TIME);
         let finished = (now < self.written_at + MAX_WRITE_AGE).then(|| self.writes.lasting());
         hung.max(finished).unwrap_or_default()

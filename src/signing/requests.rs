@@ -478,7 +478,7 @@ impl Requests {
                     return self.try_elsewhere(cx, ticket, peer);
                 };
                 cx.coordinator.learn(&chain, verified);
-                self.record_success(cx, peer, chain, step, at);
+                self.record_success(cx, peer, &chain, step, at);
             }
             Ok(SignVerdict::Denied(denial)) => {
                 if self.needs_second_opinion(cx, ticket, peer, denial) {
@@ -763,11 +763,11 @@ impl Requests {
         &mut self,
         cx: &Context,
         member: MemberId,
-        chain: ChainId,
+        chain: &ChainId,
         step: Step,
         sent: Instant,
     ) {
-        let delay = cx.now.saturating_duration_since(sent + route_distance(cx, &chain, member));
+        let delay = cx.now.saturating_duration_since(sent + route_distance(cx, chain, member));
         self.health.entry(member).or_default().record_success(chain, step, delay);
     }
 
@@ -784,7 +784,7 @@ impl Requests {
         }
         if coordinator == cx.me && request.tried.is_empty() {
             let step = request.fields.hrs().step;
-            self.record_success(cx, cx.me, request.chain.clone(), step, request.received);
+            self.record_success(cx, cx.me, &request.chain, step, request.received);
         }
     }
 
@@ -831,7 +831,7 @@ impl Requests {
         let key = cx.keys.get(&chain);
         if key.is_some_and(|key| Verified::check(key, &signed_fields, &signed.signature).is_some())
         {
-            self.record_success(cx, member, chain, fields.hrs().step, sent);
+            self.record_success(cx, member, &chain, fields.hrs().step, sent);
         }
     }
 }

@@ -320,41 +320,52 @@ impl MemberTable {
         entries.map(|entry| time(&entry.cost)).max().unwrap_or_default()
     }
 
-    /// The members of the signing set to open now. The local cosigner takes part unless it is slow,
-    /// because its watermark then denies a conflicting request before any peer is asked.
+    /// The members of the signing set to open now.
     fn choose(
         &self,
         requirements: &SetRequirements<'_>,
         now: Instant,
     ) -> Option<BTreeSet<MemberId>> {
-        let by_cost = |member, cost| (member != self.me || cost >= MAX_NORMAL_DELAY, cost);
         match requirements.role {
             SetRole::Reliable { late } => self.lowest(requirements, |member, entry| {
                 let doubts =
                     (late.contains(&member), entry.penalty.is_paused(now), entry.is_unreliable);
-                (doubts, by_cost(member, entry.cost.expected(now)))
+                (doubts, self.rank(member, entry.cost.expected(now)))
             }),
-            SetRole::Spare { beside } => {
-                let spare = self.lowest(requirements, |member, entry| {
-                    let cost = by_cost(member, entry.cost.best_case(now));
-                    (entry.penalty.is_paused(now), cost, !beside.contains(&member))
-                })?;
-                self.is_worth_asking(&spare, beside, now).then_some(spare)
-            }
+            SetRole::Spare { beside } => self.choose_spare(requirements, beside, now),
         }
     }
 
-    fn is_worth_asking(
+    /// The set with the lowest best case, if that is clearly faster than the `reliable` set or
+    /// brings back the local cosigner.
+    fn choose_spare(
         &self,
-        spare: &BTreeSet<MemberId>,
+        requirements: &SetRequirements<'_>,
         reliable: &BTreeSet<MemberId>,
         now: Instant,
-    ) -> bool {
-        let known =
-            |cost: &SignerCost| if cost.is_measured() { cost.expected(now) } else { cost.distance };
-        let best_case = self.slowest(spare, |cost| cost.best_case(now));
-        is_clear_gain(self.slowest(reliable, known), best_case)
-            || (spare.contains(&self.me) && !reliable.contains(&self.me))
+    ) -> Option<BTreeSet<MemberId>> {
+        let current = self.slowest(reliable, |cost| {
+            if cost.is_measured() { cost.expected(now) } else { cost.distance }
+        });
+        let lacks_me = !reliable.contains(&self.me);
+        let mut unused = self.entries.iter().filter(|(member, _)| !reliable.contains(member));
+        if !lacks_me && !unused.any(|(_, entry)| is_clear_gain(current, entry.cost.best_case(now)))
+        {
+            return None;
+        }
+
+        let spare = self.lowest(requirements, |member, entry| {
+            let rank = self.rank(member, entry.cost.best_case(now));
+            (entry.penalty.is_paused(now), rank, !reliable.contains(&member))
+        })?;
+        let is_faster = is_clear_gain(current, self.slowest(&spare, |cost| cost.best_case(now)));
+        (is_faster || (lacks_me && spare.contains(&self.me))).then_some(spare)
+    }
+
+    /// The local cosigner comes first unless it is slow, because its watermark then denies a
+    /// conflicting request before any peer is asked.
+    fn rank(&self, member: MemberId, cost: Duration) -> (bool, Duration) {
+        (member != self.me || cost >= MAX_NORMAL_DELAY, cost)
     }
 
     /// The members with the lowest ranks among those that meet the requirements.
@@ -373,7 +384,11 @@ impl MemberTable {
         let mut ranked: Vec<_> =
             candidates.map(|(&member, entry)| (rank(member, entry), member)).collect();
         ranked.sort_unstable();
-        Some(ranked.get(..requirements.signers)?.iter().map(|(_, member)| *member).collect())
+
+        if ranked.len() < requirements.signers {
+            return None;
+        }
+        Some(ranked.into_iter().take(requirements.signers).map(|(_, member)| member).collect())
     }
 
     /// As [`Self::choose`], and decodes `spent` commitments of each member. `None` also if a set of

@@ -66,9 +66,12 @@ impl CoordinatorHealth {
     }
 
     /// Records a signature that took `delay` longer than the distance of its route.
-    pub(super) fn record_success(&mut self, chain: ChainId, step: Step, delay: Duration) {
-        self.delays.entry(chain.clone()).or_default().record(delay);
-        self.failures.remove(&(chain, step));
+    pub(super) fn record_success(&mut self, chain: &ChainId, step: Step, delay: Duration) {
+        match self.delays.get_mut(chain) {
+            Some(delays) => delays.record(delay),
+            None => self.delays.entry(chain.clone()).or_default().record(delay),
+        }
+        self.failures.retain(|(failed, at), _| (failed, *at) != (chain, step));
     }
 
     pub(super) fn record_failure(&mut self, chain: ChainId, hrs: Hrs, now: Instant) {

@@ -66,14 +66,23 @@ pub struct Placement {
     #[prost(bool, tag = "3")]
     pub holds_leader: bool,
     /// The time of a watermark write.
-    #[prost(uint32, tag = "4")]
-    pub disk_delay: u32,
+    #[prost(uint32, optional, tag = "4")]
+    pub disk_delay: ::core::option::Option<u32>,
     /// The wait for a CPU.
     #[prost(uint32, tag = "5")]
     pub cpu_delay: u32,
-    /// At most 15: how much longer than the distance a typical ping takes.
+    /// At most 15.
     #[prost(message, repeated, tag = "6")]
-    pub link_delays: ::prost::alloc::vec::Vec<Distance>,
+    pub links: ::prost::alloc::vec::Vec<LinkTimes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkTimes {
+    #[prost(uint32, tag = "1")]
+    pub member: u32,
+    #[prost(uint32, tag = "2")]
+    pub best: u32,
+    #[prost(uint32, tag = "3")]
+    pub typical: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Distance {

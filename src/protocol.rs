@@ -17,7 +17,9 @@ pub use message::{
     RequestId, SignVerdict, Signed, Standing,
 };
 pub use misbehaviour::Misbehaviour;
-pub use placement::{ChainReport, ConnectionReport, Delays, NodeId, NodeReport, PlacementReport};
+pub use placement::{
+    ChainReport, ConnectionReport, Delays, LinkTimes, NodeId, NodeReport, PlacementReport,
+};
 pub use signed_incarnation::{
     MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
 };

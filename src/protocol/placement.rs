@@ -34,12 +34,20 @@ impl PlacementReport {
 /// What the sender's machine and links add to a vote, beyond the distances. 0.3.0 reports none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delays {
-    /// The time of a watermark write.
-    pub disk: Duration,
+    /// The time of a watermark write, if there was one recently.
+    pub disk: Option<Duration>,
     /// The wait for a CPU.
     pub cpu: Duration,
-    /// How much longer than the distance a typical ping to each peer takes.
-    pub links: BTreeMap<MemberId, Duration>,
+    pub links: BTreeMap<MemberId, LinkTimes>,
+}
+
+/// The pings to one peer. A standing queue raises the distance too, so it shows only against `best`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LinkTimes {
+    /// The shortest of the last half hour or more.
+    pub best: Duration,
+    /// The median of the last few.
+    pub typical: Duration,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

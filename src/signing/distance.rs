@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use super::samples::Samples;
+use crate::protocol::LinkTimes;
 
 /// How many pings a distance needs before anything is moved because of it. The first ones compete
 /// with the work of a new link.
 const MIN_PINGS: usize = 5;
+/// A link that stays slower for one to two such periods counts as having a longer route.
+const PINGS_PER_PERIOD: u32 = 1800;
 /// The most that a busy CPU is assumed to add to even the shortest ping.
 const MAX_NOISE: Duration = Duration::from_millis(5);
 
@@ -15,17 +18,27 @@ const MAX_NOISE: Duration = Duration::from_millis(5);
 pub(crate) struct RoundTrips {
     pings: Samples,
     settled: Option<Duration>,
+    /// The shortest pings of the current and the previous period.
+    period_lows: [Option<Duration>; 2],
+    period_pings: u32,
 }
 
 impl RoundTrips {
     /// Starts a link with the settled distance of the previous link to the same peer.
     pub(crate) fn resume(settled: Option<Duration>) -> Self {
-        Self { pings: Samples::default(), settled }
+        Self { settled, ..Self::default() }
     }
 
     pub(crate) fn record(&mut self, round_trip: Duration) {
         self.pings.record(round_trip);
         self.settled = self.settle();
+
+        let [current, previous] = &mut self.period_lows;
+        *current = Some(current.map_or(round_trip, |low| low.min(round_trip)));
+        self.period_pings += 1;
+        if self.period_pings == PINGS_PER_PERIOD {
+            (*previous, self.period_pings) = (current.take(), 0);
+        }
     }
 
     /// The shortest recent round trip, or zero before the first. Jitter, lost packets and a busy
@@ -38,9 +51,9 @@ impl RoundTrips {
         self.pings.lowest()
     }
 
-    /// How much queues and lost packets add to a typical ping.
-    pub(crate) fn delay(&self) -> Duration {
-        self.pings.median().unwrap_or_default().saturating_sub(self.distance())
+    pub(crate) fn times(&self) -> Option<LinkTimes> {
+        let best = self.period_lows.iter().flatten().copied().min()?;
+        Some(LinkTimes { best, typical: self.pings.median()? })
     }
 
     /// The distance for placement, once there are enough pings. It changes only as far as the pings
@@ -105,6 +118,17 @@ mod tests {
 
         assert_eq!(after(&[130, 131, 130, 130, 430, 130, 131, 130, 130, 130]), 128);
         assert_eq!(after(&[20]), 20);
+    }
+
+    #[test]
+    fn best_ping_is_forgotten_after_an_hour() {
+        let ms = Duration::from_millis;
+        let mut round_trips = RoundTrips::default();
+        round_trips.record(ms(20));
+        for best in [20, 90] {
+            (0..1800).for_each(|_| round_trips.record(ms(90)));
+            assert_eq!(round_trips.times(), Some(LinkTimes { best: ms(best), typical: ms(90) }));
+        }
     }
 
     #[test]

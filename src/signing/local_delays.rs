@@ -10,9 +10,10 @@ const HUNG_WRITE_TIME: Duration = Duration::from_secs(1);
 /// A disk that has not been written for this long is unmeasured. Coordinators keep asking a slow
 /// cosigner for as long as it could make votes faster.
 const MAX_WRITE_AGE: Duration = Duration::from_secs(15);
-/// The interval of a timer whose lateness is the wait for a CPU. A round number would stay in step
-/// with the period of a CPU quota.
-const WAKE_INTERVAL: Duration = Duration::from_millis(1061);
+/// The interval of a timer whose lateness is the wait for a CPU.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
+/// Added to that interval in turn, in ms. A fixed interval could stay in step with a CPU quota.
+const WAKE_OFFSETS: [u64; 7] = [61, 167, 29, 131, 223, 97, 191];
 
 pub(super) struct LocalDelays {
     /// One write is timed at a time, so that a stall is one sample however many chains it hits.
@@ -20,9 +21,10 @@ pub(super) struct LocalDelays {
     /// The chain of that write. The buffer is reused, so that timing a vote allocates nothing.
     timed_chain: String,
     writes: Samples,
-    written_at: Instant,
+    measured_until: Instant,
     wakes: Samples,
     next_wake: Instant,
+    wake_offsets: [u64; WAKE_OFFSETS.len()],
 }
 
 impl LocalDelays {
@@ -31,9 +33,10 @@ impl LocalDelays {
             write_began: None,
             timed_chain: String::new(),
             writes: Samples::default(),
-            written_at: now,
+            measured_until: now,
             wakes: Samples::default(),
             next_wake: now + WAKE_INTERVAL,
+            wake_offsets: WAKE_OFFSETS,
         }
     }
 
@@ -47,7 +50,7 @@ impl LocalDelays {
     pub(super) fn end_write(&mut self, chain: &ChainId, now: Instant) {
         if let Some(began) = self.write_began.take_if(|_| self.timed_chain == chain.as_str()) {
             self.writes.record(now.saturating_duration_since(began));
-            self.written_at = now;
+            self.measured_until = now + MAX_WRITE_AGE;
         }
     }
 
@@ -58,15 +61,17 @@ impl LocalDelays {
     pub(super) fn timer(&mut self, now: Instant) {
         if let Some(lateness) = now.checked_duration_since(self.next_wake) {
             self.wakes.record(lateness);
-            self.next_wake = now + WAKE_INTERVAL;
+            self.wake_offsets.rotate_left(1);
+            self.next_wake = now + WAKE_INTERVAL + Duration::from_millis(self.wake_offsets[0]);
         }
     }
 
-    pub(super) fn disk(&self, now: Instant) -> Duration {
+    /// `None` if the disk is unmeasured.
+    pub(super) fn disk(&self, now: Instant) -> Option<Duration> {
         let open = self.write_began.map(|began| now.saturating_duration_since(began));
         let hung = open.filter(|open| *open >= HUNG_WRITE_TIME);
-        let finished = (now < self.written_at + MAX_WRITE_AGE).then(|| self.writes.lasting());
-        hung.max(finished).unwrap_or_default()
+        let finished = (now < self.measured_until).then(|| self.writes.lasting());
+        hung.max(finished)
     }
 
     /// The median, because even a starved process sometimes wakes in time.
@@ -88,17 +93,20 @@ mod tests {
         let mut delays = LocalDelays::new(now);
 
         chains.iter().for_each(|chain| delays.begin_write(chain, now));
-        assert_eq!(delays.disk(now + MS * 900), Duration::ZERO);
-        assert_eq!(delays.disk(now + MS * 3000), MS * 3000);
+        assert_eq!(delays.disk(now + MS * 900), None);
+        assert_eq!(delays.disk(now + MS * 3000), Some(MS * 3000));
         chains.iter().for_each(|chain| delays.end_write(chain, now + MS * 3000));
-        assert_eq!(delays.disk(now + MS * 3000), Duration::ZERO);
+        assert_eq!(delays.disk(now + MS * 3000), Some(Duration::ZERO));
     }
 
     #[test]
-    fn process_that_runs_once_in_200_ms_is_waiting_for_a_cpu() {
-        let now = Instant::now();
-        let mut delays = LocalDelays::new(now);
-        (0..50).for_each(|period| delays.timer(now + MS * 200 * period));
-        assert_eq!(delays.cpu(), MS * 139);
+    fn process_that_runs_for_a_tenth_of_any_long_period_is_waiting_for_a_cpu() {
+        for period in [200, 210, 250, 333, 500] {
+            let now = Instant::now();
+            let mut delays = LocalDelays::new(now);
+            let running = (0..20_000).filter(|millis| millis % period < period / 10);
+            running.for_each(|millis| delays.timer(now + MS * millis));
+            assert!(delays.cpu() >= MS * 50, "{period}: {:?}", delays.cpu());
+        }
     }
 }

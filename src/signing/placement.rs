@@ -29,6 +29,7 @@ use crate::types::{ChainId, Height, MemberId};
 use costs::{Layout, Move, Quorum, SlowMachines};
 use handover::{Node, Situation};
 use leadership::Leadership;
+use slow_route::VoteTimes;
 use survey::{LinkState, LocalNode, PeerReport, Survey};
 
 pub use backlog::Obstacle;
@@ -159,7 +160,7 @@ impl Placement {
     /// Plans and reports, once a second.
     pub(crate) fn tick(&mut self, cx: &mut Context) {
         if cx.peers.is_empty() {
-            cx.routes.values_mut().for_each(|route| route.votes.slow_route = None);
+            cx.routes.values_mut().for_each(|route| route.votes = VoteTimes::default());
             return;
         }
         self.peers.retain(|member, _| cx.members.contains(member));
@@ -190,7 +191,9 @@ impl Placement {
         let reports = current.map(|(&member, peer)| (member, &peer.report));
         let survey = Survey(reports.chain([(cx.me, &own)]).collect());
         let distances = survey.distances();
-        let slow = survey.slow_machines();
+        let (link_costs, slow) = (survey.link_costs(), survey.slow_machines());
+        let is_healthy = slow.is_empty() && link_costs == distances;
+        let best_distances = survey.best_distances();
 
         let mut coordinators = BTreeMap::new();
         let mut moves = Moves::new();
@@ -200,17 +203,26 @@ impl Placement {
                 threshold: key.threshold.t().into(),
                 needs_coordinator: key.is_whole(),
             };
-            let layout = Layout::new(&distances, &slow, &quorum);
+            let layout = Layout::new(&link_costs, &slow, &quorum);
             let route = cx.routes.entry(chain.clone()).or_default();
             route.costs = layout.costs_from(cx.me);
-            let healthy = || Layout::new(&distances, SlowMachines::NONE, &quorum);
-            route.distances =
-                if slow.is_empty() { route.costs.clone() } else { healthy().costs_from(cx.me) };
-            route.votes.check(|| healthy().best_route(cx.me), &survey, cx.now);
+            route.distances = if is_healthy {
+                route.costs.clone()
+            } else {
+                Layout::new(&distances, SlowMachines::NONE, &quorum).costs_from(cx.me)
+            };
 
             let (ids, nodes) = survey.held_nodes(chain);
             let assigned = self.leadership.assigned.get(chain).copied();
             let holders: Vec<MemberId> = nodes.iter().map(|node| node.holder).collect();
+            if holders.contains(&cx.me) {
+                let best =
+                    || Layout::new(&best_distances, SlowMachines::NONE, &quorum).best_route(cx.me);
+                route.votes.check(best, &survey, cx.now);
+            } else {
+                route.votes = VoteTimes::default();
+            }
+
             if cx.leader == Some(cx.me) && !holders.is_empty() {
                 let best = layout.choose_coordinator(&holders, cx.me, assigned);
                 coordinators.insert(chain.clone(), best);
@@ -270,7 +282,11 @@ impl Placement {
             delays: Delays {
                 disk: cx.delays.disk(cx.now),
                 cpu: cx.delays.cpu(),
-                links: cx.peers.iter().map(|(&id, peer)| (id, peer.round_trips.delay())).collect(),
+                links: cx
+                    .peers
+                    .iter()
+                    .filter_map(|(&id, peer)| Some((id, peer.round_trips.times()?)))
+                    .collect(),
             },
             chains: cx.keys.keys().map(chain_report).collect(),
             holds_leader: false,

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{MAX_SIGNERS, WireError, check_limit, pb};
-use crate::protocol::{ChainReport, ConnectionReport, Delays, NodeId, NodeReport, PlacementReport};
+use crate::protocol::{
+    ChainReport, ConnectionReport, Delays, LinkTimes, NodeId, NodeReport, PlacementReport,
+};
 use crate::types::{ChainId, MemberId};
 
 pub(super) fn encode(report: PlacementReport) -> pb::Placement {
@@ -25,10 +27,15 @@ pub(super) fn encode(report: PlacementReport) -> pb::Placement {
         distances: report.distances.into_iter().map(distance).collect(),
         chains: report.chains.into_iter().take(PlacementReport::MAX_CHAINS).map(chain).collect(),
         holds_leader: report.holds_leader,
-        disk_delay: short_micros(report.delays.disk),
+        disk_delay: report.delays.disk.map(short_micros),
         cpu_delay: short_micros(report.delays.cpu),
-        link_delays: report.delays.links.into_iter().map(distance).collect(),
+        links: report.delays.links.into_iter().map(encode_link).collect(),
     }
+}
+
+fn encode_link((member, times): (MemberId, LinkTimes)) -> pb::LinkTimes {
+    let [best, typical] = [times.best, times.typical].map(short_micros);
+    pb::LinkTimes { member: member.get().into(), best, typical }
 }
 
 fn encode_node((id, node): (NodeId, NodeReport)) -> pb::NodePlacement {
@@ -60,13 +67,18 @@ pub(super) fn decode(report: pb::Placement) -> Result<PlacementReport, WireError
     Ok(PlacementReport {
         distances: decode_map("distances", MAX_SIGNERS, report.distances, distance)?,
         delays: Delays {
-            disk: Duration::from_micros(report.disk_delay.into()),
+            disk: report.disk_delay.map(|delay| Duration::from_micros(delay.into())),
             cpu: Duration::from_micros(report.cpu_delay.into()),
-            links: decode_map("link_delays", MAX_SIGNERS, report.link_delays, distance)?,
+            links: decode_map("links", MAX_SIGNERS, report.links, decode_link)?,
         },
         chains: decode_map("chains", PlacementReport::MAX_CHAINS, report.chains, chain)?,
         holds_leader: report.holds_leader,
     })
+}
+
+fn decode_link(link: pb::LinkTimes) -> Result<(MemberId, LinkTimes), WireError> {
+    let [best, typical] = [link.best, link.typical].map(|time| Duration::from_micros(time.into()));
+    Ok((member(link.member)?, LinkTimes { best, typical }))
 }
 
 fn decode_node(node: pb::NodePlacement) -> Result<(NodeId, NodeReport), WireError> {
@@ -130,10 +142,11 @@ mod tests {
             ChainReport { is_fit: true, assigned: members().next(), nodes: nodes.collect() };
         let name = |number| ChainId::new(format!("{number:050}")).unwrap();
 
-        let distances: BTreeMap<_, _> = members().map(|member| (member, distance)).collect();
+        let times = LinkTimes { best: distance / 5, typical: distance };
+        let links = members().map(|member| (member, times)).collect();
         PlacementReport {
-            delays: Delays { disk: distance, cpu: distance, links: distances.clone() },
-            distances,
+            delays: Delays { disk: Some(distance), cpu: distance, links },
+            distances: members().map(|member| (member, distance)).collect(),
             chains: (0..PlacementReport::MAX_CHAINS).map(|n| (name(n), chain.clone())).collect(),
             holds_leader: true,
         }
@@ -150,7 +163,7 @@ mod tests {
     #[test]
     fn report_beyond_its_limits_is_refused() {
         let changes: [fn(&mut pb::Placement); 5] = [
-            |report| report.link_delays.push(report.link_delays[0]),
+            |report| report.links.push(report.links[0]),
             |report| report.chains.push(report.chains[0].clone()),
             |report| report.chains[0].nodes.push(pb::NodePlacement::default()),
             |report| report.chains[0].assigned = 16,

@@ -260,7 +260,7 @@ impl Context {
         if self.quorum_shortfall_of(chain).is_some() {
             Cause::NoQuorum
         } else if self.participant.has_stopped(chain)
-            || self.delays.disk(self.now) >= SLOW_DISK_DELAY
+            || self.delays.disk(self.now) >= Some(SLOW_DISK_DELAY)
         {
             Cause::Disk
         } else if self.key_faults.contains_key(chain) {

@@ -13,7 +13,7 @@ use crate::signing::cost::{is_clear_gain, tolerated};
 use crate::types::MemberId;
 
 /// The round trips between cosigners.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Distances(BTreeMap<(MemberId, MemberId), Duration>);
 
 impl Distances {

@@ -14,7 +14,7 @@ pub(crate) struct ChainRoute {
     pub(crate) assigned: Option<MemberId>,
     /// The cost of a request from here with each coordinator.
     pub(crate) costs: BTreeMap<MemberId, Duration>,
-    /// The same if no disk or CPU were slow. Timeouts use these, so that a coordinator cannot
+    /// The same if nothing added a delay. Timeouts use these, so that a coordinator cannot
     /// extend its own by reporting a delay.
     pub(crate) distances: BTreeMap<MemberId, Duration>,
     pub(crate) votes: VoteTimes,

@@ -13,7 +13,7 @@ use crate::types::MemberId;
 
 /// How long votes must be slow. Placement has then had time to find another route.
 const MIN_SLOW_TIME: Duration = Duration::from_secs(30);
-/// Without a vote for this long, the node is using another cosigner.
+/// Without a vote for this long, the times are outdated.
 const MAX_VOTE_AGE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,14 +84,16 @@ impl BestRoute {
         let signers = self.signers.iter().copied().filter_map(delays);
         let all = signers.clone().chain(delays(self.holder));
         let link = |(member, delays): (MemberId, &Delays)| {
+            let times = delays.links.get(&self.coordinator)?;
             Some((
-                *delays.links.get(&self.coordinator)?,
+                times.typical.saturating_sub(times.best),
                 Bottleneck::Link(self.coordinator, member),
             ))
         };
 
         let cpu = all.clone().map(|(member, delays)| (delays.cpu, Bottleneck::Cpu(member))).max();
-        let disk = signers.map(|(member, delays)| (delays.disk, Bottleneck::Disk(member))).max();
+        let disk =
+            signers.filter_map(|(id, delays)| Some((delays.disk?, Bottleneck::Disk(id)))).max();
         let link = all.filter_map(link).max();
         [cpu, disk.max(link)].into_iter().flatten().find(|(delay, _)| *delay >= MAX_NORMAL_DELAY)
     }
@@ -100,7 +102,7 @@ impl BestRoute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::protocol::PlacementReport;
+    use crate::protocol::{LinkTimes, PlacementReport};
 
     const MS: Duration = Duration::from_millis(1);
 
@@ -110,7 +112,8 @@ mod tests {
 
     /// The bottleneck after a minute of votes, whose best route is 20 ms from cosigner 1 to 2.
     fn blamed(vote: u32, member: u64, [cpu, disk, link]: [u32; 3]) -> Option<Bottleneck> {
-        let delays = Delays { cpu: MS * cpu, disk: MS * disk, links: [(id(1), MS * link)].into() };
+        let links = [(id(1), LinkTimes { best: MS * 20, typical: MS * (20 + link) })].into();
+        let delays = Delays { cpu: MS * cpu, disk: Some(MS * disk), links };
         let report = PlacementReport { delays, ..PlacementReport::default() };
         let survey = Survey([(id(member), &report)].into());
         let best = || {

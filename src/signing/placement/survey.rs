@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::costs::{Distances, NodeOptions, SlowMachines};
-use crate::protocol::{ChainReport, Delays, NodeId, NodeReport, PlacementReport};
-use crate::signing::cost::is_much_slower;
+use crate::protocol::{ChainReport, Delays, LinkTimes, NodeId, NodeReport, PlacementReport};
+use crate::signing::cost::{MAX_NORMAL_DELAY, is_much_slower};
 use crate::types::{ChainId, MemberId};
 
 /// A report counts as current for this long. Reports come every second.
@@ -68,22 +68,46 @@ pub(super) struct Survey<'r>(pub(super) BTreeMap<MemberId, &'r PlacementReport>)
 
 impl Survey<'_> {
     pub(super) fn distances(&self) -> Distances {
+        self.round_trips(|distance, _| distance)
+    }
+
+    /// The distances, plus the delays of the links that are slow.
+    pub(super) fn link_costs(&self) -> Distances {
+        self.round_trips(|distance, times| {
+            if times.typical >= distance + MAX_NORMAL_DELAY { times.typical } else { distance }
+        })
+    }
+
+    /// The distances if no link were congested.
+    pub(super) fn best_distances(&self) -> Distances {
+        self.round_trips(|distance, times| distance.min(times.best))
+    }
+
+    fn round_trips(&self, adjust: fn(Duration, &LinkTimes) -> Duration) -> Distances {
         let mut distances = Distances::default();
         for (&member, report) in &self.0 {
             for (&peer, &distance) in &report.distances {
-                distances.record(member, peer, distance);
+                let times = report.delays.links.get(&peer);
+                distances.record(
+                    member,
+                    peer,
+                    times.map_or(distance, |times| adjust(distance, times)),
+                );
             }
         }
         distances
     }
 
     pub(super) fn slow_machines(&self) -> SlowMachines {
-        let outliers = |select: fn(&Delays) -> Duration| {
-            let all = self.0.iter().map(|(&member, report)| (member, select(&report.delays)));
+        let outliers = |select: fn(&Delays) -> Option<Duration>| {
+            let all = self.0.iter().filter_map(|(&id, report)| Some((id, select(&report.delays)?)));
             let lowest = all.clone().map(|(_, delay)| delay).min().unwrap_or_default();
             all.filter(|(_, delay)| is_much_slower(*delay, lowest)).collect()
         };
-        SlowMachines { disks: outliers(|delays| delays.disk), cpus: outliers(|delays| delays.cpu) }
+        SlowMachines {
+            disks: outliers(|delays| delays.disk),
+            cpus: outliers(|delays| Some(delays.cpu)),
+        }
     }
 
     fn chain_reports(&self, chain: &ChainId) -> impl Iterator<Item = (MemberId, &ChainReport)> {

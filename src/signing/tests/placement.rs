@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use super::cluster::{Cluster, SimCosigner, chain, id, incarnation, link, prevote};
 use crate::protocol::{
-    ChainReport, ConnectionReport, Delays, Message, NodeId, NodeReport, PlacementReport,
+    ChainReport, ConnectionReport, Delays, LinkTimes, Message, NodeId, NodeReport, PlacementReport,
 };
-use crate::signing::{Input, NodeEvent, Obstacle, SignVerdict};
+use crate::signing::{Bottleneck, Input, NodeEvent, Obstacle, SignVerdict};
 use crate::types::MemberId;
 
 const NODE: &str = "tcp://10.0.0.1:26659";
@@ -22,6 +22,8 @@ struct Sites {
     delayed: Vec<(Instant, MemberId, MemberId, Message)>,
     /// A cosigner whose messages are lost in both directions.
     silent: Option<MemberId>,
+    /// What a queue adds to the link between cosigners 1 and 2.
+    queue: Duration,
 }
 
 fn distance(one: MemberId, other: MemberId) -> Duration {
@@ -37,7 +39,7 @@ impl Sites {
     fn new(leader: u64, order: &[u64]) -> Self {
         let mut cluster = Cluster::new(2, 3);
         cluster.set_leader(Some(id(leader)));
-        let mut sites = Self { cluster, delayed: Vec::new(), silent: None };
+        let mut sites = Self { cluster, delayed: Vec::new(), silent: None, queue: Duration::ZERO };
         sites.lose_messages_of(None);
 
         for &member in order {
@@ -72,7 +74,8 @@ impl Sites {
             self.cluster.advance(Duration::ZERO);
             for (from, to, message) in std::mem::take(&mut self.cluster.held) {
                 if ![Some(from), Some(to)].contains(&self.silent) {
-                    self.delayed.push((sent + distance(from, to), from, to, message));
+                    let queue = if from.max(to) == id(2) { self.queue } else { Duration::ZERO };
+                    self.delayed.push((sent + distance(from, to) + queue, from, to, message));
                 }
             }
 
@@ -278,7 +281,11 @@ fn false_placement_reports_neither_crash_nor_stop_signing() {
             distances: (1..=15).map(|member| (id(member), distance)).collect(),
             chains: [(chain(), ChainReport { is_fit: true, assigned: Some(id(assigned)), nodes })]
                 .into(),
-            delays: Delays { disk: distance, cpu: distance, links: [(id(1), distance)].into() },
+            delays: Delays {
+                disk: Some(distance),
+                cpu: distance,
+                links: [(id(1), LinkTimes { best: distance, typical: Duration::ZERO })].into(),
+            },
             holds_leader: true,
         };
 
@@ -307,4 +314,40 @@ fn connection_to_a_relay_is_never_given_up_and_leadership_follows_its_primary() 
     assert!((1..=3).all(|member| sites.cosigner(member).left.is_empty()));
     assert_eq!(sites.obstacle(3), None);
     assert_eq!(sites.cosigner(2).transfers.first(), Some(&id(3)));
+}
+
+#[test]
+fn link_that_delays_most_pings_costs_their_time() {
+    let mut sites = Sites::new(1, &[1, 2, 3]);
+    for queue in [0, 80, 80, 80].repeat(4) {
+        sites.queue = Duration::from_millis(queue);
+        sites.run(1);
+    }
+
+    let route = sites.cosigner(1).engine.route_report(&chain()).unwrap();
+    assert_eq!(route.distance, Some(Duration::from_millis(20)));
+    assert_eq!(route.best_cost, Some(Duration::from_millis(100)));
+}
+
+#[test]
+fn standing_queue_is_reported_as_a_slow_link_by_the_holder() {
+    let mut sites = Sites::new(1, &[1, 2, 3]);
+    sites.queue = Duration::from_millis(200);
+    sites
+        .cluster
+        .hold_back(|_, _, message| matches!(message, Message::Pong(_) | Message::Answer(_)));
+    for height in 1..45 {
+        sites.cluster.ask(id(1), prevote(height, 1, 6), None);
+        sites.run(1);
+    }
+
+    let slow_route =
+        |sites: &Sites| sites.cosigner(1).engine.snapshot().chains[&chain()].slow_route;
+    let slow = slow_route(&sites).unwrap();
+    assert_eq!(slow.bottleneck, Bottleneck::Link(id(1), id(2)));
+    assert_eq!([slow.vote, slow.best, slow.delay].map(|time| time.as_millis()), [130, 20, 200]);
+
+    sites.event(1, NODE, NodeEvent::Closed);
+    sites.run(1);
+    assert_eq!(slow_route(&sites), None);
 }

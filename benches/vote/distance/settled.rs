@@ -1,6 +1,9 @@
 //! A cluster in its best placement with a voting node, as the starting point for a fault.
 
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::Scenario;
 use crate::support::cluster::CHAIN;
@@ -26,6 +29,7 @@ impl SettledCluster {
             force_holder(&sites.cluster, &mut node, site);
         }
 
+        wait_for_slot(block_interval);
         let node = PacedNode::start(node, Pace::new(1, block_interval));
         let address = relay.as_ref().map_or(node.address(), |relay| &relay.address);
         wait_served_by(&sites.cluster, site, CHAIN, address);
@@ -33,4 +37,16 @@ impl SettledCluster {
         node.pass_heights(1);
         Self { node, _relay: relay, sites }
     }
+}
+
+/// Spreads the clusters' heights over the block interval. Votes at the same moment would wait for
+/// each other on the shared cores.
+fn wait_for_slot(block_interval: Duration) {
+    const SLOTS: u32 = 12;
+    static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+    static CLUSTERS: AtomicU32 = AtomicU32::new(0);
+
+    let slot = f64::from(CLUSTERS.fetch_add(1, Ordering::Relaxed)) / f64::from(SLOTS);
+    let blocks = EPOCH.elapsed().div_duration_f64(block_interval);
+    thread::sleep(block_interval.mul_f64((slot - blocks).rem_euclid(1.0)));
 }

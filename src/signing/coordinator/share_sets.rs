@@ -83,7 +83,7 @@ impl Coordinator {
         }
 
         // Ask for more commitments before the next request needs them.
-        for to in self.member_table.take_low_on_commitments(session.wanted().len()) {
+        for to in self.member_table.take_low_on_commitments(session.wanted().count()) {
             self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
 
@@ -307,7 +307,7 @@ fn open(
         return None;
     }
 
-    let parts = session.wanted();
+    let parts: Vec<_> = session.wanted().collect();
     let excluded = session.excluded.union(&session.retry_later).copied().collect();
     let wanted = SetRequirements {
         signers: usize::from(session.key.threshold.t()),

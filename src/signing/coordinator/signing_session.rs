@@ -171,8 +171,8 @@ impl SigningSession {
     }
 
     /// What a further signing set must sign.
-    pub(crate) fn wanted(&self) -> Vec<Part> {
-        Part::ALL.into_iter().filter(|part| self.wants(*part)).collect()
+    pub(crate) fn wanted(&self) -> impl Iterator<Item = Part> {
+        Part::ALL.into_iter().filter(|part| self.wants(*part))
     }
 
     pub(crate) fn is_complete(&self) -> bool {

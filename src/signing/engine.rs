@@ -206,14 +206,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 cx.respond_all(ready);
                 self.recovery.send_answers(cx);
             }
-            Input::WriteFailed { chain } => {
-                error!(%chain, "cannot write the watermark; signing has stopped for this chain");
-                cx.delays.end_write(&chain, now);
-                let refused = cx.participant.write_failed(&chain);
-                cx.respond_all(refused);
-                self.recovery.write_failed();
-                self.recovery.send_answers(cx);
-            }
+            Input::WriteFailed { chain } => self.on_write_failed(&chain),
             Input::IncarnationStored { member, incarnation } => {
                 self.recovery.incarnation_stored(cx, member, incarnation);
             }
@@ -279,6 +272,16 @@ impl<R: TryCryptoRng> Engine<R> {
         }
 
         self.run_actions();
+    }
+
+    fn on_write_failed(&mut self, chain: &ChainId) {
+        let cx = &mut self.cx;
+        error!(%chain, "cannot write the watermark; signing has stopped for this chain");
+        cx.delays.end_write(chain, cx.now);
+        let refused = cx.participant.write_failed(chain);
+        cx.respond_all(refused);
+        self.recovery.write_failed();
+        self.recovery.send_answers(cx);
     }
 
     /// Takes the effects to carry out, in order. Messages come before this cosigner's own writes.

@@ -26,7 +26,7 @@ use crate::protocol::{ChainReport, Delays, Message, NodeId, PlacementReport};
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::Effect;
 use crate::types::{ChainId, Height, MemberId};
-use costs::{Layout, Move, Quorum, SlowMachines};
+use costs::{Layout, Move, Quorum, SlowDisks};
 use handover::{Node, Situation};
 use leadership::Leadership;
 use slow_route::VoteTimes;
@@ -191,7 +191,7 @@ impl Placement {
         let reports = current.map(|(&member, peer)| (member, &peer.report));
         let survey = Survey(reports.chain([(cx.me, &own)]).collect());
         let distances = survey.distances();
-        let (link_costs, slow) = (survey.link_costs(), survey.slow_machines());
+        let (link_costs, slow) = (survey.link_costs(), survey.slow_disks());
         let is_healthy = slow.is_empty() && link_costs == distances;
         let best_distances = survey.best_distances();
 
@@ -209,7 +209,7 @@ impl Placement {
             route.distances = if is_healthy {
                 route.costs.clone()
             } else {
-                Layout::new(&distances, SlowMachines::NONE, &quorum).costs_from(cx.me)
+                Layout::new(&distances, &SlowDisks::new(), &quorum).costs_from(cx.me)
             };
 
             let (ids, nodes) = survey.held_nodes(chain);
@@ -217,7 +217,7 @@ impl Placement {
             let holders: Vec<MemberId> = nodes.iter().map(|node| node.holder).collect();
             if holders.contains(&cx.me) {
                 let best =
-                    || Layout::new(&best_distances, SlowMachines::NONE, &quorum).best_route(cx.me);
+                    || Layout::new(&best_distances, &SlowDisks::new(), &quorum).best_route(cx.me);
                 route.votes.check(best, &survey, cx.now);
             } else {
                 route.votes = VoteTimes::default();

@@ -3,7 +3,8 @@
 //!
 //! A vote travels from the node to the holder of its connection, on to the coordinator, and from
 //! there to the fastest t signers. Its [cost](crate::signing::cost) is the sum of those three hops.
-//! Healthy disks and CPUs are left out, because they take about as long in every placement.
+//! Healthy disks are left out, because they take about as long in every placement. So are CPUs:
+//! the wait for one follows the load, so a busy cluster would keep moving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,28 +32,8 @@ impl Distances {
     }
 }
 
-/// The delays of the cosigners whose disk or CPU is much slower than another's.
-#[derive(Debug, Default)]
-pub(super) struct SlowMachines {
-    pub(super) disks: BTreeMap<MemberId, Duration>,
-    pub(super) cpus: BTreeMap<MemberId, Duration>,
-}
-
-impl SlowMachines {
-    pub(super) const NONE: &Self = &Self { disks: BTreeMap::new(), cpus: BTreeMap::new() };
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.disks.is_empty() && self.cpus.is_empty()
-    }
-
-    fn forwarding(&self, member: MemberId) -> Duration {
-        self.cpus.get(&member).copied().unwrap_or_default()
-    }
-
-    fn signing(&self, member: MemberId) -> Duration {
-        self.forwarding(member).max(self.disks.get(&member).copied().unwrap_or_default())
-    }
-}
+/// The delays of the disks that are much slower than another cosigner's.
+pub(super) type SlowDisks = BTreeMap<MemberId, Duration>;
 
 /// Who must take part in a chain's signature.
 pub(super) struct Quorum {
@@ -66,7 +47,6 @@ pub(super) struct Quorum {
 /// The cosigners of one chain. A cost is `None` if it needs a link that is down or unmeasured.
 pub(super) struct Layout<'d> {
     distances: &'d Distances,
-    slow: &'d SlowMachines,
     /// For each possible coordinator, the cost of the slowest signer that it needs.
     quorum_costs: BTreeMap<MemberId, Duration>,
 }
@@ -87,31 +67,24 @@ pub(super) struct Move {
 }
 
 impl<'d> Layout<'d> {
-    pub(super) fn new(distances: &'d Distances, slow: &'d SlowMachines, quorum: &Quorum) -> Self {
+    pub(super) fn new(distances: &'d Distances, slow: &SlowDisks, quorum: &Quorum) -> Self {
+        let disk = |member| slow.get(&member).copied().unwrap_or_default();
         let quorum_cost = |&coordinator: &MemberId| {
-            let cost = |&signer: &MemberId| {
-                Some(distances.between(coordinator, signer)? + slow.signing(signer))
-            };
+            let cost =
+                |&signer: &MemberId| Some(distances.between(coordinator, signer)? + disk(signer));
             let mut sorted: Vec<Duration> = quorum.signers.iter().filter_map(cost).collect();
             sorted.sort_unstable();
 
             let slowest = *sorted.get(quorum.threshold.checked_sub(1)?)?;
-            let own =
-                if quorum.needs_coordinator { slow.signing(coordinator) } else { Duration::ZERO };
-            Some((coordinator, slowest.max(own) + slow.forwarding(coordinator)))
+            let own = if quorum.needs_coordinator { disk(coordinator) } else { Duration::ZERO };
+            Some((coordinator, slowest.max(own)))
         };
-        Self {
-            distances,
-            slow,
-            quorum_costs: quorum.signers.iter().filter_map(quorum_cost).collect(),
-        }
+        Self { distances, quorum_costs: quorum.signers.iter().filter_map(quorum_cost).collect() }
     }
 
     /// The cost of a vote from its holder onwards.
     fn cost(&self, holder: MemberId, coordinator: MemberId) -> Option<Duration> {
-        let forwarding =
-            self.slow.forwarding(holder) + self.distances.between(holder, coordinator)?;
-        Some(forwarding + *self.quorum_costs.get(&coordinator)?)
+        Some(self.distances.between(holder, coordinator)? + *self.quorum_costs.get(&coordinator)?)
     }
 
     /// The cost from `holder` onwards with each possible coordinator.

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::costs::{Distances, NodeOptions, SlowMachines};
-use crate::protocol::{ChainReport, Delays, LinkTimes, NodeId, NodeReport, PlacementReport};
+use super::costs::{Distances, NodeOptions, SlowDisks};
+use crate::protocol::{ChainReport, Delays, NodeId, NodeReport, PlacementReport};
 use crate::signing::cost::{MAX_NORMAL_DELAY, is_much_slower};
 use crate::types::{ChainId, MemberId};
 
@@ -15,6 +15,9 @@ use crate::types::{ChainId, MemberId};
 /// This also shows how a link has ended. A process that exits closes its links at once, while its
 /// report is still current. A link that falls silent takes at least this long to time out.
 pub(super) const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
+
+/// A cosigner that usually waits longer for a CPU is busy.
+const MAX_IDLE_CPU_WAIT: Duration = Duration::from_millis(5);
 
 /// A peer's latest report. It is kept after the link has closed.
 pub(super) struct PeerReport {
@@ -63,51 +66,51 @@ fn find_node(chain: &ChainReport, id: NodeId, is_only: bool) -> Option<&NodeRepo
     chain.nodes.get(&id).or_else(only)
 }
 
+/// A busy cosigner measures slow writes and pings because of its load, which would follow a move.
+fn is_busy(delays: &Delays) -> bool {
+    delays.cpu > MAX_IDLE_CPU_WAIT
+}
+
 /// The current reports of all cosigners, including the local one.
 pub(super) struct Survey<'r>(pub(super) BTreeMap<MemberId, &'r PlacementReport>);
 
 impl Survey<'_> {
     pub(super) fn distances(&self) -> Distances {
-        self.round_trips(|distance, _| distance)
+        self.round_trips(|_, _, distance| distance)
     }
 
     /// The distances, plus the delays of the links that are slow.
     pub(super) fn link_costs(&self) -> Distances {
-        self.round_trips(|distance, times| {
-            if times.typical >= distance + MAX_NORMAL_DELAY { times.typical } else { distance }
+        self.round_trips(|delays, peer, distance| {
+            let typical = delays.links.get(&peer).map_or(distance, |times| times.typical);
+            let is_slow = typical >= distance + MAX_NORMAL_DELAY && !is_busy(delays);
+            if is_slow { typical } else { distance }
         })
     }
 
     /// The distances if no link were congested.
     pub(super) fn best_distances(&self) -> Distances {
-        self.round_trips(|distance, times| distance.min(times.best))
+        self.round_trips(|delays, peer, distance| {
+            delays.links.get(&peer).map_or(distance, |times| distance.min(times.best))
+        })
     }
 
-    fn round_trips(&self, adjust: fn(Duration, &LinkTimes) -> Duration) -> Distances {
+    /// `adjust` gets one end's delays, the other end and their distance. The lower result counts.
+    fn round_trips(&self, adjust: fn(&Delays, MemberId, Duration) -> Duration) -> Distances {
         let mut distances = Distances::default();
         for (&member, report) in &self.0 {
             for (&peer, &distance) in &report.distances {
-                let times = report.delays.links.get(&peer);
-                distances.record(
-                    member,
-                    peer,
-                    times.map_or(distance, |times| adjust(distance, times)),
-                );
+                distances.record(member, peer, adjust(&report.delays, peer, distance));
             }
         }
         distances
     }
 
-    pub(super) fn slow_machines(&self) -> SlowMachines {
-        let outliers = |select: fn(&Delays) -> Option<Duration>| {
-            let all = self.0.iter().filter_map(|(&id, report)| Some((id, select(&report.delays)?)));
-            let lowest = all.clone().map(|(_, delay)| delay).min().unwrap_or_default();
-            all.filter(|(_, delay)| is_much_slower(*delay, lowest)).collect()
-        };
-        SlowMachines {
-            disks: outliers(|delays| delays.disk),
-            cpus: outliers(|delays| Some(delays.cpu)),
-        }
+    pub(super) fn slow_disks(&self) -> SlowDisks {
+        let calm = self.0.iter().filter(|(_, report)| !is_busy(&report.delays));
+        let disks = calm.filter_map(|(&member, report)| Some((member, report.delays.disk?)));
+        let lowest = disks.clone().map(|(_, delay)| delay).min().unwrap_or_default();
+        disks.filter(|(_, delay)| is_much_slower(*delay, lowest)).collect()
     }
 
     fn chain_reports(&self, chain: &ChainId) -> impl Iterator<Item = (MemberId, &ChainReport)> {
@@ -138,5 +141,29 @@ impl Survey<'_> {
             (id, NodeOptions { holder, distances: standbys.chain([(holder, distance)]).collect() })
         };
         held.iter().map(options).unzip()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::LinkTimes;
+
+    #[test]
+    fn delays_of_a_busy_cosigner_move_nothing() {
+        let ms = Duration::from_millis;
+        let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
+        let report = |peer, cpu, disk| {
+            let links = [(peer, LinkTimes { best: ms(1), typical: ms(200) })].into();
+            let delays = Delays { disk: Some(ms(disk)), cpu: ms(cpu), links };
+            PlacementReport { distances: [(peer, ms(1))].into(), delays, ..Default::default() }
+        };
+
+        for (cpu, link_cost, slow_disks) in [(1, 200, 1), (80, 1, 0)] {
+            let (first, second) = (report(two, cpu, 300), report(one, 1, 1));
+            let survey = Survey([(one, &first), (two, &second)].into());
+            assert_eq!(survey.link_costs().between(one, two), Some(ms(link_cost)));
+            assert_eq!(survey.slow_disks().len(), slow_disks);
+        }
     }
 }

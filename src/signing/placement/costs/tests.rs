@@ -23,7 +23,7 @@ fn distances(millis: [u64; 3]) -> Distances {
 }
 
 fn layout(distances: &Distances) -> Layout<'_> {
-    Layout::new(distances, SlowMachines::NONE, &quorum())
+    Layout::new(distances, &SlowDisks::new(), &quorum())
 }
 
 fn quorum() -> Quorum {
@@ -44,21 +44,11 @@ fn successors(distances: &Distances, nodes: &[NodeOptions], coordinator: u64) ->
 #[test]
 fn slow_disk_moves_only_the_coordinator_of_a_whole_key() {
     let distances = distances([20; 3]);
-    let slow = SlowMachines { disks: [(id(1), ms(500))].into(), ..SlowMachines::default() };
+    let slow = [(id(1), ms(500))].into();
     for (needs_coordinator, expected) in [(false, 1), (true, 2)] {
         let layout = Layout::new(&distances, &slow, &Quorum { needs_coordinator, ..quorum() });
         assert_eq!(layout.choose_coordinator(&[id(1)], id(1), None), id(expected));
     }
-}
-
-#[test]
-fn starved_cosigner_gives_up_the_chain_and_its_node() {
-    let distances = distances([20, 30, 30]);
-    let slow = SlowMachines { cpus: [(id(1), ms(140))].into(), ..SlowMachines::default() };
-    let layout = Layout::new(&distances, &slow, &quorum());
-    assert_eq!(layout.choose_coordinator(&[id(1)], id(1), None), id(2));
-    let moves = layout.choose_holders(&[node(&distances, 1, 1)], Some(id(2)));
-    assert_eq!(moves[0].unwrap().successor, id(2));
 }
 
 #[test]
@@ -84,7 +74,7 @@ fn assigned_coordinator_stays_while_it_is_faster_than_the_leader() {
 fn cosigner_that_cannot_sign_is_neither_coordinator_nor_successor() {
     let distances = distances([20, 130, 130]);
     let fit = Quorum { signers: [2, 3].map(id).into(), ..quorum() };
-    let layout = Layout::new(&distances, SlowMachines::NONE, &fit);
+    let layout = Layout::new(&distances, &SlowDisks::new(), &fit);
     assert_eq!(layout.choose_coordinator(&[id(1)], id(3), None), id(2));
     assert_eq!(layout.choose_holders(&[node(&distances, 1, 2)], Some(id(2))), [None]);
 }

@@ -99,24 +99,31 @@ pub enum Outcome {
     Success,
 }
 
-/// A reply's outcome, and whether it is a denial because of a watermark. Returns `None` if the
-/// message is not a reply to a request.
-fn classify(reply: &[u8], names_own_chain: bool) -> Option<(Outcome, bool)> {
+struct ReplyClass {
+    outcome: Outcome,
+    is_watermark_denial: bool,
+}
+
+/// Returns `None` if the message is not a reply to a request.
+fn classify(reply: &[u8], names_own_chain: bool) -> Option<ReplyClass> {
     let error = match Message::decode(reply).ok()?.sum {
-        None => return Some((Outcome::Retry, false)),
+        None => return Some(ReplyClass { outcome: Outcome::Retry, is_watermark_denial: false }),
         Some(Sum::PubKeyResponse(response)) => response.error,
         Some(Sum::SignedVoteResponse(response)) => response.error,
         Some(Sum::SignedProposalResponse(response)) => response.error,
         Some(Sum::SignBytesResponse(response)) => response.error,
         Some(_) => return None,
     };
-    Some(match error.map(|error| error.description) {
-        Some(text) if names_own_chain && wire_text::is_other_chain(&text) => {
-            (Outcome::OtherChain, false)
-        }
-        Some(text) => (Outcome::Denied, wire_text::is_watermark_denial(&text)),
-        None => (Outcome::Success, false),
-    })
+
+    let text = error.map(|error| error.description);
+    let outcome = match &text {
+        Some(text) if names_own_chain && wire_text::is_other_chain(text) => Outcome::OtherChain,
+        Some(_) => Outcome::Denied,
+        None => Outcome::Success,
+    };
+    let is_watermark_denial =
+        outcome == Outcome::Denied && text.as_deref().is_some_and(wire_text::is_watermark_denial);
+    Some(ReplyClass { outcome, is_watermark_denial })
 }
 
 /// The node's open request.
@@ -238,8 +245,8 @@ impl Dispatcher {
                 return;
             }
             Some(Awaited::LateReply) => {
-                if is_timely_spare && matches!(classify(reply, false), Some((Outcome::Success, _)))
-                {
+                let is_success = |class: ReplyClass| class.outcome == Outcome::Success;
+                if is_timely_spare && classify(reply, false).is_some_and(is_success) {
                     self.primary = Some(from);
                 }
                 return;
@@ -249,7 +256,8 @@ impl Dispatcher {
             }
             None => None,
         };
-        let Some(((outcome, is_watermark_denial), request)) = classified.zip(self.request.as_mut())
+        let Some((ReplyClass { outcome, is_watermark_denial }, request)) =
+            classified.zip(self.request.as_mut())
         else {
             return self.close(from, "it sent a message that answers no request");
         };

@@ -17,6 +17,7 @@ use crate::node::chains::KeyFacts;
 use crate::node::error::NodeError;
 use crate::node::runtime::engine_thread::EngineThread;
 use crate::node::runtime::event::{EngineEvent, Requester, StopReason};
+use crate::node::runtime::peer_calls::query;
 use crate::node::runtime::tasks::run_and_log_error;
 use crate::node::server::raft_transport::IncomingCalls;
 use crate::peer::{self, Setup};
@@ -201,9 +202,7 @@ impl Sign for Signer {
     }
 
     async fn route_report(&self, chain: &ChainId) -> Option<RouteReport> {
-        let (reply, report) = oneshot::channel();
-        self.events.send(EngineEvent::RouteReport(chain.clone(), reply)).ok()?;
-        report.await.ok()?
+        query(&self.events, |reply| EngineEvent::RouteReport(chain.clone(), reply)).await.ok()?
     }
 
     fn has_peers(&self) -> bool {

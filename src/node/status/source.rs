@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::config::ValidatorSettings;
@@ -19,6 +19,7 @@ use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
 use crate::node::keepers::Keepers;
 use crate::node::runtime::event::{EngineEvent, EngineStatus};
+use crate::node::runtime::peer_calls;
 use crate::node::service::ServiceView;
 use crate::node::status::backups::HomeFacts;
 use crate::node::status::explainer::Explainer;
@@ -108,9 +109,7 @@ impl Source for StatusSource {
 
 impl StatusSource {
     pub(in crate::node) async fn engine_status(&self) -> Option<EngineStatus> {
-        let (sender, status) = oneshot::channel();
-        self.events.send(EngineEvent::EngineStatus(sender)).ok()?;
-        status.await.ok()
+        peer_calls::status(&self.events).await.ok()
     }
 
     /// The diagnosis of the cluster. `engine` is `None` if the signing engine did not answer.

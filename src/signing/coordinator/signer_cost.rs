@@ -2,7 +2,7 @@
 //!
 //! There are two estimates. The coordinator relies on the signers with the lowest *expected* cost.
 //! If others would be faster in their *best case*, it asks those too, as spares. The first complete
-//! set wins, so a signer that has recovered speeds up the very next vote.
+//! set wins, so a signer that has recovered is used again within a second.
 
 use std::time::{Duration, Instant};
 

@@ -14,10 +14,6 @@ use crate::support::network::Network;
 use crate::support::wait::{self, TIMEOUT};
 use crate::support::{disk, holders, ports};
 
-fn free_address() -> String {
-    format!("tcp://127.0.0.1:{}", ports::free())
-}
-
 fn chain_status(cluster: &Cluster, id: usize) -> Value {
     cluster.try_status(id).map_or(Value::Null, |status| status["chains"][0].clone())
 }
@@ -78,7 +74,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
             .chain_setting("rpc", rpc.clone())
     };
 
-    let address = free_address();
+    let address = ports::free_node_address();
     let mut cluster = Cluster::new(spec(&address));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     nodes[0].start(&Signer::Remote(address));
@@ -91,7 +87,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     wait::until(TIMEOUT, || cluster.log(1), || has_voted(&cluster, &nodes[1]));
 
     // A second cluster is started from images of the disks, with a node of its own.
-    let address = free_address();
+    let address = ports::free_node_address();
     let mut clone = clone_cluster(&mut cluster, spec(&address));
     nodes[1].wait_blocks(2, TIMEOUT);
     clone.ids().into_iter().for_each(|id| clone.start(id));
@@ -261,7 +257,7 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
         node.set_consensus("peer_gossip_sleep_duration", "3ms");
     }
 
-    let addresses = [free_address(), free_address()];
+    let addresses = [ports::free_node_address(), ports::free_node_address()];
     let spec = ClusterSpec::new(2, 3).made_by(&released_binary).key_file(nodes[0].take_key());
     let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster = Cluster::new(spec.shared_node(&addresses[0]).shared_node(&addresses[1]));

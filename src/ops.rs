@@ -26,8 +26,7 @@ pub use connections::serve as serve_router;
 pub use durations::{Durations, SharedDurations};
 pub use fault_advice::FaultAdvice;
 pub use findings::{
-    FindingGroup, Timeline, derive_findings, derive_readiness, group, group_for_chain,
-    refusal_status,
+    FindingGroup, Timeline, derive_findings, group, group_for_chain, refusal_status,
 };
 pub use inventory::{Inventory, InventoryChanges, KeyVersion};
 pub use line::{write_line, write_raw_line};

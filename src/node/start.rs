@@ -50,6 +50,7 @@ use crate::node::signals::Signals;
 use crate::node::status::backups::watch_backup;
 use crate::node::status::explainer::{Explainer, HistoryResponder, StatusRequests};
 use crate::node::status::observer::Observer;
+use crate::node::status::own_report::OwnReportCache;
 use crate::node::status::source::{Observed, StatusSource};
 use crate::node::status::standings::Standings;
 use crate::node::{lifecycle::systemd, listen, status::responder};
@@ -348,14 +349,15 @@ impl RunningCosigner {
             standings: Standings::start(&self.chains),
             keepers: keepers.clone(),
         };
-        tokio::spawn(Observer::new(source.clone(), observed).run());
+        let own_report = OwnReportCache::default();
+        tokio::spawn(Observer::new(source.clone(), own_report.clone(), observed).run());
 
         let (drain, drain_calls) = DrainCalls::new();
         let handler = ControlHandler { node: source.clone(), keepers, drain };
         let control_socket = ControlSocket::open(home, handler.clone());
 
         tokio::spawn(systemd::report(source.clone()));
-        tokio::spawn(responder::answer(requests, source.clone()));
+        tokio::spawn(responder::answer(requests, source.clone(), own_report));
         if let Some((listener, hosts)) = port {
             let listener = TcpListener::from_std(listener).map_err(NodeError::System)?;
             tokio::spawn(ops::serve(listener, hosts, source, stopped(self.stop.subscribe())));

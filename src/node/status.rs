@@ -3,6 +3,7 @@
 pub(super) mod backups;
 pub(super) mod explainer;
 pub(super) mod observer;
+pub(super) mod own_report;
 pub(super) mod peer_status;
 pub(super) mod responder;
 pub(super) mod source;

@@ -3,7 +3,7 @@
 //!
 //! [`derive_findings`] takes three steps:
 //!
-//! 1. [`derive_readiness`] decides which chains are stopped on purpose, who can sign, and who
+//! 1. `readiness` decides which chains are stopped on purpose, who can sign, and who
 //!    is ready.
 //! 2. Each other module reports the findings of its subject, one for each chain and cosigner.
 //! 3. `causes` links each symptom to its cause, and sorts the causes first.
@@ -32,10 +32,10 @@ use super::view::View;
 
 pub use groups::{FindingGroup, group, group_for_chain};
 pub use members::refusal_status;
-pub use readiness::derive_readiness;
+use readiness::derive_readiness;
 pub use timeline::Timeline;
 
-/// Fills in the view's findings, and everything that [`derive_readiness`] does. [`Timeline`] adds
+/// Fills in the view's findings, and the derived fields of its statuses. [`Timeline`] adds
 /// the start times afterwards.
 pub fn derive_findings(view: &mut View) {
     derive_readiness(view);

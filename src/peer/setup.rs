@@ -12,10 +12,11 @@ use super::tls::{self, ExpectedPeer, PinnedCertificates};
 use crate::protocol::{Certificates, Hello, Identity};
 use crate::types::{CertificatePin, Cluster, Edition, Member, MemberId};
 
-/// How often HTTP/2 pings are sent, also on an idle connection.
-pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// An HTTP/2 ping is sent after this much silence. A healthy connection carries a message every
+/// second, and so needs none.
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(1100);
 /// How long a ping may stay unanswered. A dead connection is noticed within 3 s.
-pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1900);
 /// Timeout of the TCP and TLS handshakes together, on either side.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -17,9 +17,11 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use crate::history::LiveReport;
 use crate::node::runtime::event::EngineStatus;
 use crate::node::status::explainer::Explainer;
+use crate::node::status::own_report::OwnReportCache;
 use crate::node::status::peer_status::parse_status;
 use crate::node::status::responder::{RECENT_VOTES_WINDOW, combine_recent_votes};
 use crate::node::status::source::{Observed, StatusSource};
+use crate::ops::Status;
 use crate::peer::RaftCallError;
 use crate::protocol::Misbehaviour;
 use crate::types::{MemberId, Refusal};
@@ -31,6 +33,7 @@ const MISBEHAVIOUR_RETENTION: Duration = Duration::from_secs(600);
 
 pub(in crate::node) struct Observer {
     source: StatusSource,
+    own_report: OwnReportCache,
     observed: watch::Sender<Observed>,
     /// Each peer's last answer, and when it was requested.
     answers: BTreeMap<MemberId, (Instant, LiveReport)>,
@@ -39,8 +42,12 @@ pub(in crate::node) struct Observer {
 }
 
 impl Observer {
-    pub(in crate::node) fn new(source: StatusSource, observed: watch::Sender<Observed>) -> Self {
-        Self { source, observed, answers: BTreeMap::new(), faults: BTreeMap::new() }
+    pub(in crate::node) fn new(
+        source: StatusSource,
+        own_report: OwnReportCache,
+        observed: watch::Sender<Observed>,
+    ) -> Self {
+        Self { source, own_report, observed, answers: BTreeMap::new(), faults: BTreeMap::new() }
     }
 
     /// Polls until the signing engine has stopped.
@@ -60,17 +67,29 @@ impl Observer {
                 () = ticker.tick().then(|_| self.poll_peers()) => {}
             }
 
-            let Some(engine) = self.source.engine_status().await else { return };
-            self.note_faults(&engine.snapshot.faults);
-
-            let view = self.source.view_of(Some(&engine));
-            self.observed.send_modify(|observed| observed.timeline.update(&view));
-            view.own()
-                .into_iter()
-                .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
-            self.source.chains.values().for_each(|facts| facts.watched.observe(&view));
-            self.source.standings.observe(&view);
+            let Some(own) = self.own_report.get(&source).await else { return };
+            self.note_faults(&own.faults);
+            source.keepers.reloader.note_failing_keys(&own.status);
+            self.publish_view(own.status.clone());
         }
+    }
+
+    /// Shows the cluster to everything that follows it over time. The peers' statuses move into the
+    /// view and back, because copying them would cost more than the diagnosis.
+    fn publish_view(&self, own: Status) {
+        let StatusSource { me, chains, standings, .. } = &self.source;
+        self.observed.send_modify(|observed| {
+            let mut members = std::mem::take(&mut observed.others);
+            members.insert(*me, Ok(own));
+            let mut view = observed.diagnose(*me, members);
+
+            observed.timeline.update(&view);
+            chains.values().for_each(|facts| facts.watched.observe(&view));
+            standings.observe(&view);
+
+            view.members.remove(me);
+            observed.others = view.members;
+        });
     }
 
     async fn poll_peers(&mut self) {

@@ -12,30 +12,31 @@ use crate::history::{
 };
 use crate::node::clock::wall;
 use crate::node::status::explainer::StatusRequests;
+use crate::node::status::own_report::{MAX_REPORT_AGE, OwnReportCache};
 use crate::node::status::source::StatusSource;
 use crate::types::{ChainId, MemberId, UnixMillis};
 
 /// A peer that polls every second gets only the votes of this period.
 pub(in crate::node) const RECENT_VOTES_WINDOW: Duration = Duration::from_secs(10);
-/// How long an answer is cached. However often the peers ask, the signing engine is queried at most
-/// twice a second.
-const MAX_ANSWER_AGE: Duration = Duration::from_millis(500);
 /// Shorter than the time that a peer waits for the answer.
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Answers the peers' status requests until the channel closes.
-pub(in crate::node) async fn answer(mut requests: StatusRequests, source: StatusSource) {
+pub(in crate::node) async fn answer(
+    mut requests: StatusRequests,
+    source: StatusSource,
+    own_report: OwnReportCache,
+) {
     let mut cached: Option<(Instant, LiveReport)> = None;
     while let Some((only_recent, reply)) = requests.recv().await {
-        let (at, report) = match cached.take().filter(|(at, _)| at.elapsed() < MAX_ANSWER_AGE) {
+        let (at, report) = match cached.take().filter(|(at, _)| at.elapsed() < MAX_REPORT_AGE) {
             Some(cached) => cached,
             None => {
-                let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
-                let status = engine.and_then(|engine| source.status_for_peers(&engine));
-                let status = status.and_then(|status| serde_json::to_string(&status).ok());
+                let own = timeout(ENGINE_TIMEOUT, own_report.get(&source)).await.ok().flatten();
+                let status = own.as_ref().and_then(|own| serde_json::to_string(&own.status).ok());
                 let chains = source.explainer.memory.history().newest();
                 (
-                    Instant::now(),
+                    own.map_or_else(Instant::now, |own| own.made_at),
                     LiveReport { status: status.unwrap_or_default(), chains, recent_from: 0 },
                 )
             }

@@ -28,7 +28,7 @@ use crate::ops::{
     BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MisplacedStatus,
     MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
     SlowRouteStatus, Source, Status, Timeline, VERSION, ValidatorStatus, View, WatermarkStatus,
-    derive_findings, derive_readiness, refusal_status,
+    derive_findings, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
@@ -114,39 +114,16 @@ impl StatusSource {
 
     /// The diagnosis of the cluster. `engine` is `None` if the signing engine did not answer.
     pub(in crate::node) fn view_of(&self, engine: Option<&EngineStatus>) -> View {
-        let mut view = self.view_without_findings(engine);
-        derive_findings(&mut view);
-        self.observed.borrow().timeline.annotate(&mut view);
-        view
-    }
-
-    /// This cosigner's status for its peers, which derive their own findings.
-    pub(in crate::node) fn status_for_peers(&self, engine: &EngineStatus) -> Option<Status> {
-        let mut view = self.view_without_findings(Some(engine));
-        derive_readiness(&mut view);
-        view.members.remove(&self.me)?.ok()
-    }
-
-    /// Combines this cosigner's current status with the peers' last polled status.
-    fn view_without_findings(&self, engine: Option<&EngineStatus>) -> View {
         let own = engine.map(|engine| self.own_status(engine));
+        let own = own.ok_or_else(|| "its signing engine is not responding".to_owned());
         let observed = self.observed.borrow();
         let mut members = observed.others.clone();
-        members
-            .insert(self.me, own.ok_or_else(|| "its signing engine is not responding".to_owned()));
-
-        View {
-            me: self.me,
-            now: wall(),
-            members,
-            has_asked_peers: observed.has_asked_peers,
-            votes: Arc::clone(&observed.votes),
-            findings: Vec::new(),
-        }
+        members.insert(self.me, own);
+        observed.diagnose(self.me, members)
     }
 
     /// Builds this cosigner's own status, without the derived fields.
-    fn own_status(&self, engine: &EngineStatus) -> Status {
+    pub(super) fn own_status(&self, engine: &EngineStatus) -> Status {
         // A standalone signer is its own leader. Until Raft is running, a cluster's leader is
         // unknown.
         let raft = self.raft.borrow().clone();
@@ -490,4 +467,25 @@ pub(in crate::node) struct Observed {
     pub(in crate::node) refusals: BTreeMap<MemberId, Refusal>,
     pub(in crate::node) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,
     pub(in crate::node) timeline: Timeline,
+}
+
+impl Observed {
+    /// Derives the findings from the statuses of all members.
+    pub(super) fn diagnose(
+        &self,
+        me: MemberId,
+        members: BTreeMap<MemberId, Result<Status, String>>,
+    ) -> View {
+        let mut view = View {
+            me,
+            now: wall(),
+            members,
+            has_asked_peers: self.has_asked_peers,
+            votes: Arc::clone(&self.votes),
+            findings: Vec::new(),
+        };
+        derive_findings(&mut view);
+        self.timeline.annotate(&mut view);
+        view
+    }
 }

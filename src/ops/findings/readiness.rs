@@ -34,7 +34,7 @@ impl Reason<'_> {
 /// Fills in the derived fields of every status: which chains are stopped, who can sign for each, and
 /// whether the cosigner is ready. What the peers have derived themselves is replaced, so that all
 /// releases are judged alike.
-pub fn derive_readiness(view: &mut View) {
+pub(super) fn derive_readiness(view: &mut View) {
     attribute_stale_shares(view);
 
     // For each chain: why the cluster has stopped it, the cosigners that do not sign because their

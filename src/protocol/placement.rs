@@ -11,7 +11,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::types::{ChainId, MemberId};
 
-/// Sent to every peer once a second.
+/// Sent to every peer once a second, and soon after a connection has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlacementReport {
     /// The round trip to each peer that the sender has measured for long enough.

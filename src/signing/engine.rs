@@ -795,6 +795,7 @@ impl<R: TryCryptoRng> Engine<R> {
             self.requests.next_timer(),
             self.cx.coordinator.next_timer(),
             self.whole_keys.next_timer(),
+            self.placement.next_timer(),
             Some(self.cx.delays.next_timer()),
         ];
         timers.into_iter().flatten().fold(self.next_ping, Instant::min)
@@ -814,6 +815,8 @@ impl<R: TryCryptoRng> Engine<R> {
 
         if self.cx.now >= self.next_ping {
             self.ping_all();
+        } else if self.placement.next_timer().is_some_and(|at| self.cx.now >= at) {
+            self.placement.tick(&mut self.cx);
         }
     }
 

@@ -30,11 +30,15 @@ use costs::{Layout, Move, Quorum, SlowDisks};
 use handover::{Node, Situation};
 use leadership::Leadership;
 use slow_route::VoteTimes;
-use survey::{LinkState, LocalNode, PeerReport, Survey};
+use survey::{LinkState, LocalNode, PeerReport, Survey, has_other_connections};
 
 pub use backlog::Obstacle;
 pub use handover::{Misplacement, NodeEvent};
 pub use slow_route::{Bottleneck, SlowRoute};
+
+/// A changed connection is reported and acted on after this time, rather than at the next ping. A
+/// handover takes several such steps. The changes of many chains share one.
+const REACTION_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(crate) struct Placement {
@@ -43,6 +47,7 @@ pub(crate) struct Placement {
     nodes: BTreeMap<ChainId, BTreeMap<String, Node>>,
     block_clocks: BTreeMap<ChainId, BlockClock>,
     leadership: Leadership,
+    early_tick: Option<Instant>,
 }
 
 /// Measures a chain's block interval from the heights that were signed.
@@ -61,6 +66,18 @@ impl Placement {
         event: NodeEvent,
     ) {
         self.nodes.entry(chain).or_default().entry(address).or_default().on_event(event, cx.now);
+        // Failed dials repeat for as long as a node is offline.
+        if event != NodeEvent::Closed {
+            self.tick_soon(cx.now);
+        }
+    }
+
+    fn tick_soon(&mut self, now: Instant) {
+        self.early_tick.get_or_insert(now + REACTION_DELAY);
+    }
+
+    pub(crate) const fn next_timer(&self) -> Option<Instant> {
+        self.early_tick
     }
 
     pub(crate) fn on_request(&mut self, cx: &Context, chain: &ChainId) {
@@ -106,15 +123,20 @@ impl Placement {
                     backlog.observe(&local, member, previous, &peer);
                 }
 
-                let is_asked =
-                    peer.node(&local).is_some_and(|held| held.step_back.contains(&cx.me));
-                if is_asked && node.step_back(cx.now) {
+                let Some(reported) = peer.node(&local) else { continue };
+                if reported.connection.is_some_and(|connection| connection.is_accepted) {
+                    node.holders.record_role(member, cx.now);
+                }
+                if reported.step_back.contains(&cx.me) && node.step_back(cx.now) {
                     cx.effects
                         .push(Effect::Leave { chain: chain.clone(), address: address.clone() });
                 }
             }
         }
 
+        if previous.is_some_and(|previous| has_other_connections(&previous.report, &peer.report)) {
+            self.tick_soon(cx.now);
+        }
         self.peers.insert(member, peer);
         if cx.leader == Some(member) {
             self.adopt_assignments(cx, member);
@@ -157,8 +179,9 @@ impl Placement {
         nodes.filter_map(|(address, node)| Some((address.clone(), node.misplacement()?))).collect()
     }
 
-    /// Plans and reports, once a second.
+    /// Plans and reports, once a second and at [`Self::next_timer`].
     pub(crate) fn tick(&mut self, cx: &mut Context) {
+        self.early_tick = None;
         if cx.peers.is_empty() {
             cx.routes.values_mut().for_each(|route| route.votes = VoteTimes::default());
             return;
@@ -166,6 +189,11 @@ impl Placement {
         self.peers.retain(|member, _| cx.members.contains(member));
 
         let (coordinators, moves) = self.evaluate(cx);
+        if let Some(leader) = cx.leader {
+            for chain in cx.keys.keys() {
+                self.leadership.record_coordinator(chain, leader, cx.now);
+            }
+        }
         if cx.leader == Some(cx.me) {
             if let Some(to) = self.leadership.plan(cx.me, &coordinators, cx.now) {
                 info!(%to, "votes are faster with another leader; transferring leadership");

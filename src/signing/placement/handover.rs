@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::backlog::{Backlog, Obstacle, standbys_ahead, waiting_since};
+use super::backlog::{Backlog, Obstacle, may_be_ahead, standbys_ahead, waiting_since};
 use super::costs::Move;
-use super::hysteresis::{MOVE_BACKOFF, Streak};
+use super::hysteresis::{Hysteresis, MOVE_BACKOFF};
 use super::survey::{LocalNode, MAX_REPORT_AGE, PeerReport};
 use crate::backoff::Backoff;
 use crate::protocol::{ConnectionReport, NodeReport};
@@ -53,6 +53,7 @@ pub(super) struct Node {
     /// counts as waiting until the next dial shows whether the node is reachable.
     stepped_back: Option<Connection>,
     handovers: Backoff,
+    pub(super) holders: Hysteresis,
 }
 
 struct Connection {
@@ -61,7 +62,6 @@ struct Connection {
     is_accepted: bool,
     is_relay: bool,
     is_leaving: bool,
-    wants_move: Streak,
     /// Kept while a move is wanted, so that two equally good standbys do not take turns.
     planned: Option<Move>,
     step_back: BTreeSet<MemberId>,
@@ -82,13 +82,13 @@ impl Node {
         match event {
             NodeEvent::Dialled { distance } => {
                 self.stepped_back = None;
+                self.holders.cancel();
                 self.connection = Some(Connection {
                     backlog: Backlog::new(now),
                     distance,
                     is_accepted: false,
                     is_relay: false,
                     is_leaving: false,
-                    wants_move: Streak::default(),
                     planned: None,
                     step_back: BTreeSet::new(),
                     misplacement: None,
@@ -153,17 +153,16 @@ impl Node {
         applies
     }
 
-    /// Takes the next step towards `wanted`, once a second. Returns the move if the connection should
-    /// be closed now.
+    /// Takes the next step towards `wanted`. Returns the move if the connection should be closed now.
     pub(super) fn plan(&mut self, wanted: Option<Move>, situation: &Situation<'_>) -> Option<Move> {
         let Situation { node, peers, block_interval, now } = situation;
         let is_paused = self.handovers.is_paused(*now);
+        let is_due = self.holders.allows(wanted.map(|to| to.successor), *now);
         let connection = self.movable()?;
         connection.step_back.clear();
         connection.misplacement = None;
 
         let planned = connection.planned.take();
-        let is_due = connection.wants_move.update(wanted.is_some());
         let wanted = wanted.filter(|_| is_due && !is_paused)?;
 
         let with_entry = |to: Move| {
@@ -190,8 +189,12 @@ impl Node {
             return None;
         }
 
-        connection.step_back = standbys_ahead(node, successor, dialled, peers, *now);
-        if !connection.step_back.is_empty() {
+        let ahead = standbys_ahead(node, successor, dialled, peers, *now);
+        if !ahead.is_empty() {
+            // A standby that redials too soon after the successor would still count as ahead.
+            if !may_be_ahead(*now, dialled) {
+                connection.step_back = ahead;
+            }
             return None;
         }
 

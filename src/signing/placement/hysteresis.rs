@@ -1,8 +1,10 @@
 //! Keeps noisy measurements from moving leadership or a connection back and forth.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use crate::backoff::BackoffPolicy;
+use crate::types::MemberId;
 
 /// Spaces out repeated moves, in case the measurements contradict each other.
 pub(super) const MOVE_BACKOFF: BackoffPolicy = BackoffPolicy {
@@ -11,16 +13,33 @@ pub(super) const MOVE_BACKOFF: BackoffPolicy = BackoffPolicy {
     reset_after: Duration::from_secs(600),
 };
 
-/// Counts the consecutive plans that wanted a move.
+/// How long a move must be wanted without interruption.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
+/// For this long after a cosigner has lost a role, giving it back counts as a return.
+const RETURN_PERIOD: Duration = Duration::from_secs(30);
+
+/// Decides when a role, such as holding a connection, may move. A return needs no confirmation,
+/// because it only undoes a failover.
 #[derive(Default)]
-pub(super) struct Streak(u8);
+pub(super) struct Hysteresis {
+    wanted_since: Option<Instant>,
+    last_in_role: BTreeMap<MemberId, Instant>,
+}
 
-impl Streak {
-    const NEEDED: u8 = 3;
+impl Hysteresis {
+    pub(super) fn record_role(&mut self, member: MemberId, now: Instant) {
+        self.last_in_role.insert(member, now);
+    }
 
-    /// Returns whether the move has been wanted for long enough.
-    pub(super) const fn update(&mut self, wants_move: bool) -> bool {
-        self.0 = if wants_move { self.0.saturating_add(1) } else { 0 };
-        self.0 >= Self::NEEDED
+    pub(super) const fn cancel(&mut self) {
+        self.wanted_since = None;
+    }
+
+    /// Records the successor that the latest plan wants, and returns whether it may take over.
+    pub(super) fn allows(&mut self, successor: Option<MemberId>, now: Instant) -> bool {
+        self.wanted_since = successor.map(|_| self.wanted_since.unwrap_or(now));
+        let is_confirmed = self.wanted_since.is_some_and(|since| now >= since + CONFIRMATION_TIME);
+        let left_at = successor.and_then(|successor| self.last_in_role.get(&successor));
+        is_confirmed || left_at.is_some_and(|at| now < *at + RETURN_PERIOD)
     }
 }

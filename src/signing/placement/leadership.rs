@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::hysteresis::{MOVE_BACKOFF, Streak};
+use super::hysteresis::{Hysteresis, MOVE_BACKOFF};
 use crate::backoff::Backoff;
 use crate::types::{ChainId, MemberId};
 
@@ -18,7 +18,10 @@ const OPERATOR_HOLD: Duration = Duration::from_secs(600);
 pub(super) struct Leadership {
     /// The chains that the leader does not coordinate itself. Followers keep a copy.
     pub(super) assigned: BTreeMap<ChainId, MemberId>,
-    wants_change: BTreeMap<ChainId, Streak>,
+    coordinators: BTreeMap<ChainId, Hysteresis>,
+    /// Leadership never returns at once. A cosigner that has just given it away may be about to
+    /// stop, and no vote waits for a transfer.
+    leader: Hysteresis,
     held_until: Option<Instant>,
     transfers: Backoff,
 }
@@ -31,10 +34,16 @@ impl Leadership {
     /// Forgets what applied to this cosigner as the leader.
     pub(super) fn follow(&mut self) {
         self.held_until = None;
-        self.wants_change.clear();
+        self.coordinators.values_mut().chain([&mut self.leader]).for_each(Hysteresis::cancel);
     }
 
-    /// Updates the assignments, once a second on the leader. `best` has the best coordinator of each
+    /// Followers record the coordinators too, so that a new leader knows whom it has displaced.
+    pub(super) fn record_coordinator(&mut self, chain: &ChainId, leader: MemberId, now: Instant) {
+        let coordinator = self.assigned.get(chain).copied().unwrap_or(leader);
+        self.coordinators.entry(chain.clone()).or_default().record_role(coordinator, now);
+    }
+
+    /// Updates the assignments on the leader. `best` has the best coordinator of each
     /// chain that has a node. Returns the peer that should become the leader.
     pub(super) fn plan(
         &mut self,
@@ -51,8 +60,8 @@ impl Leadership {
             // operator's choice of leader.
             let wanted = if is_held && is_one_site { me } else { best };
             let mut coordinator = self.assigned.get(chain).copied().unwrap_or(me);
-            let streak = self.wants_change.entry(chain.clone()).or_default();
-            if streak.update(wanted != coordinator) {
+            let hysteresis = self.coordinators.entry(chain.clone()).or_default();
+            if hysteresis.allows((wanted != coordinator).then_some(wanted), now) {
                 coordinator = wanted;
                 self.assigned.insert(chain.clone(), wanted);
             }
@@ -60,7 +69,14 @@ impl Leadership {
         }
         self.assigned.retain(|_, coordinator| *coordinator != me);
 
-        if is_held || chain_counts.contains_key(&me) || self.transfers.is_paused(now) {
+        let is_needed = best.values().any(|best| *best == me);
+        let peer = best.values().next().copied().filter(|_| !is_needed);
+        let is_confirmed = self.leader.allows(peer, now);
+        if !is_confirmed
+            || is_held
+            || chain_counts.contains_key(&me)
+            || self.transfers.is_paused(now)
+        {
             return None;
         }
         let (successor, _) = chain_counts.into_iter().max_by_key(|(_, count)| *count)?;

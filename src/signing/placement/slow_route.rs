@@ -56,7 +56,7 @@ impl VoteTimes {
         self.voted_at = Some(now);
     }
 
-    /// Updates `slow_route`, once a second.
+    /// Updates `slow_route`.
     pub(super) fn check(
         &mut self,
         best: impl FnOnce() -> Option<BestRoute>,

@@ -10,7 +10,7 @@ use crate::protocol::{ChainReport, Delays, NodeId, NodeReport, PlacementReport};
 use crate::signing::cost::{MAX_NORMAL_DELAY, is_much_slower};
 use crate::types::{ChainId, MemberId};
 
-/// A report counts as current for this long. Reports come every second.
+/// A report counts as current for this long. Reports come at least every second.
 ///
 /// This also shows how a link has ended. A process that exits closes its links at once, while its
 /// report is still current. A link that falls silent takes at least this long to time out.
@@ -49,6 +49,17 @@ impl PeerReport {
     pub(super) fn node(&self, node: &LocalNode<'_>) -> Option<&NodeReport> {
         find_node(self.report.chains.get(node.chain)?, node.id, node.is_only)
     }
+}
+
+/// Whether a cosigner's new report shows that it has dialled a node, or has gained or lost one.
+pub(super) fn has_other_connections(old: &PlacementReport, new: &PlacementReport) -> bool {
+    let [old, new] = [old, new].map(|report| {
+        report.chains.values().flat_map(|chain| chain.nodes.values()).map(|node| node.connection)
+    });
+    old.zip(new).any(|pair| match pair {
+        (Some(old), Some(new)) => new.is_accepted != old.is_accepted || new.age < old.age,
+        (old, new) => old.is_some() != new.is_some(),
+    })
 }
 
 /// Names one of the nodes that this cosigner dials.

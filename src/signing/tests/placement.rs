@@ -159,6 +159,30 @@ fn distant_leader_hands_over_to_the_holder_and_then_nothing_moves() {
 }
 
 #[test]
+fn connection_and_coordination_return_without_confirmation_after_a_failover() {
+    let mut sites = Sites::new(1, &[1, 2, 3]);
+    sites.run(8);
+    sites.vanish_and_return(1, |sites| {
+        sites.cluster.set_leader(Some(id(2)));
+        sites.event(1, NODE, NodeEvent::Closed);
+        sites.event(2, NODE, NodeEvent::Accepted);
+    });
+
+    sites.dial(1, NODE);
+    sites.run(2);
+    assert_eq!(sites.cosigner(3).left.len(), 1, "the standby steps back");
+    sites.dial(3, NODE);
+    sites.run(1);
+    assert_eq!(sites.cosigner(2).left.len(), 1, "the holder leaves");
+
+    sites.dial(2, NODE);
+    sites.event(1, NODE, NodeEvent::Accepted);
+    sites.run(1);
+    assert_eq!(sites.vote(1), 1);
+    assert!(sites.cosigner(2).transfers.is_empty(), "leadership waits for confirmation");
+}
+
+#[test]
 fn leader_that_an_operator_chose_stays_for_ten_minutes() {
     let mut sites = Sites::new(3, &[1, 2, 3]);
     sites.cluster.input(id(1), Input::HoldLeader(id(3)));

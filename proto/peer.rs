@@ -74,6 +74,9 @@ pub struct Placement {
     /// At most 15.
     #[prost(message, repeated, tag = "6")]
     pub links: ::prost::alloc::vec::Vec<LinkTimes>,
+    /// The length of the recurring periods in which the sender does not run at all.
+    #[prost(uint32, optional, tag = "7")]
+    pub stall: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LinkTimes {

@@ -36,8 +36,10 @@ impl PlacementReport {
 pub struct Delays {
     /// The time of a watermark write, if there was one recently.
     pub disk: Option<Duration>,
-    /// The wait for a CPU.
+    /// The wait for a CPU, including the wait behind the sender's own work.
     pub cpu: Duration,
+    /// The length of the recurring periods in which the sender does not run at all, once measured.
+    pub stall: Option<Duration>,
     pub links: BTreeMap<MemberId, LinkTimes>,
 }
 

@@ -175,9 +175,9 @@ impl<R: TryCryptoRng> Engine<R> {
     /// Takes one input. Effects are then available from [`Self::take_effects`], and there may be
     /// work.
     pub fn handle(&mut self, input: Input, now: Instant, wall: UnixMillis) {
-        self.cx.now = now;
-        self.cx.wall = wall;
         let cx = &mut self.cx;
+        (cx.now, cx.wall) = (now, wall);
+        cx.delays.record_input(now);
 
         // Each input goes to the part that owns its state.
         match input {

@@ -14,6 +14,8 @@ const MAX_WRITE_AGE: Duration = Duration::from_secs(15);
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 /// Added to that interval in turn, in ms. A fixed interval could stay in step with a CPU quota.
 const WAKE_OFFSETS: [u64; 7] = [61, 167, 29, 131, 223, 97, 191];
+/// Stalls are recurring if this many of the remembered timers have met one.
+const MIN_STALLS: usize = 3;
 
 pub(super) struct LocalDelays {
     /// One write is timed at a time, so that a stall is one sample however many chains it hits.
@@ -23,6 +25,9 @@ pub(super) struct LocalDelays {
     writes: Samples,
     measured_until: Instant,
     wakes: Samples,
+    /// How long after that timer was due the engine ran at all. Its own load does not count here.
+    stalls: Samples,
+    first_run: Option<Instant>,
     next_wake: Instant,
     wake_offsets: [u64; WAKE_OFFSETS.len()],
 }
@@ -35,6 +40,8 @@ impl LocalDelays {
             writes: Samples::default(),
             measured_until: now,
             wakes: Samples::default(),
+            stalls: Samples::default(),
+            first_run: None,
             next_wake: now + WAKE_INTERVAL,
             wake_offsets: WAKE_OFFSETS,
         }
@@ -58,9 +65,17 @@ impl LocalDelays {
         self.next_wake
     }
 
+    pub(super) fn record_input(&mut self, now: Instant) {
+        if now >= self.next_wake {
+            self.first_run.get_or_insert(now);
+        }
+    }
+
     pub(super) fn timer(&mut self, now: Instant) {
         if let Some(lateness) = now.checked_duration_since(self.next_wake) {
             self.wakes.record(lateness);
+            let first_run = self.first_run.take().unwrap_or(now);
+            self.stalls.record(first_run.saturating_duration_since(self.next_wake));
             self.wake_offsets.rotate_left(1);
             self.next_wake = now + WAKE_INTERVAL + Duration::from_millis(self.wake_offsets[0]);
         }
@@ -72,6 +87,10 @@ impl LocalDelays {
         let hung = open.filter(|open| *open >= HUNG_WRITE_TIME);
         let finished = (now < self.measured_until).then(|| self.writes.lasting());
         hung.max(finished)
+    }
+
+    pub(super) fn stall(&self) -> Option<Duration> {
+        self.stalls.sorted().iter().nth_back(MIN_STALLS - 1).copied()
     }
 
     /// The median, because even a starved process sometimes wakes in time.
@@ -107,6 +126,19 @@ mod tests {
             let running = (0..20_000).filter(|millis| millis % period < period / 10);
             running.for_each(|millis| delays.timer(now + MS * millis));
             assert!(delays.cpu() >= MS * 50, "{period}: {:?}", delays.cpu());
+            assert!(delays.stall() >= Some(MS * 100), "{period}: {:?}", delays.stall());
         }
+    }
+
+    #[test]
+    fn neither_own_load_nor_a_single_pause_is_a_recurring_stall() {
+        let mut delays = LocalDelays::new(Instant::now());
+        for _ in 0..9 {
+            let due = delays.next_timer();
+            delays.record_input(due + MS);
+            delays.timer(due + MS * 200);
+        }
+        delays.timer(delays.next_timer() + MS * 5000);
+        assert_eq!((delays.cpu(), delays.stall()), (MS * 200, Some(MS)));
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn encode(report: PlacementReport) -> pb::Placement {
         holds_leader: report.holds_leader,
         disk_delay: report.delays.disk.map(short_micros),
         cpu_delay: short_micros(report.delays.cpu),
+        stall: report.delays.stall.map(short_micros),
         links: report.delays.links.into_iter().map(encode_link).collect(),
     }
 }
@@ -69,6 +70,7 @@ pub(super) fn decode(report: pb::Placement) -> Result<PlacementReport, WireError
         delays: Delays {
             disk: report.disk_delay.map(|delay| Duration::from_micros(delay.into())),
             cpu: Duration::from_micros(report.cpu_delay.into()),
+            stall: report.stall.map(|stall| Duration::from_micros(stall.into())),
             links: decode_map("links", MAX_SIGNERS, report.links, decode_link)?,
         },
         chains: decode_map("chains", PlacementReport::MAX_CHAINS, report.chains, chain)?,
@@ -145,7 +147,7 @@ mod tests {
         let times = LinkTimes { best: distance / 5, typical: distance };
         let links = members().map(|member| (member, times)).collect();
         PlacementReport {
-            delays: Delays { disk: Some(distance), cpu: distance, links },
+            delays: Delays { disk: Some(distance), cpu: distance, stall: Some(distance), links },
             distances: members().map(|member| (member, distance)).collect(),
             chains: (0..PlacementReport::MAX_CHAINS).map(|n| (name(n), chain.clone())).collect(),
             holds_leader: true,

@@ -3,8 +3,8 @@
 //!
 //! A vote travels from the node to the holder of its connection, on to the coordinator, and from
 //! there to the fastest t signers. Its [cost](crate::signing::cost) is the sum of those three hops.
-//! Healthy disks are left out, because they take about as long in every placement. So are CPUs:
-//! the wait for one follows the load, so a busy cluster would keep moving.
+//! Healthy disks are left out, because they take about as long in every placement. So is a
+//! cosigner's own load: it follows each move, so a busy cluster would keep moving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +22,11 @@ impl Distances {
     pub(super) fn record(&mut self, one: MemberId, other: MemberId, distance: Duration) {
         let known = self.0.entry((one.min(other), one.max(other))).or_insert(distance);
         *known = distance.min(*known);
+    }
+
+    pub(super) fn add_delay(&mut self, member: MemberId, delay: Duration) {
+        let links = self.0.iter_mut().filter(|((one, other), _)| [one, other].contains(&&member));
+        links.for_each(|(_, distance)| *distance += delay);
     }
 
     pub(super) fn between(&self, one: MemberId, other: MemberId) -> Option<Duration> {

@@ -90,13 +90,23 @@ impl Survey<'_> {
         self.round_trips(|_, _, distance| distance)
     }
 
-    /// The distances, plus the delays of the links that are slow.
+    /// The distances, plus the delays of the links that are slow or end at a starved cosigner.
     pub(super) fn link_costs(&self) -> Distances {
-        self.round_trips(|delays, peer, distance| {
+        let mut costs = self.round_trips(|delays, peer, distance| {
             let typical = delays.links.get(&peer).map_or(distance, |times| times.typical);
             let is_slow = typical >= distance + MAX_NORMAL_DELAY && !is_busy(delays);
             if is_slow { typical } else { distance }
-        })
+        });
+        self.starved().for_each(|(member, stall)| costs.add_delay(member, stall));
+        costs
+    }
+
+    /// The cosigners with long stalls. They count only if another has none, because no move helps
+    /// while all are short of CPU time.
+    fn starved(&self) -> impl Iterator<Item = (MemberId, Duration)> {
+        let stalls = self.0.iter().filter_map(|(&id, report)| Some((id, report.delays.stall?)));
+        let has_relief = stalls.clone().any(|(_, stall)| stall <= MAX_IDLE_CPU_WAIT);
+        stalls.filter(move |(_, stall)| has_relief && *stall >= MAX_NORMAL_DELAY)
     }
 
     /// The distances if no link were congested.
@@ -166,7 +176,7 @@ mod tests {
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let report = |peer, cpu, disk| {
             let links = [(peer, LinkTimes { best: ms(1), typical: ms(200) })].into();
-            let delays = Delays { disk: Some(ms(disk)), cpu: ms(cpu), links };
+            let delays = Delays { disk: Some(ms(disk)), cpu: ms(cpu), stall: None, links };
             PlacementReport { distances: [(peer, ms(1))].into(), delays, ..Default::default() }
         };
 
@@ -175,6 +185,23 @@ mod tests {
             let survey = Survey([(one, &first), (two, &second)].into());
             assert_eq!(survey.link_costs().between(one, two), Some(ms(link_cost)));
             assert_eq!(survey.slow_disks().len(), slow_disks);
+        }
+    }
+
+    #[test]
+    fn stalls_count_only_if_another_cosigner_has_none() {
+        let ms = Duration::from_millis;
+        let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
+        let report = |peer, stall: Option<u64>| PlacementReport {
+            distances: [(peer, ms(20))].into(),
+            delays: Delays { stall: stall.map(ms), ..Delays::default() },
+            ..Default::default()
+        };
+
+        for (other_stall, link_cost) in [(Some(1), 170), (Some(30), 20), (None, 20)] {
+            let (first, second) = (report(two, Some(150)), report(one, other_stall));
+            let survey = Survey([(one, &first), (two, &second)].into());
+            assert_eq!(survey.link_costs().between(one, two), Some(ms(link_cost)));
         }
     }
 }

@@ -32,10 +32,17 @@ impl Dispatcher {
 
     /// The time that a vote spends on the network now. Without a report, the cosigner's peers count
     /// as being as far from it as the nearest one is from the relay.
+    ///
+    /// A report counts for no more than the longest detour through another cosigner, so that a
+    /// primary cannot postpone its own hedge.
     pub(super) fn route_distance(&self, id: LinkId) -> Duration {
-        let others = self.links.iter().filter(|(other, _)| **other != id);
-        let nearest_other = || others.filter_map(|(_, link)| link.distance()).min();
+        let distance = self.distance(id).unwrap_or_default();
+        let others = self.links.iter().filter(|(other, _)| **other != id).map(|(_, link)| link);
+        let nearest_other = || others.clone().filter_map(Link::distance).min();
+        let detour = |link: &Link| Some(distance + link.distance()? + link.route?.distance?);
+        let limit = others.clone().filter_map(detour).max().unwrap_or(Duration::MAX);
+
         let reported = self.links.get(&id).and_then(|link| link.route?.distance);
-        self.distance(id).unwrap_or_default() + reported.or_else(nearest_other).unwrap_or_default()
+        distance + reported.or_else(nearest_other).unwrap_or_default().min(limit)
     }
 }

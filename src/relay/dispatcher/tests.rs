@@ -374,3 +374,15 @@ fn relay_lets_go_before_a_denial_if_a_cosigner_has() {
     assert_eq!(rig.wait_for_answer().response, Response::LetGo);
     assert_eq!(rig.ask(0).0, Outcome::Denied);
 }
+
+#[test]
+fn primary_cannot_postpone_its_hedge_by_reporting_a_long_route() {
+    let mut rig = Rig::new(&[1, 20, 30]).with_routes([20, 20, 30]);
+    rig.cosigners[0].route.as_mut().unwrap().distance = Some(MS * 2000);
+    rig.cosigners[0].behaviour = Behaviour::Signs(1900);
+    rig.pass(1500);
+
+    let (outcome, took) = rig.ask(1);
+    assert_eq!((outcome, rig.cosigners[0].requests), (Outcome::Success, 1));
+    assert!(took < 200, "{took} ms");
+}

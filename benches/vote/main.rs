@@ -109,12 +109,15 @@ struct Arguments {
     /// Measures votes with 1 % packet loss between the sites instead
     #[arg(long, conflicts_with_all = ["only", "crowd", "compare", "distance", "steady", "relay_failures"])]
     packet_loss: bool,
-    /// Measures how soon votes are fast again after a link drop, pause or disk stall instead
+    /// Measures how soon votes are fast again after a link drop, pause or disk stall instead, in
+    /// the cases whose names contain all these words
     #[arg(
         long,
+        value_name = "WORD",
+        num_args = 0..,
         conflicts_with_all = ["only", "crowd", "compare", "distance", "steady", "relay_failures", "packet_loss"]
     )]
-    recovery: bool,
+    recovery: Option<Vec<String>>,
     /// Writes vote.json, vote.txt, vote.md and vote.svg there
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -195,7 +198,7 @@ fn main() -> ExitCode {
         || arguments.steady.is_some()
         || arguments.relay_failures.is_some()
         || arguments.packet_loss
-        || arguments.recovery
+        || arguments.recovery.is_some()
     {
         return measure_distance(&arguments);
     } else {
@@ -243,8 +246,8 @@ fn measure_distance(arguments: &Arguments) -> ExitCode {
         let layout = arguments.layout.as_slice().try_into().unwrap();
         relay::failures::measure(&mut run, failures, layout);
         Vec::new()
-    } else if arguments.recovery {
-        distance::recovery::measure(&mut run)
+    } else if let Some(words) = &arguments.recovery {
+        distance::recovery::measure(&mut run, words)
     } else if arguments.packet_loss {
         distance::loss::measure(&mut run)
     } else {

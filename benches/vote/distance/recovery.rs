@@ -49,6 +49,9 @@ const TIMINGS: [Timing; 2] = [
     },
 ];
 
+/// More clusters at a time would slow each other down on two cores.
+const MAX_CLUSTERS: usize = 6;
+
 /// The goal, unless two blocks take longer.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(5);
 
@@ -82,14 +85,20 @@ struct Case {
     fault: Fault,
 }
 
-/// Returns the names of the cases that could not be measured.
-pub(crate) fn measure(run: &mut Run) -> Vec<String> {
+/// Measures the cases whose names contain all of `words`. Returns the names of the cases that could
+/// not be measured.
+pub(crate) fn measure(run: &mut Run, words: &[String]) -> Vec<String> {
     let mut failed = Vec::new();
-    // Twelve clusters at a time mostly wait. More would slow each other down.
     for timing in TIMINGS {
         let cases_of = |scenario| FAULTS.map(|fault| Case { scenario, timing, fault });
-        let cases: Vec<Case> = SCENARIOS.iter().flat_map(cases_of).collect();
-        failed.extend(run.concurrently(&cases, |run, case| case.measure(run)));
+        let mut cases: Vec<Case> = SCENARIOS.iter().flat_map(cases_of).collect();
+        cases.retain(|case| words.iter().all(|word| case.to_string().contains(word)));
+        for batch in cases.chunks(MAX_CLUSTERS) {
+            failed.extend(run.concurrently(batch, |run, case| case.measure(run)));
+        }
+    }
+    if run.rows.is_empty() && failed.is_empty() {
+        failed.push(format!("no case's name contains {}", words.join(" and ")));
     }
     failed
 }
@@ -110,6 +119,9 @@ impl Case {
             let row = Row::from_votes(format!("{self} for {seconds} s"), &latencies(&votes))
                 .figure("p50 before", earlier, "ms", Goal::Informational)
                 .figure("time to recover", time, "s", goal);
+            if row.figures.iter().any(|figure| figure.is_met() == Some(false)) {
+                eprintln!("{}: the later votes took {:.0?}", row.name, latencies(&votes));
+            }
             run.add(row);
 
             // A cluster that is still slow would spoil the next measurement.

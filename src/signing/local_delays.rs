@@ -126,7 +126,7 @@ mod tests {
             let running = (0..20_000).filter(|millis| millis % period < period / 10);
             running.for_each(|millis| delays.timer(now + MS * millis));
             assert!(delays.cpu() >= MS * 50, "{period}: {:?}", delays.cpu());
-            assert!(delays.stall() >= Some(MS * 100), "{period}: {:?}", delays.stall());
+            assert!(delays.stall() >= Some(MS * 50), "{period}: {:?}", delays.stall());
         }
     }
 

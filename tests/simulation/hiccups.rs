@@ -8,10 +8,8 @@ use super::world::World;
 
 /// The cosigners need this long to measure the distances, and to move the leader and the connection.
 const PLACEMENT_TIME: Micros = 40 * SECOND;
-/// If the node has kept its connection, votes must be fast again after this time or two blocks.
+/// Votes must be fast again after this time or two blocks.
 const RECOVERY_TIME: Micros = 5 * SECOND;
-/// If the leader has changed, placement has this time and one block to move it back.
-const LEADER_RETURN_TIME: Micros = 8 * SECOND;
 /// The number of votes that are checked each time.
 const CHECKED_VOTES: u64 = 9;
 /// The longest time that a simulated disk and whole key add to a vote.
@@ -65,18 +63,11 @@ impl World {
         if is_affected { self.hiccups.until.saturating_sub(self.now) } else { 0 }
     }
 
-    /// Allows time for a handover, if the node has changed its signer because of the hiccup.
+    /// Allows time for handovers, if the node has changed its signer because of the hiccup. Repeated
+    /// ones are spaced out.
     pub fn note_new_signer(&mut self) {
-        self.allow_recovery_time(PLACEMENT_TIME);
-    }
-
-    pub fn note_new_leader(&mut self) {
-        self.allow_recovery_time(LEADER_RETURN_TIME + self.node_plan().block_interval);
-    }
-
-    fn allow_recovery_time(&mut self, time: Micros) {
         if let Some(from) = self.hiccups.fast_from.as_mut().filter(|from| self.now < **from) {
-            *from = (*from).max(self.hiccups.until + time);
+            *from = (*from).max(self.hiccups.until + PLACEMENT_TIME);
         }
     }
 
@@ -150,10 +141,7 @@ impl World {
                 self.drop_links(machine, &peers, duration);
                 if self.validators.leader == Some(member) {
                     let successor = self.random_member();
-                    self.run_after(SECOND, move |world| {
-                        world.elect(Some(successor));
-                        world.note_new_leader();
-                    });
+                    self.run_after(SECOND, move |world| world.elect(Some(successor)));
                 }
             }
         }

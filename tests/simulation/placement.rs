@@ -48,9 +48,6 @@ impl World {
 
         if is_leader && is_reachable {
             self.stats.leader_transfers += 1;
-            if self.has_hiccups() {
-                self.note_new_leader();
-            }
             self.note_move();
             self.elect(Some(to));
         }

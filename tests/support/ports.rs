@@ -14,7 +14,3 @@ pub(crate) fn free() -> u16 {
 pub(crate) fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free()).into()
 }
-
-pub(crate) fn free_node_address() -> String {
-    format!("tcp://{}", free_address())
-}

@@ -276,6 +276,25 @@ fn holder_leaves_despite_a_dead_entry_if_votes_are_too_slow_for_the_chain() {
 }
 
 #[test]
+fn starved_holder_gives_up_the_node() {
+    let mut sites = Sites::new(1, &[1, 2, 3]);
+    sites.run(8);
+
+    let cluster = &mut sites.cluster;
+    cluster.hold_back(|_, to, _| to == id(1));
+    for _ in 0..50 {
+        cluster.cosigners.get_mut(&id(1)).unwrap().alive = false;
+        cluster.advance(STEP * 19);
+        cluster.cosigners.get_mut(&id(1)).unwrap().alive = true;
+        for (from, to, message) in std::mem::take(&mut cluster.held) {
+            cluster.deliver(from, to, message);
+        }
+        cluster.advance(STEP);
+    }
+    assert_eq!(sites.cosigner(1).left.len(), 1);
+}
+
+#[test]
 fn holder_of_two_nodes_gives_one_away() {
     let other = "tcp://10.0.0.2:26659";
     let mut sites = Sites::new(1, &[1, 2, 3]);

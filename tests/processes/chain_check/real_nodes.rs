@@ -74,7 +74,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
             .chain_setting("rpc", rpc.clone())
     };
 
-    let address = ports::free_node_address();
+    let address = format!("tcp://{}", ports::free_address());
     let mut cluster = Cluster::new(spec(&address));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     nodes[0].start(&Signer::Remote(address));
@@ -87,7 +87,7 @@ fn clone_never_signs_and_a_second_signer_suspends_within_two_blocks() {
     wait::until(TIMEOUT, || cluster.log(1), || has_voted(&cluster, &nodes[1]));
 
     // A second cluster is started from images of the disks, with a node of its own.
-    let address = ports::free_node_address();
+    let address = format!("tcp://{}", ports::free_address());
     let mut clone = clone_cluster(&mut cluster, spec(&address));
     nodes[1].wait_blocks(2, TIMEOUT);
     clone.ids().into_iter().for_each(|id| clone.start(id));
@@ -257,7 +257,8 @@ fn cluster_disruptions_never_cause_a_false_suspension() {
         node.set_consensus("peer_gossip_sleep_duration", "3ms");
     }
 
-    let addresses = [ports::free_node_address(), ports::free_node_address()];
+    let addresses =
+        [format!("tcp://{}", ports::free_address()), format!("tcp://{}", ports::free_address())];
     let spec = ClusterSpec::new(2, 3).made_by(&released_binary).key_file(nodes[0].take_key());
     let spec = spec.chain_setting("rpc", nodes[0].rpc_url());
     let mut cluster = Cluster::new(spec.shared_node(&addresses[0]).shared_node(&addresses[1]));

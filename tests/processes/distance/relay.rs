@@ -43,7 +43,7 @@ fn relay_uses_the_nearest_cosigner_and_the_node_does_not_notice_it_vanish() {
 
 #[test]
 #[ignore = "needs network namespaces and Python; step: distance"]
-fn relay_leaves_the_nearest_cosigner_for_one_with_a_near_peer() {
+fn relay_prefers_a_cosigner_with_a_near_peer_to_the_nearest_one() {
     isolated(|| {
         // The node is at a fourth site: 20 ms from cosigner 1, and 60 ms from the others.
         let mut sites = Sites::routed_with(2, 3, &[200, 200, 2, 20, 60, 60]);

@@ -45,7 +45,7 @@ fn makes_blocks(mut node: Comet, spec: ClusterSpec, address: &str) {
 fn standalone_key_file_makes_blocks() {
     let node = Comet::init(false);
     let spec = ClusterSpec::file(1).key_file(node.take_key());
-    makes_blocks(node, spec, &ports::free_node_address());
+    makes_blocks(node, spec, &format!("tcp://{}", ports::free_address()));
 }
 
 /// Covers the algorithms other than Ed25519 that the node's release supports.
@@ -65,7 +65,7 @@ fn standalone_key_files_of_other_algorithms_make_blocks() {
         makes_blocks(
             node,
             ClusterSpec::file(1).algorithm(algorithm).key_file(key_file),
-            &ports::free_node_address(),
+            &format!("tcp://{}", ports::free_address()),
         );
     }
 }
@@ -88,14 +88,18 @@ fn standalone_aws_kms_makes_blocks_with_vote_extensions() {
     let backend = environment.emulated(&kms);
     let node = Comet::init(true);
     node.set_validator(&backend.public_key);
-    makes_blocks(node, ClusterSpec::standalone(backend), &ports::free_node_address());
+    makes_blocks(
+        node,
+        ClusterSpec::standalone(backend),
+        &format!("tcp://{}", ports::free_address()),
+    );
 }
 
 #[test]
 #[ignore = "needs Go and minutes; step: nodes"]
 fn whole_key_cluster_makes_blocks_while_leaders_die() {
     let mut node = Comet::init(true);
-    let address = ports::free_node_address();
+    let address = format!("tcp://{}", ports::free_address());
     let spec =
         ClusterSpec::file(3).key_file(node.take_key()).shared_node(&address).give_up_after("never");
     let mut cluster = Cluster::new(spec);

@@ -38,7 +38,7 @@ pub use slow_route::{Bottleneck, SlowRoute};
 
 /// A changed connection is reported and acted on after this time, rather than at the next ping. A
 /// handover takes several such steps. The changes of many chains share one.
-const REACTION_DELAY: Duration = Duration::from_millis(250);
+const REACTION_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct Placement {
@@ -268,6 +268,7 @@ impl Placement {
         let others = cx.members.iter().filter(|member| **member != cx.me);
         let peers = others.map(|&member| (member, self.peers.get(&member))).collect();
 
+        let mut is_waiting = false;
         for (chain, nodes) in &mut self.nodes {
             let is_only = nodes.len() == 1;
             let block_interval = self.block_clocks.get(chain).and_then(|clock| clock.interval);
@@ -283,7 +284,12 @@ impl Placement {
                     cx.effects
                         .push(Effect::Leave { chain: chain.clone(), address: address.clone() });
                 }
+                is_waiting |= node.is_about_to_ask();
             }
+        }
+
+        if is_waiting {
+            self.tick_soon(cx.now);
         }
     }
 

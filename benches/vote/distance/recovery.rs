@@ -30,7 +30,8 @@ const FAULTS: [Fault; 6] = [
     Fault::DiskStall(1),
 ];
 
-const FAULT_SECONDS: [u64; 3] = [1, 3, 5];
+/// A drop of 3.5 s is the worst for TCP, which retransmits after about 3.2 s and then after 6.4 s.
+const FAULT_SECONDS: [f64; 3] = [1.0, 3.5, 5.0];
 
 const TIMINGS: [Timing; 2] = [
     Timing {
@@ -111,7 +112,7 @@ impl Case {
 
         for seconds in FAULT_SECONDS {
             let (mut settled, earlier) = reusable.take().unwrap_or_else(|| self.start());
-            let (ended_at, votes) = self.observe(&mut settled, Duration::from_secs(seconds));
+            let (ended_at, votes) = self.observe(&mut settled, Duration::from_secs_f64(seconds));
             let recovered_at =
                 recovered_at(&votes, with_tolerance(earlier), self.timing.window_votes);
 

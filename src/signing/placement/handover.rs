@@ -65,6 +65,9 @@ struct Connection {
     /// Kept while a move is wanted, so that two equally good standbys do not take turns.
     planned: Option<Move>,
     step_back: BTreeSet<MemberId>,
+    /// The successor has only just dialled, so a standby that redialled now would still count as
+    /// being ahead.
+    is_about_to_ask: bool,
     misplacement: Option<Misplacement>,
 }
 
@@ -91,6 +94,7 @@ impl Node {
                     is_leaving: false,
                     planned: None,
                     step_back: BTreeSet::new(),
+                    is_about_to_ask: false,
                     misplacement: None,
                 });
             }
@@ -120,6 +124,11 @@ impl Node {
 
     pub(super) fn misplacement(&self) -> Option<Misplacement> {
         self.connection.as_ref()?.misplacement
+    }
+
+    /// Whether the standbys will be asked to step back in a moment.
+    pub(super) fn is_about_to_ask(&self) -> bool {
+        self.connection.as_ref().is_some_and(|held| held.is_about_to_ask && !held.is_relay)
     }
 
     pub(super) fn report(&self, now: Instant) -> NodeReport {
@@ -160,6 +169,7 @@ impl Node {
         let is_due = self.holders.allows(wanted.map(|to| to.successor), *now);
         let connection = self.movable()?;
         connection.step_back.clear();
+        connection.is_about_to_ask = false;
         connection.misplacement = None;
 
         let planned = connection.planned.take();
@@ -191,8 +201,8 @@ impl Node {
 
         let ahead = standbys_ahead(node, successor, dialled, peers, *now);
         if !ahead.is_empty() {
-            // A standby that redials too soon after the successor would still count as ahead.
-            if !may_be_ahead(*now, dialled) {
+            connection.is_about_to_ask = may_be_ahead(*now, dialled);
+            if !connection.is_about_to_ask {
                 connection.step_back = ahead;
             }
             return None;

@@ -169,7 +169,7 @@ fn connection_and_coordination_return_without_confirmation_after_a_failover() {
     });
 
     sites.dial(1, NODE);
-    sites.run(2);
+    sites.run(1);
     assert_eq!(sites.cosigner(3).left.len(), 1, "the standby steps back");
     sites.dial(3, NODE);
     sites.run(1);

@@ -38,7 +38,7 @@ pub struct Delays {
     pub disk: Option<Duration>,
     /// The wait for a CPU, including the wait behind the sender's own work.
     pub cpu: Duration,
-    /// The length of the recurring periods in which the sender does not run at all, once measured.
+    /// The length of the recurring periods in which the sender does not run at all.
     pub stall: Option<Duration>,
     pub links: BTreeMap<MemberId, LinkTimes>,
 }

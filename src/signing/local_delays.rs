@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::cost::MAX_NORMAL_DELAY;
 use super::samples::Samples;
 use crate::types::ChainId;
 
@@ -27,6 +28,7 @@ pub(super) struct LocalDelays {
     wakes: Samples,
     /// How long after that timer was due the engine ran at all. Its own load does not count here.
     stalls: Samples,
+    recurring_stall: Duration,
     first_run: Option<Instant>,
     next_wake: Instant,
     wake_offsets: [u64; WAKE_OFFSETS.len()],
@@ -41,6 +43,7 @@ impl LocalDelays {
             measured_until: now,
             wakes: Samples::default(),
             stalls: Samples::default(),
+            recurring_stall: Duration::ZERO,
             first_run: None,
             next_wake: now + WAKE_INTERVAL,
             wake_offsets: WAKE_OFFSETS,
@@ -75,10 +78,21 @@ impl LocalDelays {
         if let Some(lateness) = now.checked_duration_since(self.next_wake) {
             self.wakes.record(lateness);
             let first_run = self.first_run.take().unwrap_or(now);
-            self.stalls.record(first_run.saturating_duration_since(self.next_wake));
+            self.record_stall(first_run.saturating_duration_since(self.next_wake));
             self.wake_offsets.rotate_left(1);
             self.next_wake = now + WAKE_INTERVAL + Duration::from_millis(self.wake_offsets[0]);
         }
+    }
+
+    /// Long stalls count until none is remembered any more, so that a cosigner at the limit does
+    /// not keep losing and regaining its roles.
+    fn record_stall(&mut self, stall: Duration) {
+        self.stalls.record(stall);
+        let longest =
+            |rank| self.stalls.sorted().iter().nth_back(rank).copied().unwrap_or_default();
+        let is_still_starved = self.recurring_stall.min(longest(0)) >= MAX_NORMAL_DELAY;
+        let kept = if is_still_starved { self.recurring_stall } else { Duration::ZERO };
+        self.recurring_stall = kept.max(longest(MIN_STALLS - 1));
     }
 
     /// `None` if the disk is unmeasured.
@@ -89,8 +103,8 @@ impl LocalDelays {
         hung.max(finished)
     }
 
-    pub(super) fn stall(&self) -> Option<Duration> {
-        self.stalls.sorted().iter().nth_back(MIN_STALLS - 1).copied()
+    pub(super) const fn stall(&self) -> Duration {
+        self.recurring_stall
     }
 
     /// The median, because even a starved process sometimes wakes in time.
@@ -126,7 +140,7 @@ mod tests {
             let running = (0..20_000).filter(|millis| millis % period < period / 10);
             running.for_each(|millis| delays.timer(now + MS * millis));
             assert!(delays.cpu() >= MS * 50, "{period}: {:?}", delays.cpu());
-            assert!(delays.stall() >= Some(MS * 50), "{period}: {:?}", delays.stall());
+            assert!(delays.stall() >= MS * 50, "{period}: {:?}", delays.stall());
         }
     }
 
@@ -139,6 +153,18 @@ mod tests {
             delays.timer(due + MS * 200);
         }
         delays.timer(delays.next_timer() + MS * 5000);
-        assert_eq!((delays.cpu(), delays.stall()), (MS * 200, Some(MS)));
+        assert_eq!((delays.cpu(), delays.stall()), (MS * 200, MS));
+    }
+
+    #[test]
+    fn starvation_ends_only_when_the_stalls_have_stopped() {
+        let mut delays = LocalDelays::new(Instant::now());
+        let mut stall_after = |stalls: &[u32]| {
+            stalls.iter().for_each(|stall| delays.timer(delays.next_timer() + MS * *stall));
+            delays.stall()
+        };
+        assert_eq!(stall_after(&[100, 1, 100, 1, 100]), MS * 100);
+        assert_eq!(stall_after(&[1; 9]), MS * 100);
+        assert_eq!(stall_after(&[1]), MS);
     }
 }

@@ -316,7 +316,7 @@ impl Placement {
             delays: Delays {
                 disk: cx.delays.disk(cx.now),
                 cpu: cx.delays.cpu(),
-                stall: cx.delays.stall(),
+                stall: Some(cx.delays.stall()),
                 links: cx
                     .peers
                     .iter()

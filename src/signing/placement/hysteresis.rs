@@ -19,11 +19,12 @@ const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
 const RETURN_PERIOD: Duration = Duration::from_secs(30);
 
 /// Decides when a role, such as holding a connection, may move. A return needs no confirmation,
-/// because it only undoes a failover.
+/// because it only undoes a failover. Reversing a return does need one.
 #[derive(Default)]
 pub(super) struct Hysteresis {
     wanted_since: Option<Instant>,
     last_in_role: BTreeMap<MemberId, Instant>,
+    last_return: Option<(MemberId, Instant)>,
 }
 
 impl Hysteresis {
@@ -39,7 +40,37 @@ impl Hysteresis {
     pub(super) fn allows(&mut self, successor: Option<MemberId>, now: Instant) -> bool {
         self.wanted_since = successor.map(|_| self.wanted_since.unwrap_or(now));
         let is_confirmed = self.wanted_since.is_some_and(|since| now >= since + CONFIRMATION_TIME);
-        let left_at = successor.and_then(|successor| self.last_in_role.get(&successor));
-        is_confirmed || left_at.is_some_and(|at| now < *at + RETURN_PERIOD)
+        is_confirmed || successor.is_some_and(|successor| self.allows_return(successor, now))
+    }
+
+    fn allows_return(&mut self, to: MemberId, now: Instant) -> bool {
+        let is_recent = |at: &Instant| now < *at + RETURN_PERIOD;
+        let is_reversal = self.last_return.is_some_and(|(last, at)| last != to && is_recent(&at));
+        let is_return = !is_reversal && self.last_in_role.get(&to).is_some_and(is_recent);
+        if is_return {
+            self.last_return = Some((to, now));
+        }
+        is_return
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_return_skips_the_confirmation() {
+        let [one, two, three] = [1, 2, 3].map(|id| MemberId::new(id).unwrap());
+        let (mut role, now) = (Hysteresis::default(), Instant::now());
+        role.record_role(one, now);
+        role.record_role(two, now);
+
+        assert!(!role.allows(Some(three), now));
+        assert!(role.allows(Some(one), now));
+        assert!(!role.allows(Some(two), now), "this would reverse the return");
+        assert!(role.allows(Some(two), now + CONFIRMATION_TIME));
+
+        role.cancel();
+        assert!(!role.allows(Some(one), now + RETURN_PERIOD));
     }
 }

@@ -19,6 +19,9 @@ pub(super) const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
 /// A cosigner that usually waits longer for a CPU is busy.
 const MAX_IDLE_CPU_WAIT: Duration = Duration::from_millis(5);
 
+/// Below this ratio of their stalls, all cosigners are short of CPU time, and no move would help.
+const MIN_STALL_RATIO: u32 = 10;
+
 /// A peer's latest report. It is kept after the link has closed.
 pub(super) struct PeerReport {
     pub(super) report: PlacementReport,
@@ -101,12 +104,13 @@ impl Survey<'_> {
         costs
     }
 
-    /// The cosigners with long stalls. They count only if another has none, because no move helps
-    /// while all are short of CPU time.
+    /// The cosigners whose stalls are long, and far longer than another's. None counts while a peer
+    /// runs 0.3.0, which would undo the move.
     fn starved(&self) -> impl Iterator<Item = (MemberId, Duration)> {
+        let lowest = self.0.values().map(|report| report.delays.stall).min().flatten();
+        let limit = lowest.map(|lowest| MAX_NORMAL_DELAY.max(lowest * MIN_STALL_RATIO));
         let stalls = self.0.iter().filter_map(|(&id, report)| Some((id, report.delays.stall?)));
-        let has_relief = stalls.clone().any(|(_, stall)| stall <= MAX_IDLE_CPU_WAIT);
-        stalls.filter(move |(_, stall)| has_relief && *stall >= MAX_NORMAL_DELAY)
+        stalls.filter(move |(_, stall)| limit.is_some_and(|limit| *stall >= limit))
     }
 
     /// The distances if no link were congested.
@@ -189,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn stalls_count_only_if_another_cosigner_has_none() {
+    fn stalls_count_only_if_a_peer_reports_far_shorter_ones() {
         let ms = Duration::from_millis;
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let report = |peer, stall: Option<u64>| PlacementReport {
@@ -198,7 +202,7 @@ mod tests {
             ..Default::default()
         };
 
-        for (other_stall, link_cost) in [(Some(1), 170), (Some(30), 20), (None, 20)] {
+        for (other_stall, link_cost) in [(Some(9), 170), (Some(30), 20), (None, 20)] {
             let (first, second) = (report(two, Some(150)), report(one, other_stall));
             let survey = Survey([(one, &first), (two, &second)].into());
             assert_eq!(survey.link_costs().between(one, two), Some(ms(link_cost)));

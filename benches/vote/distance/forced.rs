@@ -7,8 +7,10 @@ use std::time::Duration;
 use super::Scenario;
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
+use crate::support::cluster::CHAIN;
 use crate::support::paced_node::run_height;
-use crate::support::placement::pin_leader;
+use crate::support::placement::{coordinator, pin_leader};
+use crate::support::wait::{self, TIMEOUT};
 
 /// Divides the sample size. The network dominates each vote, so a few heights give a stable median.
 const SLOWDOWN: i64 = 100;
@@ -52,7 +54,7 @@ fn measure_holder(
     site: usize,
     holder: usize,
 ) -> Vec<Placement> {
-    let heights = WARM_UP_HEIGHTS + usize::try_from(run.scaled_heights(SLOWDOWN)).unwrap();
+    let heights = usize::try_from(run.scaled_heights(SLOWDOWN)).unwrap();
     let mut placements = Vec::new();
 
     // The connection cannot move if only one cosigner dials the node.
@@ -63,12 +65,15 @@ fn measure_holder(
     let mut next_height = 1..;
     for leader in sites.cluster.ids() {
         pin_leader(&sites.cluster, leader);
-        let sign_height = |height| {
+        let mut sign_height = |height| {
             thread::sleep(HEIGHT_INTERVAL);
             run_height(&mut node, height).map(|vote| vote.took.expect("a signature"))
         };
-        let votes: Vec<_> = next_height.by_ref().take(heights).map(sign_height).collect();
-        let took = votes[WARM_UP_HEIGHTS..].concat();
+        next_height.by_ref().take(WARM_UP_HEIGHTS).map(&mut sign_height).for_each(drop);
+        // The new leader may have assigned the chain before it learned that it is pinned.
+        let is_forced = || coordinator(&sites.cluster, holder, CHAIN) == Some(leader);
+        wait::until(TIMEOUT, || format!("cosigner {leader} to coordinate"), is_forced);
+        let took: Vec<_> = next_height.by_ref().take(heights).flat_map(sign_height).collect();
 
         let name = format!("{}, holder {holder}, leader {leader}", scenario.label(site));
         let median = percentile(&took, 50);

@@ -34,7 +34,7 @@ pub use crate::protocol::{Misbehaviour, SignVerdict};
 pub use coordinator::raw_session::{RawReply, RawRequestTrace, RawVerdict};
 pub use coordinator::{Coordinator, Origin};
 pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
-pub use cosigner_core::participant::{InitialChainState, Participant};
+pub use cosigner_core::participant::{CommandError, InitialChainState, KeyCommand, Participant};
 pub use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 pub use cosigner_core::state_current::{
     DiskAtStart, Holders, PlannedStop, Start, StateCurrent, StopRecord,
@@ -42,8 +42,8 @@ pub use cosigner_core::state_current::{
 pub(crate) use cost::{MEASURING_INTERVAL, is_clear_gain};
 pub(crate) use distance::{RoundTrips, travel_allowance};
 pub use engine::{
-    Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
-    RecoverySnapshot, Replica, Snapshot,
+    Cause, ChainSnapshot, CommandResult, Conclusion, Effect, Engine, EngineOptions, Input,
+    PeerSnapshot, RecoverySnapshot, Replica, Snapshot,
 };
 pub use placement::route::RouteReport;
 pub use placement::{Bottleneck, Misplacement, NodeEvent, Obstacle, SlowRoute};

@@ -12,6 +12,7 @@
 
 mod approvals;
 mod commands;
+mod durability;
 mod extension_cache;
 mod nonce_pool;
 mod observed_height;
@@ -41,7 +42,8 @@ use crate::watermark::{
     Decision, Denial, JumpLimit, ObservedHeight, Record, Transition, Watermarked, decide,
 };
 pub use approvals::ApprovalOutcome;
-pub use commands::KeyCommand;
+pub use commands::{CommandError, KeyCommand};
+pub use durability::Checkpoint;
 use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;
@@ -124,6 +126,9 @@ struct ChainState {
     hold: Hold,
     /// The receipt of the latest completed write. `None` while the file is damaged.
     receipt: Option<Watermarked>,
+    /// How many commands have changed the record, and how many of those changes are on disk.
+    revision: u64,
+    written_revision: u64,
     /// Neither slot of the file could be read, so `record` does not reflect what was signed.
     is_unreadable: bool,
     height_jump: JumpLimit,
@@ -165,6 +170,8 @@ impl Participant {
                 record: initial.record.unwrap_or(Record::never_signed(UnixMillis(0))),
                 hold: initial.hold,
                 receipt: initial.receipt,
+                revision: 0,
+                written_revision: 0,
                 height_jump: initial.height_jump,
                 observed: None,
                 pending: Vec::new(),
@@ -358,6 +365,7 @@ impl Participant {
     /// Takes the receipt of a watermark write, and releases every response that it covers (I3).
     pub fn written(&mut self, chain: &ChainId, receipt: Watermarked) -> Vec<ReadyResponse> {
         let Some(state) = self.chains.get_mut(chain) else { return Vec::new() };
+        state.written_revision = state.written_revision.max(receipt.revision());
         state.receipt = Some(receipt);
         state.is_unreadable = false;
 

@@ -8,6 +8,7 @@ pub(super) mod engine_thread;
 pub(super) mod event;
 pub(super) mod history_saver;
 pub(super) mod incarnation_keeper;
+pub(super) mod key_commands;
 pub(super) mod key_threads;
 pub(super) mod peer_calls;
 pub(super) mod raft_tasks;

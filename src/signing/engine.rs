@@ -11,6 +11,7 @@
 //!
 //! [proven]: crate::signing::StateCurrent
 
+mod commands;
 pub(crate) mod context;
 mod faults;
 pub(crate) mod io;
@@ -45,6 +46,7 @@ use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
 use crate::watermark::Record;
 use crate::wire_text;
+use commands::Commands;
 use context::Peer;
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
@@ -58,8 +60,8 @@ use reports::SettingsMismatches;
 
 pub(crate) use context::Context;
 pub use io::{
-    Cause, ChainSnapshot, Conclusion, Effect, EngineOptions, Input, PeerSnapshot, RecoverySnapshot,
-    Replica, Snapshot,
+    Cause, ChainSnapshot, CommandResult, Conclusion, Effect, EngineOptions, Input, PeerSnapshot,
+    RecoverySnapshot, Replica, Snapshot,
 };
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,6 +76,7 @@ const NONCE_REFILL_COUNT: usize = POOL_TARGET / 8;
 pub struct Engine<R> {
     cx: Context,
     requests: Requests,
+    commands: Commands,
     whole_keys: WholeKeys,
     recovery: StateRecovery,
     nonces: NonceSupply<R>,
@@ -138,6 +141,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let has_shares = keys.values().any(|key| key.has_nonces());
         Self {
             requests: Requests::new(failure_timers, options.keep_open),
+            commands: Commands::default(),
             whole_keys: WholeKeys::new(whole),
             recovery,
             nonces: NonceSupply::new(rng, has_shares),
@@ -205,6 +209,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 let ready = cx.participant.written(&chain, receipt);
                 cx.respond_all(ready);
                 self.recovery.send_answers(cx);
+                self.commands.send_replies(cx);
             }
             Input::WriteFailed { chain } => self.on_write_failed(&chain),
             Input::IncarnationStored { member, incarnation } => {
@@ -226,37 +231,9 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Generations { key, others, unsettled } => {
                 self.set_generations(&key, others, unsettled);
             }
-            Input::AdoptWatermarks { chain, records, min_generation } => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.adopt_holder_records(chain, records, min_generation, wall)
-                });
-            }
-            Input::Begin(chain, last, reports) => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.begin(chain, &last, &reports, wall)
-                });
-            }
-            Input::Raise(chain, last) => cx.raise(chain, last),
-            Input::Follow(chain, reports) => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.follow(chain, &reports, wall)
-                });
-            }
             Input::Hold(chain, hold) => cx.participant.set_hold(&chain, hold),
-            Input::Suspend(chain, foreign) => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.suspend(chain, &foreign, wall)
-                });
-            }
-            Input::Resume(chain, above) => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.resume(chain, above, wall)
-                });
-            }
-            Input::Command(chain, command) => {
-                cx.change_record(chain, |participant, chain| {
-                    participant.command(chain, command, wall)
-                });
+            Input::Command { ticket, chain, command } => {
+                self.commands.execute(cx, ticket, chain, command);
             }
             Input::Unserved(key, record) => self.recovery.update_unserved(key, record),
             Input::SettingsMismatch { chain, reason } => cx.mismatches.set(chain, reason, now),
@@ -282,6 +259,7 @@ impl<R: TryCryptoRng> Engine<R> {
         cx.respond_all(refused);
         self.recovery.write_failed();
         self.recovery.send_answers(cx);
+        self.commands.send_replies(cx);
     }
 
     /// Takes the effects to carry out, in order. Messages come before this cosigner's own writes.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::custody::{BeginReplies, BeginReply, LastSigned, StaleStateError};
-use cosigner::signing::{ChainSnapshot, Input};
+use cosigner::signing::{ChainSnapshot, KeyCommand};
 use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::Record;
 
@@ -190,21 +190,21 @@ impl World {
     fn begin_or_follow(&mut self, pid: Pid, own: &ChainSnapshot, replies: &BeginReplies) {
         let peer_records = replies.records(chain(), &self.initial_key.key.id);
         let needed = own.threshold.unwrap().t();
-        let input = match self.processes[&pid].approved.agreed(
+        let command = match self.processes[&pid].approved.agreed(
             chain(),
             own.record.as_ref(),
             replies,
             needed,
         ) {
-            Some(last) => Input::Begin(chain().clone(), last, peer_records),
-            None => Input::Follow(chain().clone(), peer_records),
+            Some(last) => KeyCommand::Begin(last, peer_records),
+            None => KeyCommand::Follow(peer_records),
         };
-        self.input(pid, input);
+        self.command(pid, command);
     }
 
     fn note_activated(&mut self, pid: Pid) {
         if let Some(last) = self.processes.get_mut(&pid).unwrap().approved.note_activated(chain()) {
-            self.input(pid, Input::Raise(chain().clone(), last));
+            self.command(pid, KeyCommand::Raise(last));
         }
         let is_first = !std::mem::replace(&mut self.old_signer.is_key_activated, true);
         self.stats.activated_keys += u64::from(is_first && self.has_fault(FaultKind::OldSigner));

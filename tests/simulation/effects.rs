@@ -124,6 +124,9 @@ impl World {
                 self.after(delay, QueuedEvent::Compute { pid });
             }
             Effect::Reply(reply) => self.handle_reply(pid, &reply),
+            Effect::CommandReply { ticket, result } => {
+                self.store_command_reply(pid, ticket, result)
+            }
             Effect::RawReply(reply) => self.handle_raw_reply(&reply),
             Effect::Replicate(settled) => self.replicate(settled),
             Effect::Leave { .. } => self.leave_node(pid),

@@ -28,6 +28,7 @@ mod faults;
 mod hiccups;
 mod home;
 mod keeper;
+mod key_commands;
 mod key_shares;
 mod keys;
 mod liveness;

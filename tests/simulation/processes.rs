@@ -130,6 +130,7 @@ impl World {
             has_chain_loaded,
             share_manager: share_maker(member, pid, has_chain_loaded, &self.tasks.handle),
             approved: ApprovedStates::default(),
+            command_replies: Vec::new(),
             timer_at: 0,
             key_uses: VecDeque::new(),
             tasks: VecDeque::new(),

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use cosigner::call::CallError;
 use cosigner::custody::{Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault};
 use cosigner::key_share::KeyShare;
-use cosigner::signing::{Input, Snapshot};
+use cosigner::signing::{Input, KeyCommand, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
 
 use super::home::Home;
+use super::key_commands::execute;
 use super::keys::chain;
 use super::plan::MS;
 use super::tasks::{CALL_TIMEOUT, Promise, WorldHandle};
@@ -32,9 +33,6 @@ pub struct HomeVault {
     has_chain_loaded: bool,
     handle: WorldHandle,
 }
-
-/// How many times a vault checks whether the watermark has been written.
-const MAX_WRITE_POLLS: usize = 100;
 
 pub fn share_maker(
     me: MemberId,
@@ -174,7 +172,7 @@ impl Vault for HomeVault {
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
         let stored = if self.has_chain_loaded {
-            Some(self.wait_for_watermark(0).await?)
+            Some(self.command(KeyCommand::Read).await?)
         } else {
             self.with_home(|home| Ok(home.watermark())).await?
         };
@@ -207,13 +205,7 @@ impl Vault for HomeVault {
                 .change(move |home| home.merge_watermarks(&records, min_generation, now))
                 .await;
         }
-        self.send_to_engine(Input::AdoptWatermarks {
-            chain: chain().clone(),
-            records,
-            min_generation,
-        })
-        .await;
-        self.wait_for_watermark(min_generation).await.map(drop)
+        self.command(KeyCommand::Adopt { records, min_generation }).await.map(drop)
     }
 
     async fn settle(&self, _: &ChainId) -> Result<(), CallError> {
@@ -296,24 +288,10 @@ impl HomeVault {
         Ok(result)
     }
 
-    /// Waits until everything that the engine has agreed to is durable in the watermark file.
-    async fn wait_for_watermark(&self, min_generation: u32) -> Result<Stored, CallError> {
-        let promised = self.status().await.chains.remove(chain());
-        let (highest, ceiling) =
-            promised.map_or((None, None), |snapshot| (snapshot.watermark, snapshot.ceiling));
-        let is_up_to_date = move |stored: &Stored| {
-            let is_reached =
-                stored.record.hrs() >= highest && stored.record.min_generation() >= min_generation;
-            is_reached && stored.record.ceiling() == ceiling
-        };
-
-        for _ in 0..MAX_WRITE_POLLS {
-            let read = move |home: &mut Home| Ok(home.watermark().filter(is_up_to_date));
-            if let Some(found) = self.with_home(read).await? {
-                return Ok(found);
-            }
-            self.handle.sleep(5 * MS).await;
-        }
-        Err(CallError::failed("has not written its watermark in time"))
+    /// Returns the durable record after a command.
+    async fn command(&self, command: KeyCommand) -> Result<Stored, CallError> {
+        let record = execute(&self.handle, self.pid, command).await.map_err(CallError::failed)?;
+        let key = self.handle.with(|world| world.initial_key.key.id).await;
+        Ok(Stored { chain: chain().clone(), key, seq: 0, record: *record })
     }
 }

@@ -90,6 +90,8 @@ pub struct Process {
     pub share_manager: Arc<ShareMaker>,
     /// The old signer's last state, as approved by the operator for a migration.
     pub approved: ApprovedStates,
+    /// The engine's replies to commands, by ticket.
+    pub command_replies: Vec<Option<cosigner::signing::CommandResult>>,
     /// The engine's current deadline. Timer events for any other time are ignored.
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,

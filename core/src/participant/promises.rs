@@ -11,7 +11,7 @@ use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    JumpLimit, KeyEvent, Mark, PeerReport, Record, Reports, Transition, Watermarked,
+    JumpLimit, KeyEvent, PeerReport, Record, Reports, Transition, Watermarked,
     has_unconfirmed_limit, transition,
 };
 
@@ -165,55 +165,6 @@ impl Participant {
         let reports: Vec<PeerReport> =
             records.into_iter().map(|record| PeerReport::by_holder(record, own)).collect();
         self.merge(chain, &reports, min_generation, now)
-    }
-
-    /// Activates the key, once this cosigner's operator has confirmed that the previous signer
-    /// stopped permanently after `last`. One record both raises the watermark and activates the
-    /// key, so that no crash can separate the two (I2). Returns the record to write.
-    ///
-    /// `reports` holds the records of the peers that are already active. Their operators may have
-    /// supplied a later state, and their disks can be lost.
-    pub fn begin(
-        &mut self,
-        chain: &ChainId,
-        last: &Mark,
-        reports: &[PeerReport],
-        now: UnixMillis,
-    ) -> Option<Transition> {
-        self.apply_event(chain, KeyEvent::Activate { last, active: reports }, now)
-    }
-
-    /// Activates the key because peers with proven disks are already signing for the chain. Returns
-    /// the record to write, if there are enough of them.
-    pub fn follow(
-        &mut self,
-        chain: &ChainId,
-        reports: &[PeerReport],
-        now: UnixMillis,
-    ) -> Option<Transition> {
-        let threshold = self.chains.get(chain)?.weakest_threshold();
-        self.apply_event(
-            chain,
-            KeyEvent::Follow(Reports { peer_reports: reports, threshold, min_generation: 0 }),
-            now,
-        )
-    }
-
-    /// Applies a key-state event to the record, if the disk is proven. Returns the record to write.
-    pub(super) fn apply_event(
-        &mut self,
-        chain: &ChainId,
-        event: KeyEvent<'_>,
-        now: UnixMillis,
-    ) -> Option<Transition> {
-        // A disk that may be stale could be missing other limits on the key.
-        self.state_current.as_ref()?;
-
-        let state = self.chains.get_mut(chain)?;
-        let next = transition(Some(&state.record), event, now).ok()?;
-        state.record = next.record().clone();
-        state.agreements.forget_through(state.record.hrs());
-        Some(next)
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the

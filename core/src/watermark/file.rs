@@ -48,6 +48,7 @@ pub struct Watermarked {
     key: KeyId,
     hrs: Option<Hrs>,
     seq: u64,
+    revision: u64,
 }
 
 impl WatermarkFile {
@@ -204,7 +205,8 @@ impl<D: SlotDisk> WatermarkFile<D> {
     /// [`FileError`] as for [`Self::write`]. A reset lowers the watermark, so it needs
     /// [`WatermarkFile::replace`].
     pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
-        self.advance(&transition.applied_to(&self.current.record))
+        let receipt = self.advance(&transition.applied_to(&self.current.record))?;
+        Ok(Watermarked { revision: transition.revision, ..receipt })
     }
 
     fn advance(&mut self, record: &Record) -> Result<Watermarked, FileError> {
@@ -327,6 +329,10 @@ impl Watermarked {
         &self.chain
     }
 
+    pub(crate) const fn revision(&self) -> u64 {
+        self.revision
+    }
+
     /// Whether the write covers this height, round and step of this chain and key.
     pub fn covers(&self, chain: &ChainId, key: &KeyId, hrs: Hrs) -> bool {
         self.chain == *chain && self.key == *key && self.hrs.is_some_and(|written| hrs <= written)
@@ -344,6 +350,6 @@ impl Watermarked {
 
     fn from_stored(stored: &Stored) -> Self {
         let Stored { chain, key, seq, record } = stored;
-        Self { chain: chain.clone(), key: *key, hrs: record.hrs(), seq: *seq }
+        Self { chain: chain.clone(), key: *key, hrs: record.hrs(), seq: *seq, revision: 0 }
     }
 }

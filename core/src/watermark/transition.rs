@@ -169,6 +169,8 @@ pub enum Refusal {
 pub struct Transition {
     record: Record,
     pub(super) lifts: LiftedLimits,
+    /// Numbers the changes of a running cosigner, so that a receipt can name one. 0 for a vote.
+    pub(super) revision: u64,
 }
 
 /// Whether an event may lift the ceiling or lower the watermark. Otherwise, both only tighten.
@@ -182,7 +184,12 @@ pub(super) enum LiftedLimits {
 impl Transition {
     /// The record after a vote that the double-sign rule has permitted.
     pub(crate) const fn of_vote(record: Record) -> Self {
-        Self { record, lifts: LiftedLimits::Nothing }
+        Self { record, lifts: LiftedLimits::Nothing, revision: 0 }
+    }
+
+    pub(crate) const fn with_revision(mut self, revision: u64) -> Self {
+        self.revision = revision;
+        self
     }
 
     /// The next record.
@@ -191,9 +198,10 @@ impl Transition {
     }
 
     /// Whether a writer may skip this transition and write only a later one. A transition that
-    /// lifts a limit must be written itself, because every other write keeps the stored limit.
+    /// lifts a limit must be written itself, because every other write keeps the stored limit. So
+    /// must a command, because its reply waits for the receipt.
     pub fn may_be_skipped(&self) -> bool {
-        self.lifts == LiftedLimits::Nothing
+        self.lifts == LiftedLimits::Nothing && self.revision == 0
     }
 
     /// The next record, with the minimum generation of `current` and, unless lifted, its ceiling.
@@ -261,7 +269,7 @@ pub fn transition(
         KeyEvent::Reset => LiftedLimits::CeilingAndWatermark,
         _ => LiftedLimits::Nothing,
     };
-    let mut next = Transition { record, lifts };
+    let mut next = Transition { record, lifts, revision: 0 };
     if let Some(own) = own {
         next.record = suspension::carry_over(own, next.applied_to(own), event);
     }
@@ -269,5 +277,5 @@ pub fn transition(
     let epochs = epochs::after_event(stored, &next.record, event, now);
     let resumed_through = suspension::resumed_through(stored, &next.record, event);
     let record = next.record.with_epochs(epochs).with_resumed_through(resumed_through);
-    Ok(Transition { record, lifts })
+    Ok(Transition { record, lifts, revision: 0 })
 }

@@ -141,6 +141,6 @@ impl ChainChecker {
         &self,
         ResumeKey(chain, above): ResumeKey,
     ) -> Result<KeyReport, CallError> {
-        self.resume(self.chain(&chain)?, above).await.ok_or(NotReady)
+        self.resume(self.chain(&chain)?, above).await
     }
 }

@@ -19,8 +19,9 @@ use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
 use crate::history::Author;
 use crate::node::runtime::event::EngineEvent;
+use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::PeerCall;
-use crate::signing::Input;
+use crate::signing::KeyCommand;
 use crate::types::{Hrs, MemberId};
 
 /// Longer than a round trip between continents. After it, an undecided vote is unexplained.
@@ -187,11 +188,8 @@ impl ChainChecker {
             if !chain.gate.is_suspended() {
                 chain.update_sightings(|sightings| sightings.votes.add_unexplained(proof.vote()));
             }
-            // The send fails only if this process is stopping. The next process finds the vote
-            // again.
-            let _ = self
-                .events
-                .send(EngineEvent::Input(Input::Suspend(chain.id.clone(), Box::new(proof))));
+            // If the write fails, the chain stops here, and the next process finds the vote again.
+            drop(queue(&self.events, &chain.id, KeyCommand::Suspend(Box::new(proof))));
         }
     }
 

@@ -11,7 +11,6 @@
 //! only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -20,26 +19,24 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tracing::{error, info, warn};
 
 use crate::call::CallError;
 use crate::custody::{
     AbortCheck, Action, ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, Pending,
 };
-use crate::fs::sync;
-use crate::home::Home;
 use crate::node::chain_check::ChainChecker;
 use crate::node::control::{
     Activation, ActivationProgress, ApproveActivation, Caller, Changed, WatchCutover, Withdrawal,
 };
 use crate::node::key_state::cutover_watch::{CutoverWatch, SearchOutcome};
 use crate::node::runtime::event::EngineEvent;
+use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain, proven_chains, query};
-use crate::signing::{ChainSnapshot, InitialChainState, Input};
+use crate::signing::{ChainSnapshot, InitialChainState, KeyCommand};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
-use crate::watermark::{KeyUse, Record, file_name, peek};
+use crate::watermark::{KeyUse, Record};
 
 /// How often the peers are polled while a key is inactive.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,10 +47,6 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the nodes stay undialled after an activation, so that the remaining peers can follow. A
 /// peer releases no shares until it has followed.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a watermark write may take, and how often the file is read in the meantime.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Asks a peer how far it has come with activating a chain's key.
 #[derive(Serialize, Deserialize)]
@@ -66,8 +59,7 @@ pub(in crate::node) struct BeginKeeper {
     public_keys: BTreeMap<ChainId, PublicKey>,
     /// A search holds the lock of its chain's watch, but not of the map.
     watches: Mutex<BTreeMap<ChainId, Arc<Mutex<CutoverWatch>>>>,
-    /// The directory of the watermark files.
-    watermarks: PathBuf,
+
     events: UnboundedSender<EngineEvent>,
     checker: Arc<ChainChecker>,
     peers: PeerCaller,
@@ -95,7 +87,6 @@ fn required_approvals(chain: &ChainSnapshot) -> u16 {
 
 impl BeginKeeper {
     pub(in crate::node) fn start<'s>(
-        home: &Home,
         chains: impl Iterator<Item = &'s InitialChainState> + Clone,
         checker: &Arc<ChainChecker>,
         peers: &PeerCaller,
@@ -119,7 +110,7 @@ impl BeginKeeper {
                 .collect(),
             watches: Mutex::default(),
             keys: chains.map(|chain| (chain.key.chain.clone(), chain.key.id)).collect(),
-            watermarks: home.watermarks(),
+
             events: peers.events.clone(),
             checker: Arc::clone(checker),
             peers: peers.clone(),
@@ -150,7 +141,8 @@ impl BeginKeeper {
 
                 // A key that was activated by following peers may be below the approved state (I2).
                 if let Some(last) = self.approved.lock().await.note_activated(chain) {
-                    let _ = self.events.send(EngineEvent::Input(Input::Raise(chain.clone(), last)));
+                    // A failed write stops the chain here, so the reply is not needed.
+                    drop(queue(&self.events, chain, KeyCommand::Raise(last)));
                 }
 
                 if self.not_dialled.borrow().contains(chain) {
@@ -198,15 +190,15 @@ impl BeginKeeper {
         let is_clear = self.is_chain_clear(chain, own, &replies).await;
 
         let approved = self.approved.lock().await;
-        let input = match approved
+        let command = match approved
             .agreed(chain, own.record.as_ref(), &replies, required_approvals(own))
             .filter(|_| is_clear)
         {
-            Some(last) => Input::Begin(chain.clone(), last, peer_reports),
-            None => Input::Follow(chain.clone(), peer_reports),
+            Some(last) => KeyCommand::Begin(last, peer_reports),
+            None => KeyCommand::Follow(peer_reports),
         };
-        // The send fails only if this process is stopping.
-        let _ = self.events.send(EngineEvent::Input(input));
+        // The next round reads the result, and repeats a command that was refused.
+        drop(queue(&self.events, chain, command));
     }
 
     /// Whether the search for votes after the approved state permits an activation now. A later
@@ -385,16 +377,14 @@ impl BeginKeeper {
         own: &ChainSnapshot,
         replies: &BeginReplies,
     ) -> Result<Activation, CallError> {
-        let is_raised = match own.record.as_ref().map(|own| LateState::classify(&chain, &last, own))
+        let (command, is_raised) = match own
+            .record
+            .as_ref()
+            .map(|own| LateState::classify(&chain, &last, own))
         {
             // The watermark already protects this state.
-            Some(LateState::Covered) => false,
-            Some(LateState::Raises(mark)) => {
-                // The send fails only if this process is stopping. Nothing is written then, so the
-                // wait below fails.
-                let _ = self.events.send(EngineEvent::Input(Input::Raise(chain.clone(), mark)));
-                true
-            }
+            Some(LateState::Covered) => (KeyCommand::Read, false),
+            Some(LateState::Raises(mark)) => (KeyCommand::Raise(mark), true),
             Some(LateState::Doubtful) | None => {
                 return Err(CallError::Rejected(format!(
                     "the key of chain {chain} is already active on this cosigner, with a watermark \
@@ -406,7 +396,16 @@ impl BeginKeeper {
             }
         };
 
-        self.wait_until_durable(&chain, &last).await?;
+        // A raise that exists only in the engine's memory would be lost with this process (I2).
+        let written = queue(&self.events, &chain, command).durable().await;
+        if let Err(error) = written {
+            return Err(CallError::Rejected(format!(
+                "this cosigner would forget {}: {error}. Keep the validator's node stopped until you \
+                 have submitted this state again",
+                last.hrs
+            )));
+        }
+
         if is_raised {
             warn!(%chain, last = %last.hrs,
                 "raised the watermark: the key had been activated below a state of its old signer");
@@ -419,46 +418,6 @@ impl BeginKeeper {
         } else {
             Activation::Unneeded(Changed { changed: false })
         })
-    }
-
-    /// Waits until the watermark file durably covers `last`. A raise that exists only in the
-    /// engine's memory would be lost with this process (I2).
-    async fn wait_until_durable(
-        &self,
-        chain: &ChainId,
-        last: &LastSigned,
-    ) -> Result<(), CallError> {
-        let check_file = async || {
-            let dir = self.watermarks.clone();
-            let key = *self.keys.get(chain)?;
-            let chain = chain.clone();
-            let last = last.clone();
-            let synced = spawn_blocking(move || {
-                let record = peek(&dir, &chain, &key).ok()?.record;
-                if LateState::classify(&chain, &last, &record) != LateState::Covered {
-                    return None;
-                }
-                sync(&dir.join(file_name(&chain, &key))).ok()
-            });
-            synced.await.ok()?
-        };
-
-        let covered = timeout(WRITE_TIMEOUT, async {
-            while check_file().await.is_none() {
-                sleep(WRITE_POLL_INTERVAL).await;
-            }
-        });
-
-        // After a failed write, the new record may be readable without being on the disk.
-        if covered.await.is_ok() && !self.chain(chain).await?.stopped {
-            return Ok(());
-        }
-        Err(CallError::Rejected(format!(
-            "{} was NOT written to disk, so this cosigner would forget it. Keep the validator's \
-             node stopped. Repair the disk or free up space, restart the cosigner, and submit this \
-             state again",
-            last.hrs
-        )))
     }
 
     /// Summarises the peers' progress with the state `last`.

@@ -34,11 +34,12 @@ use crate::node::control::ChainReports;
 use crate::node::key_state::activation::BeginKeeper;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::runtime::event::EngineEvent;
+use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::{PeerCaller, peer_call, proven_chain};
 use crate::node::shares::maker::ShareMaker;
 use crate::raft::Raft;
 use crate::rollback::Watermarks;
-use crate::signing::{ChainSnapshot, Input};
+use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, Height, MemberId};
 pub(in crate::node) use rename::{ApplyRename, OpenRenames, ReportRename};
 
@@ -180,7 +181,7 @@ impl ChainActions {
             ChainAction::Remove => None,
         };
 
-        let _applying = self.applying.lock().await;
+        let applying = self.applying.lock().await;
         let holders = self.reports(&proposal.chain).await?;
         if !self.approvals().take(proposal, &holders, Instant::now()) {
             return Ok(());
@@ -188,14 +189,15 @@ impl ChainActions {
 
         warn!(chain = %proposal.chain, action = ?proposal.action,
             "applying an approved chain action");
-        if let Some(command) = command {
-            // The send fails only if this process is stopping. The next report then shows that the
-            // command was not applied.
-            let _ = self
-                .events
-                .send(EngineEvent::Input(Input::Command(proposal.chain.clone(), command)));
+        let Some(command) = command else { return Ok(()) };
+        let queued = queue(&self.events, &proposal.chain, command);
+        drop(applying);
+
+        match queued.durable().await {
+            // The operator's command explains a refusal from the reports of all holders.
+            Ok(_) | Err(CallError::Rejected(_)) => Ok(()),
+            Err(error) => Err(error),
         }
-        Ok(())
     }
 
     /// The proposals that are waiting for approvals on the peers.

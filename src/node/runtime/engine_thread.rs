@@ -25,7 +25,9 @@ use crate::node::runtime::writers::Writer;
 use crate::peer::{self, Link, Permit};
 use crate::privval::SignRequest;
 use crate::protocol::LinkId;
-use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, SignVerdict};
+use crate::signing::{
+    CommandResult, Conclusion, Effect, Engine, Input, RawReply, RawVerdict, SignVerdict,
+};
 use crate::types::{ChainId, MemberId};
 use crate::validator::Control;
 use crate::watermark::Transition;
@@ -58,6 +60,7 @@ pub(in crate::node) struct EngineThread {
     /// which the engine names a request in its reply.
     requests: HashMap<u64, (Instant, Requester)>,
     raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
+    commands: HashMap<u64, oneshot::Sender<CommandResult>>,
     next_ticket: u64,
     deferred_work: DeferredWork,
     control: Control,
@@ -84,6 +87,7 @@ impl EngineThread {
             preparing: HashMap::new(),
             requests: HashMap::new(),
             raw_requests: HashMap::new(),
+            commands: HashMap::new(),
             next_ticket: 0,
             deferred_work,
             control,
@@ -264,10 +268,10 @@ impl EngineThread {
                 // The inquiry may have ended.
                 let _ = reply.send(self.engine.testify(&chain, &claim));
             }
-            EngineEvent::Flush(chain, done) => {
-                if let Some(writer) = self.threads.writers.get(&chain) {
-                    writer.flush(done);
-                }
+            EngineEvent::Command(chain, command, reply) => {
+                let ticket = self.issue_ticket();
+                self.commands.insert(ticket, reply);
+                self.handle_input(Input::Command { ticket, chain, command });
             }
             EngineEvent::CountHomeChange(counted) => {
                 self.send_to_incarnation_keeper(Task::CountChange(counted))
@@ -428,6 +432,10 @@ impl EngineThread {
                 Effect::StepDown => self.deferred_work.step_down(None),
                 Effect::TransferLeadership(to) => self.deferred_work.step_down(Some(to)),
                 Effect::Reply(reply) => self.reply(reply),
+                Effect::CommandReply { ticket, result } => {
+                    // The caller may have stopped waiting.
+                    let _ = self.commands.remove(&ticket).map(|reply| reply.send(result));
+                }
                 Effect::Count(trace) => self.deferred_work.count(*trace, Instant::now()),
                 Effect::RawReply(reply) => self.raw_reply(reply),
                 Effect::Replicate(settled) => self.deferred_work.replicate(settled, Instant::now()),

@@ -9,7 +9,9 @@ use crate::ops::RequestStats;
 use crate::peer::Permit;
 use crate::privval::{RawMessage, SignRequest};
 use crate::raft::SettledSignature;
-use crate::signing::{Input, RawVerdict, RouteReport, SignVerdict, Snapshot};
+use crate::signing::{
+    CommandResult, Input, KeyCommand, RawVerdict, RouteReport, SignVerdict, Snapshot,
+};
 use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
 use crate::watermark::Record;
@@ -26,8 +28,7 @@ pub(in crate::node) enum EngineEvent {
     Prepared(Box<Input>, Option<Permit>),
     /// Asks for this cosigner's statement about a vote that was seen on a chain.
     Testify(ChainId, Box<Claim>, oneshot::Sender<Option<Statement>>),
-    /// Asks for a reply once all watermark writes that have started for this chain have returned.
-    Flush(ChainId, oneshot::Sender<()>),
+    Command(ChainId, KeyCommand, oneshot::Sender<CommandResult>),
     EngineStatus(oneshot::Sender<EngineStatus>),
     /// Asks for the incarnations that a call to or from this peer is checked against.
     Incarnations(MemberId, oneshot::Sender<KnownIncarnations>),

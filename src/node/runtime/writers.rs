@@ -15,7 +15,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::oneshot;
 use tracing::error;
 
 use crate::node::runtime::event::EngineEvent;
@@ -38,8 +37,6 @@ enum Job {
     Write(Transition),
     /// The disk is known to be current: from now on every write also goes to the boot record (I8).
     AttachSlot(BootRecordSlot),
-    /// Reply when all earlier jobs are done.
-    Flush(oneshot::Sender<()>),
 }
 
 impl Writer {
@@ -63,11 +60,6 @@ impl Writer {
                 let (written, next) = match job {
                     Job::Write(next) => (file.commit(&next).map(Some), Some(next)),
                     Job::AttachSlot(slot) => (file.prove(slot).map(|()| None), None),
-                    Job::Flush(done) => {
-                        // The caller may have stopped waiting.
-                        let _ = done.send(());
-                        continue;
-                    }
                 };
                 let ended = Instant::now();
 
@@ -95,12 +87,6 @@ impl Writer {
     /// Queues a record. Returns `false` if the thread has exited.
     pub(in crate::node) fn write(&self, transition: Transition) -> bool {
         self.jobs.send(Job::Write(transition)).is_ok()
-    }
-
-    /// Replies when every queued record has been written, or has failed.
-    pub(in crate::node) fn flush(&self, done: oneshot::Sender<()>) {
-        // If the thread is gone, the caller sees that `done` was dropped.
-        let _ = self.jobs.send(Job::Flush(done));
     }
 
     pub(in crate::node) fn handle(&self) -> WriterHandle {
@@ -192,7 +178,7 @@ mod tests {
         while let Some(job) = next_job(&queue, &mut lookahead) {
             done.push(match job {
                 Job::Write(next) => next.record().hrs(),
-                Job::AttachSlot(_) | Job::Flush(_) => None,
+                Job::AttachSlot(_) => None,
             });
         }
 

@@ -10,12 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::call::CallError;
@@ -28,11 +26,12 @@ use crate::key_share::KeyShare;
 use crate::node::chains::KeyFacts;
 use crate::node::clock::wall;
 use crate::node::runtime::event::{EngineEvent, EngineStatus};
+use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::{self, PeerCaller, stopping};
 use crate::node::shares::storage::{ChainShares, KeyShares, RunningHome};
 use crate::node::shares::unserved_key::unserved_key;
 use crate::protocol::KnownSigners;
-use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
+use crate::signing::{ChainKey, ChainKeyError, Input, KeyCommand, UnservedKey};
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
@@ -40,9 +39,6 @@ use crate::watermark::{JumpLimit, Record, Stored};
 const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
      from that state. Finish the import with the earlier state. Then pass the later state to \
      `cosigner begin` on each cosigner before the validator's node starts";
-
-/// How long to wait for the engine's watermark write.
-const WATERMARK_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NO_SHARE: &str = "it has no share of this key";
 
@@ -170,8 +166,9 @@ impl Vault for HomeVault {
 
     async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CallError> {
         // For a served chain, include what the engine has agreed to but not yet written.
-        let stored = if self.serves(chain) {
-            Some(self.wait_until_written(chain, 0).await?)
+        let stored = if let Some(served) = self.chains.get(chain) {
+            let record = queue(&self.events, chain, KeyCommand::Read).durable().await?;
+            Some(Stored { chain: chain.clone(), key: served.public_key.id(), seq: 0, record })
         } else {
             let chain = chain.clone();
             self.blocking(move |home, _| home.watermark(&chain)).await?
@@ -228,9 +225,10 @@ impl Vault for HomeVault {
             return self.change(chain, write).await;
         }
 
-        self.send_to_engine(Input::AdoptWatermarks { chain: name, records, min_generation })?;
-        // The engine writes this with its next record, in the same way as a vote.
-        self.wait_until_written(chain, min_generation).await.map(drop)
+        queue(&self.events, chain, KeyCommand::Adopt { records, min_generation })
+            .durable()
+            .await
+            .map(drop)
     }
 
     fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras) {
@@ -401,39 +399,6 @@ impl HomeVault {
 
     fn send_to_engine(&self, input: Input) -> Result<(), CallError> {
         self.events.send(EngineEvent::Input(input)).map_err(|_| stopping())
-    }
-
-    /// Waits until a chain's watermark file durably covers everything that the engine has agreed
-    /// to, and permits no generation below `min_generation`.
-    async fn wait_until_written(
-        &self,
-        chain: &ChainId,
-        min_generation: u32,
-    ) -> Result<Stored, CallError> {
-        let engine_state = self.status().await?.snapshot.chains.remove(chain);
-        let (highest, ceiling) =
-            engine_state.map_or((None, None), |state| (state.watermark, state.ceiling));
-
-        let written = timeout(WATERMARK_WRITE_TIMEOUT, async {
-            loop {
-                let name = chain.clone();
-                let found = self.blocking(move |home, _| home.watermark(&name)).await?;
-                let is_up_to_date = |stored: &Stored| {
-                    let is_reached = stored.record.hrs() >= highest
-                        && stored.record.min_generation() >= min_generation;
-                    is_reached && stored.record.ceiling() == ceiling
-                };
-                if let Some(found) = found.filter(is_up_to_date) {
-                    let chain = found.chain.clone();
-                    let key = found.key;
-                    self.blocking(move |home, _| home.sync_watermark(&chain, &key)).await?;
-                    return Ok(found);
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
-        });
-
-        written.await.map_err(|_| CallError::failed("it did not write its watermark in time"))?
     }
 
     pub(super) async fn split_chains(&self) -> Result<Vec<ChainId>, CallError> {

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use crate::call::CallError;
 use crate::config::{NewChain, render_cluster, shared_settings, with_shared_settings};
 use crate::custody::Generation;
-use crate::fs::{read_text, replace, sync};
+use crate::fs::{read_text, replace};
 use crate::home::{
     Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, WatermarkWrite, generation_of,
     known_shares, settings_with_chain,
@@ -25,7 +25,7 @@ use crate::rollback::Watermarks;
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, quorums_intersect,
 };
-use crate::watermark::{Fault, KeyEvent, Record, Stored, file_name, peek, transition};
+use crate::watermark::{Fault, KeyEvent, Record, Stored, peek, transition};
 
 /// This cosigner's shares of one chain's key.
 pub(in crate::node) struct ChainShares {
@@ -101,15 +101,6 @@ impl RunningHome {
             Some(updated) => replace(&path, updated.as_bytes()).map_err(CallError::failed),
             None => Ok(()),
         }
-    }
-
-    /// Makes a watermark durable. Content that was just read may not have reached the disk yet.
-    pub(in crate::node) fn sync_watermark(
-        &self,
-        chain: &ChainId,
-        key: &KeyId,
-    ) -> Result<(), CallError> {
-        sync(&self.home.watermarks().join(file_name(chain, key))).map_err(CallError::failed)
     }
 }
 

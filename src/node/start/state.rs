@@ -120,7 +120,7 @@ impl StartupState {
         };
         let reloader = Reloader::new(origin, self.member.as_ref().map(reload_peers));
         let checker = ChainChecker::start(watched, &peers);
-        let begins = BeginKeeper::start(home, chains, &checker, &peers);
+        let begins = BeginKeeper::start(chains, &checker, &peers);
         let maker = self.member.as_ref().map(|member| {
             let running_home = RunningHome {
                 home: home.clone(),

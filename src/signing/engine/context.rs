@@ -20,7 +20,7 @@ use crate::signing::placement::route::ChainRoute;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::KeyState;
-use crate::watermark::{Mark, Record, Transition};
+use crate::watermark::{Mark, Record};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
 
@@ -218,17 +218,11 @@ impl Context {
         let ahead =
             (self.replica)(chain, &key.id, from).filter(|entry| entry.hrs().is_ok_and(is_ahead));
         if let Some(mark) = ahead.and_then(|entry| verified::replicated_mark(key, &entry)) {
-            self.raise(chain.clone(), mark);
+            let records = vec![Record::at_mark(mark, self.wall)];
+            let next = self.participant.adopt_holder_records(chain, records, 0, self.wall);
+            self.effects
+                .extend(next.map(|transition| Effect::Write { chain: chain.clone(), transition }));
         }
-    }
-
-    /// Merges a watermark into a chain's record, as if another share holder had reported it.
-    pub(super) fn raise(&mut self, chain: ChainId, last: Mark) {
-        let records = vec![Record::at_mark(last, self.wall)];
-        let wall = self.wall;
-        self.change_record(chain, |participant, chain| {
-            participant.adopt_holder_records(chain, records, 0, wall)
-        });
     }
 
     /// If a height is far above this cosigner's watermark, shows the participant the latest known
@@ -324,16 +318,6 @@ impl Context {
                 Caller::Link(link) => self.send_on(link, Message::Superseded(later)),
             }
         }
-    }
-
-    /// Lets the participant change a chain's record, and requests the resulting write.
-    pub(super) fn change_record(
-        &mut self,
-        chain: ChainId,
-        change: impl FnOnce(&mut Participant, &ChainId) -> Option<Transition>,
-    ) {
-        let next = change(&mut self.participant, &chain);
-        self.effects.extend(next.map(|transition| Effect::Write { chain, transition }));
     }
 
     // ---- reports --------------------------------------------------------------------------------

@@ -22,11 +22,11 @@ use crate::signing::task::{Computed, Task};
 use crate::types::{
     ChainId, Height, Hrs, Incarnation, KeyId, MemberId, SetupHash, Signature, Threshold,
 };
-use crate::watermark::{Mark, PeerReport, Record, Transition, Watermarked};
+use crate::watermark::{Record, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::InitialChainState;
-use cosigner_core::participant::KeyCommand;
-use cosigner_core::provenance::{ForeignVote, Hold};
+use cosigner_core::participant::{CommandError, KeyCommand};
+use cosigner_core::provenance::Hold;
 use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
 use cosigner_core::state_current::Start;
 
@@ -151,33 +151,16 @@ pub enum Input {
         /// signed before the holders changed.
         unsettled: Option<BTreeSet<MemberId>>,
     },
-    /// Adopts what peers have signed, including with earlier share generations, and stops signing
-    /// with those generations.
-    AdoptWatermarks {
-        chain: ChainId,
-        /// The peers' records.
-        records: Vec<Record>,
-        /// The oldest generation that this cosigner still signs with.
-        min_generation: u32,
-    },
-    /// Activates a key. The local operator states that the old signer has stopped permanently at
-    /// this watermark. The reports come from peers that have already activated the key.
-    Begin(ChainId, Mark, Vec<PeerReport>),
-    /// Raises the watermark of an active key to what the local operator says the old signer has
-    /// signed.
-    Raise(ChainId, Mark),
-    /// Peers are signing for a chain that is inactive here, and have sent these reports.
-    Follow(ChainId, Vec<PeerReport>),
+
     /// The chain check, which searches the chain for votes of another signer, has changed its
     /// restrictions on what this key may sign.
     Hold(ChainId, Hold),
-    /// The chain contains a vote that a threshold of cosigners deny having signed.
-    Suspend(ChainId, Box<ForeignVote>),
-    /// An operator states that the other signer has stopped, and has signed nothing above this
-    /// height.
-    Resume(ChainId, Height),
-    /// A threshold of operators have approved this command.
-    Command(ChainId, KeyCommand),
+    /// Changes or reads the record of a key. Answered by [`Effect::CommandReply`].
+    Command {
+        ticket: u64,
+        chain: ChainId,
+        command: KeyCommand,
+    },
     /// Updates the key and the watermark record that this cosigner holds for a chain it does not
     /// serve.
     Unserved(UnservedKey, Option<Record>),
@@ -272,6 +255,11 @@ pub enum Effect {
         message: Message,
     },
     Reply(Conclusion),
+    /// Answer a command with the record after it, which is on disk, or with its refusal.
+    CommandReply {
+        ticket: u64,
+        result: CommandResult,
+    },
     /// Count a request that this cosigner has coordinated, for a local node or for a peer.
     Count(Box<RequestTrace>),
     /// Answer a request for a signature over raw bytes.
@@ -285,6 +273,8 @@ pub enum Effect {
         address: String,
     },
 }
+
+pub type CommandResult = Result<Box<Record>, CommandError>;
 
 /// The final answer to a node's request.
 pub struct Conclusion {

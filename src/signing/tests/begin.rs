@@ -1,13 +1,13 @@
 //! Activation of a staged key.
 //!
-//! `Input::Begin` activates the key at its previous signer's last vote, and `Input::Follow`
+//! `KeyCommand::Begin` activates the key at its previous signer's last vote, and `KeyCommand::Follow`
 //! activates it because peers are signing.
 //!
-//! The tests make a key inactive with `Input::AdoptWatermarks`, which adopts the given watermark
+//! The tests make a key inactive with `KeyCommand::Adopt`, which adopts the given watermark
 //! records.
 
-use super::cluster::{Cluster, chain, id, precommit};
-use crate::signing::{Input, SignVerdict};
+use super::cluster::{Cluster, id, precommit};
+use crate::signing::{KeyCommand, SignVerdict};
 use crate::types::{Height, UnixMillis};
 use crate::watermark::{InactiveReason, Mark, PeerReport, Record};
 
@@ -17,10 +17,7 @@ fn staged_cluster(t: u16, n: u16) -> Cluster {
     let mut cluster = Cluster::new(t, n);
     for member in 1..=n {
         let records = vec![Record::staged(NOW); usize::from(n) - 1];
-        cluster.input(
-            id(member.into()),
-            Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 },
-        );
+        cluster.command(id(member.into()), KeyCommand::Adopt { records, min_generation: 0 });
     }
     cluster.run();
     assert!(record(&cluster, 1).is_staged());
@@ -37,8 +34,7 @@ fn signing_at(height: i64) -> PeerReport {
 }
 
 fn activate(cluster: &mut Cluster, member: u64, height: i64, reports: Vec<PeerReport>) {
-    cluster
-        .input(id(member), Input::Begin(chain(), Mark::signed(precommit(height, 1, 6)), reports));
+    cluster.command(id(member), KeyCommand::Begin(Mark::signed(precommit(height, 1, 6)), reports));
     cluster.run();
 }
 
@@ -78,7 +74,7 @@ fn activation_covers_the_watermarks_of_active_peers() {
 fn staged_key_follows_a_threshold_of_peers_and_adopts_their_ceiling() {
     let mut cluster = staged_cluster(3, 5);
     let follow = |cluster: &mut Cluster, reports| {
-        cluster.input(id(1), Input::Follow(chain(), reports));
+        cluster.command(id(1), KeyCommand::Follow(reports));
         cluster.run();
         record(cluster, 1)
     };
@@ -97,8 +93,8 @@ fn active_peers_do_not_undo_a_local_handover() {
     let mut cluster = Cluster::new(2, 3);
     let records =
         vec![signing_at(7).record.with_inactive_reason(Some(InactiveReason::HandedOver)); 2];
-    cluster.input(id(1), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
-    cluster.input(id(1), Input::Follow(chain(), vec![signing_at(9); 2]));
+    cluster.command(id(1), KeyCommand::Adopt { records, min_generation: 0 });
+    cluster.command(id(1), KeyCommand::Follow(vec![signing_at(9); 2]));
     cluster.run();
     assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::HandedOver));
 }
@@ -110,7 +106,7 @@ fn state_recovery_does_not_reactivate_a_key() {
     let mut cluster = Cluster::all_leaders(2, 3);
     let left_out = Record::never_signed(NOW).with_inactive_reason(Some(InactiveReason::LeftOut));
     let records = vec![left_out; 2];
-    cluster.input(id(1), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
+    cluster.command(id(1), KeyCommand::Adopt { records, min_generation: 0 });
     cluster.run();
 
     cluster.reboot(id(1));
@@ -118,7 +114,7 @@ fn state_recovery_does_not_reactivate_a_key() {
     assert!(cluster.is_state_current(id(1)));
     assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::LeftOut));
 
-    cluster.input(id(1), Input::Follow(chain(), vec![signing_at(9); 2]));
+    cluster.command(id(1), KeyCommand::Follow(vec![signing_at(9); 2]));
     cluster.run();
     assert_eq!(record(&cluster, 1).inactive_reason(), None);
 }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use cosigner_core::participant::KeyCommand;
+use cosigner_core::participant::{CommandError, KeyCommand};
 
 use super::cluster::{Cluster, chain, id, precommit};
 use super::testimony::{foreign_vote, state_after};
@@ -14,10 +14,6 @@ use crate::watermark::KeyState;
 
 fn height(height: i64) -> Height {
     Height::new(height).unwrap()
-}
-
-fn run_command(cluster: &mut Cluster, command: KeyCommand) -> KeyState {
-    state_after(cluster, Input::Command(chain(), command))
 }
 
 fn unpause(above: i64) -> KeyCommand {
@@ -34,7 +30,7 @@ fn signed_up_to_five() -> Cluster {
 fn a_pause_never_raises_a_ceiling() {
     let mut cluster = signed_up_to_five();
     for (requested, ceiling) in [(20, 20), (30, 20), (10, 10)] {
-        let state = run_command(&mut cluster, KeyCommand::Pause(height(requested)));
+        let state = state_after(&mut cluster, KeyCommand::Pause(height(requested)));
         assert_eq!(state, KeyState::ActiveUpTo(height(ceiling)));
     }
 }
@@ -42,26 +38,26 @@ fn a_pause_never_raises_a_ceiling() {
 #[test]
 fn unpause_raises_the_watermark_within_a_limit() {
     let mut cluster = signed_up_to_five();
-    let paused = run_command(&mut cluster, KeyCommand::Pause(height(6)));
-    assert_eq!(run_command(&mut cluster, unpause(1 << 40)), paused);
+    let paused = state_after(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(state_after(&mut cluster, unpause(1 << 40)), paused);
 
-    assert_eq!(run_command(&mut cluster, unpause(30)), KeyState::Active);
+    assert_eq!(state_after(&mut cluster, unpause(30)), KeyState::Active);
     assert_eq!(cluster.cosigners[&id(1)].file.record().hrs().unwrap().height, height(30));
 }
 
 #[test]
 fn unpause_does_not_activate_a_handed_over_key() {
     let mut cluster = signed_up_to_five();
-    run_command(&mut cluster, KeyCommand::Pause(height(6)));
-    assert_eq!(run_command(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
-    assert_eq!(run_command(&mut cluster, unpause(30)), KeyState::HandedOver);
+    state_after(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(state_after(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
+    assert_eq!(state_after(&mut cluster, unpause(30)), KeyState::HandedOver);
 }
 
 #[test]
 fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
     let mut cluster = signed_up_to_five();
     assert_eq!(state_after(&mut cluster, foreign_vote(9)), KeyState::Suspended(height(9)));
-    assert_eq!(run_command(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
+    assert_eq!(state_after(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
 }
 
 #[test]
@@ -76,4 +72,42 @@ fn settled_setup_is_not_reported_while_holders_are_changing() {
     let unsettled = Some([id(1), id(4)].into());
     cluster.input(id(1), Input::Generations { key, others: Vec::new(), unsettled });
     assert_eq!(setup(&cluster), None);
+}
+
+#[test]
+fn command_is_answered_only_after_its_own_write() {
+    let mut cluster = signed_up_to_five();
+    cluster.command(id(1), KeyCommand::Pause(height(20)));
+    cluster.command(id(1), KeyCommand::Pause(height(10)));
+    cluster.command(id(1), KeyCommand::Read);
+
+    for expected in [&[][..], &[20], &[10, 10]] {
+        let replies = cluster.at(id(1)).command_replies.drain(..);
+        let ceilings: Vec<i64> =
+            replies.map(|reply| reply.unwrap().ceiling().unwrap().get()).collect();
+        assert_eq!(ceilings, expected);
+        cluster.complete_watermark_write(id(1));
+    }
+}
+
+#[test]
+fn failed_write_fails_its_command_and_all_later_ones() {
+    let mut cluster = signed_up_to_five();
+    cluster.command(id(1), KeyCommand::HandOver);
+
+    cluster.input(id(1), Input::WriteFailed { chain: chain() });
+    cluster.command(id(1), KeyCommand::Read);
+
+    assert_eq!(cluster.at(id(1)).command_replies, vec![Err(CommandError::NotWritten); 2]);
+}
+
+#[test]
+fn refused_command_is_answered_with_the_reason() {
+    let mut cluster = signed_up_to_five();
+    cluster.command(id(1), unpause(1 << 40));
+    assert_eq!(cluster.at(id(1)).command_replies, [Err(CommandError::HeightJump)]);
+
+    cluster.reboot(id(1));
+    cluster.command(id(1), KeyCommand::HandOver);
+    assert_eq!(cluster.at(id(1)).command_replies, [Err(CommandError::Recovering)]);
 }

@@ -1,7 +1,7 @@
 //! Resharing: cosigners that hold several generations of shares of one key.
 //!
 //! All generations have the same public key, and requests tell them apart by their `SetupHash`.
-//! `Input::AdoptWatermarks` adopts watermarks from peers, and retires the generations below
+//! `KeyCommand::Adopt` adopts watermarks from peers, and retires the generations below
 //! `min_generation`.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use rand_core::TryRng as _;
 use super::cluster::{Cluster, TestRng, chain, id, precommit, prevote};
 use crate::frost::deal::deal;
 use crate::protocol::{Failure, KnownSigners, RecoveryBody};
-use crate::signing::{ChainKey, Input, SignVerdict};
+use crate::signing::{ChainKey, Input, KeyCommand, SignVerdict};
 use crate::types::{ClusterKey, Incarnation, MemberId, SetupHash, Threshold};
 
 type Keys = BTreeMap<MemberId, Arc<ChainKey>>;
@@ -306,7 +306,7 @@ fn holder_change_adopts_peer_watermarks_and_retires_old_shares() {
         cluster.set_generations(id(member), &new, &[&old]);
     }
     let records = vec![record(&cluster, 1)];
-    cluster.input(id(3), Input::AdoptWatermarks { chain: chain(), records, min_generation: 2 });
+    cluster.command(id(3), KeyCommand::Adopt { records, min_generation: 2 });
     cluster.run();
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
     assert_eq!(record(&cluster, 3).min_generation(), 2);
@@ -338,10 +338,7 @@ fn clustered_whole_key_stops_signing_after_a_holder_change() {
 
         for member in 1..=u64::from(members.min(2)) {
             let records = Vec::new();
-            cluster.input(
-                id(member),
-                Input::AdoptWatermarks { chain: chain(), records, min_generation: 2 },
-            );
+            cluster.command(id(member), KeyCommand::Adopt { records, min_generation: 2 });
         }
         cluster.run();
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use super::cluster::{Cluster, chain, id, precommit, prevote};
+use super::cluster::{Cluster, id, precommit, prevote};
 use crate::protocol::Message;
-use crate::signing::{Input, KEEP_OPEN, SignVerdict};
+use crate::signing::{KEEP_OPEN, KeyCommand, SignVerdict};
 use crate::types::{Height, Hrs, Round, Step};
 use crate::watermark::{Denial, Mark};
 
@@ -129,7 +129,7 @@ fn leftover_ceilings_on_a_minority_do_not_stop_signing() {
 fn watermark_that_was_raised_on_the_leader_alone_does_not_stop_signing() {
     let raise = |cluster: &mut Cluster, member| {
         let last = Mark::signed(prevote(100, 1, 6));
-        cluster.input(id(member), Input::Raise(chain(), last));
+        cluster.command(id(member), KeyCommand::Raise(last));
         cluster.run();
     };
 
@@ -153,7 +153,7 @@ fn height_to_which_the_leader_alone_was_raised_is_signed_by_its_peers() {
     let raise = |cluster: &mut Cluster, member, height| {
         let height = Height::new(height).unwrap();
         let mark = Mark::bytes_unknown(Hrs { height, round: Round::MAX, step: Step::Precommit });
-        cluster.input(id(member), Input::Raise(chain(), mark));
+        cluster.command(id(member), KeyCommand::Raise(mark));
         cluster.run();
     };
 

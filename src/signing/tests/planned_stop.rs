@@ -215,7 +215,7 @@ fn stopped_before(command: Option<KeyCommand>) -> (Cluster, Image) {
     let image = cluster.stop_without(b, &[c]);
     cluster.cut(a, b);
     assert!(cluster.signs(a, prevote(5, 1, 6)));
-    command.into_iter().for_each(|command| cluster.input(a, Input::Command(chain(), command)));
+    command.into_iter().for_each(|command| cluster.command(a, command));
     cluster.run();
     (cluster, image)
 }

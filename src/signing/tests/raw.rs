@@ -15,7 +15,7 @@ use crate::protocol::{
     AnswerBody, Failure, Message, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
     ShareRequest, Signer, SigningSet,
 };
-use crate::signing::{Input, RawReply, RawVerdict, SignVerdict};
+use crate::signing::{Input, KeyCommand, RawReply, RawVerdict, SignVerdict};
 use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
@@ -176,8 +176,7 @@ fn raw_bytes_get_not_now_if_an_offline_peer_might_allow_them() {
 /// Makes a cosigner adopt `record`, as if both of its peers had reported it.
 fn adopt_record(cluster: &mut Cluster, member: u64, record: &Record) {
     let records = vec![record.clone(); 2];
-    cluster
-        .input(id(member), Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 });
+    cluster.command(id(member), KeyCommand::Adopt { records, min_generation: 0 });
     cluster.run();
 }
 

@@ -11,7 +11,7 @@ use ed25519_dalek::{Signer as _, SigningKey};
 
 use super::cluster::{Cluster, chain, id, precommit};
 use crate::privval::{VoteEncoding, sign_bytes};
-use crate::signing::Input;
+use crate::signing::{Input, KeyCommand};
 use crate::types::{Algorithm, Height, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{KeyState, Mark, Record};
 
@@ -21,7 +21,7 @@ fn testimony(cluster: &Cluster, height: i64, seconds: i64) -> Testimony {
     cluster.cosigners[&id(1)].engine.testify(&chain(), &claim).unwrap().testimony
 }
 
-pub(super) fn foreign_vote(height: i64) -> Input {
+pub(super) fn foreign_vote(height: i64) -> KeyCommand {
     let key = SigningKey::from_bytes(&[7; 32]);
     let fields = precommit(height, 2, 6);
     let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
@@ -38,16 +38,16 @@ pub(super) fn foreign_vote(height: i64) -> Input {
         threshold: 1,
     };
     let proof = ForeignVote::prove(&vote.unwrap(), &denial, &BTreeMap::new()).unwrap();
-    Input::Suspend(chain(), Box::new(proof))
+    KeyCommand::Suspend(Box::new(proof))
 }
 
-fn resume(height: i64) -> Input {
-    Input::Resume(chain(), Height::new(height).unwrap())
+fn resume(height: i64) -> KeyCommand {
+    KeyCommand::Resume(Height::new(height).unwrap())
 }
 
-/// Returns the key state on the disk of cosigner 1 after the input.
-pub(super) fn state_after(cluster: &mut Cluster, input: Input) -> KeyState {
-    cluster.input(id(1), input);
+/// Returns the key state on the disk of cosigner 1 after the command.
+pub(super) fn state_after(cluster: &mut Cluster, command: KeyCommand) -> KeyState {
+    cluster.command(id(1), command);
     cluster.run();
     cluster.cosigners[&id(1)].file.record().state()
 }
@@ -84,13 +84,10 @@ fn restored_cosigner_never_denies_a_vote_lost_in_the_rollback() {
 fn an_activated_key_does_not_deny_the_votes_of_its_previous_signer() {
     let mut cluster = Cluster::new(2, 3);
     let records = vec![Record::staged(UnixMillis(1)); 2];
-    let staged = state_after(
-        &mut cluster,
-        Input::AdoptWatermarks { chain: chain(), records, min_generation: 0 },
-    );
+    let staged = state_after(&mut cluster, KeyCommand::Adopt { records, min_generation: 0 });
     assert_eq!(staged, KeyState::Staged);
 
-    let begin = Input::Begin(chain(), Mark::signed(precommit(50, 1, 6)), Vec::new());
+    let begin = KeyCommand::Begin(Mark::signed(precommit(50, 1, 6)), Vec::new());
     assert_eq!(state_after(&mut cluster, begin), KeyState::Active);
     assert_eq!(testimony(&cluster, 49, 6), Testimony::Covered);
     assert_eq!(testimony(&cluster, 51, 6), Testimony::Denied);

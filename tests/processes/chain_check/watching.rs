@@ -93,6 +93,24 @@ fn cosigner_offline_during_resume_can_be_resumed_later() {
 }
 
 #[test]
+fn resume_fails_if_its_write_fails() {
+    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    rig.commit(rig.foreign(5, 9));
+    rig.wait_state("suspended");
+    let on_disk = || output_of(&rig.cluster, 1, &["state", "show"]);
+    wait::until(TIMEOUT, on_disk, || on_disk().contains("suspended at height 5"));
+
+    // A write fails if its file has been moved.
+    let watermarks = rig.cluster.home(1).join("state/watermarks");
+    std::fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
+    std::fs::create_dir(&watermarks).unwrap();
+
+    let (code, text) = run(rig.cluster.home(1), &["resume", "--height", "8"], "");
+    assert!(code == 1 && text.contains("NOT written"), "{text}");
+    assert_eq!(rig.status(2)["key_state"], "suspended");
+}
+
+#[test]
 fn suspension_survives_a_disk_restore() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     let image = disk::snapshot(&mut rig.cluster, 3, "state", "image");

@@ -3,7 +3,7 @@
 
 use cosigner::backend::{Approved, KeyFault, Signatures};
 use cosigner::protocol::SignedIncarnation;
-use cosigner::signing::{Effect, Input};
+use cosigner::signing::{Effect, Input, KeyCommand};
 use cosigner::types::{ChainId, Incarnation, KeyId, MemberId, Signature};
 use cosigner::watermark::Transition;
 
@@ -78,6 +78,7 @@ impl<O: Observer> Driver<O> {
                 Effect::StepDown => cosigner.stepped_down += 1,
                 Effect::TransferLeadership(to) => cosigner.transfers.push(to),
                 Effect::Reply(reply) => cosigner.replies.push(reply),
+                Effect::CommandReply { result, .. } => cosigner.command_replies.push(result),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
                 Effect::Leave { address, .. } => cosigner.left.push(address),
                 Effect::StoreIncarnation(signed_incarnation) => cosigner
@@ -99,6 +100,11 @@ impl<O: Observer> Driver<O> {
                 Effect::RaftGeneration { .. } | Effect::Count(_) => {}
             }
         }
+    }
+
+    /// Sends a cosigner a command for its key. The reply arrives in its `command_replies`.
+    pub fn command(&mut self, seat: MemberId, command: KeyCommand) {
+        self.input(seat, Input::Command { ticket: 0, chain: self.chain(seat), command });
     }
 
     /// Completes the cosigner's pending watermark writes.

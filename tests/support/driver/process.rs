@@ -11,8 +11,8 @@ use cosigner::frost::HedgeSecret;
 use cosigner::privval::RawAllowed;
 use cosigner::raft::SettledSignature;
 use cosigner::signing::{
-    ChainKey, Conclusion, Engine, EngineOptions, InitialChainState, RawReply, Start, Task,
-    UnservedWatermark,
+    ChainKey, CommandResult, Conclusion, Engine, EngineOptions, InitialChainState, RawReply, Start,
+    Task, UnservedWatermark,
 };
 use cosigner::types::{Incarnation, MemberId};
 use cosigner::watermark::{JumpLimit, Record, Transition, WatermarkFile};
@@ -62,6 +62,7 @@ pub struct SimCosigner {
     /// Writes stay in the queue until [`Driver::flush_watermark_writes`].
     pub slow_watermark_writes: bool,
     pub replies: Vec<Conclusion>,
+    pub command_replies: Vec<CommandResult>,
     pub replicated: Vec<SettledSignature>,
     /// The latest signature in this cosigner's Raft replica. The test sets it.
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
@@ -155,6 +156,7 @@ impl<O> Driver<O> {
             writes: VecDeque::new(),
             slow_watermark_writes: false,
             replies: Vec::new(),
+            command_replies: Vec::new(),
             replicated: Vec::new(),
             replica,
             left: Vec::new(),

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -15,9 +14,9 @@ use crate::custody::{HolderReport, HolderReports, Vault as _};
 use crate::fs::sync;
 use crate::home::{SeenVotesFile, read_first_uses, write_first_use};
 use crate::node::control::{Changed, RecordFirstUse};
-use crate::node::runtime::event::EngineEvent;
+use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::proven_chains;
-use crate::signing::ChainSnapshot;
+use crate::signing::{ChainSnapshot, KeyCommand};
 use crate::types::{ChainId, Height, MemberId, SetupHash, Threshold};
 use crate::watermark::{KeyState, Record, file_name, peek};
 
@@ -76,17 +75,12 @@ impl ChainActions {
             return self.exported(chain).await.map(|(report, _)| report);
         };
 
-        let (done, written) = oneshot::channel();
-        self.events.send(EngineEvent::Flush(chain.clone(), done)).ok()?;
-        timeout(REPORT_TIMEOUT, written).await.ok()?.ok()?;
-        // `stopped` means that a watermark write has failed, so the record may not be on disk.
-        if self.snapshot(chain).await.ok()?.stopped {
-            return None;
-        }
+        let read = queue(&self.events, chain, KeyCommand::Read).durable();
+        let record = timeout(REPORT_TIMEOUT, read).await.ok()?.ok()?;
 
         let (home, name, key) = (self.home.clone(), chain.clone(), self.activations.key_id(chain)?);
         let first_uses = spawn_blocking(move || read_first_uses(&home, &name, &key)).await.ok()?;
-        let record = own.record?;
+
         Some(HolderReport {
             seen: self.checker.highest_seen(chain),
             may_begin: may_begin && !record.state().is_active(),

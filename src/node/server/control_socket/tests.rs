@@ -45,7 +45,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
 
     let peers = PeerCaller { me, channels: None, events: events.clone() };
     let checker = ChainChecker::start(std::iter::empty(), &peers);
-    let begins = BeginKeeper::start(home, [].iter(), &checker, &peers);
+    let begins = BeginKeeper::start([].iter(), &checker, &peers);
     let watermarks = Watermarks::unchecked(home);
     let actions =
         Arc::new(ChainActions::new(home, &watermarks, &peers, &reloader, &begins, &checker, None));

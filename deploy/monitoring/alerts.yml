@@ -112,6 +112,17 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerchaincheckblind
 
+      # The range bridges restarts, which would otherwise start the day again.
+      - alert: CosignerPauseForgotten
+        expr: max by (job, chain_id) (max_over_time(cosigner_chain_state{state="paused"}[10m]))
+        for: 1d
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.chain_id }}: signing has been paused for a day"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerpauseforgotten
+
       # Excludes the faults that slow disks, restarts and `state raise` can cause.
       - alert: CosignerMemberMisbehaves
         expr: |

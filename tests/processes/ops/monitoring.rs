@@ -17,6 +17,7 @@ use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
 use serde_json::Value;
 
+use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::findings::wait_finding;
 use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
@@ -26,6 +27,7 @@ use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::slashing::Slashing;
 use crate::support::trace::wrapped;
+use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{ports, wait};
 use prometheus::{JOB, Prometheus};
@@ -181,7 +183,8 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
     }
 }
 
-/// Speeds the rules up 60 times, so that minutes in ranges and `for` become seconds.
+/// Speeds the rules up 60 times, so that minutes in ranges and `for` become seconds. A wait of a
+/// day is cut short.
 fn accelerated(rules: &str) -> String {
     let mut rules = rules.to_owned();
     for minutes in 1..60 {
@@ -190,7 +193,7 @@ fn accelerated(rules: &str) -> String {
             rules = rules.replace(&now, &then);
         }
     }
-    rules.replace("[1h]", "[1m]").replace("[1d]", "[24m]")
+    rules.replace("[1h]", "[1m]").replace("[1d]", "[24m]").replace("for: 1d", "for: 2s")
 }
 
 /// A faulty mock node. It votes at one height in ten, prevotes only nil, and requests a conflicting
@@ -331,8 +334,21 @@ fn each_alert_fires_on_its_fault() {
     wait_firing(&rig_prometheus, "CosignerChainCheckBlind", &[("chain_id", CHAIN)]);
     fired.insert(format!("{:?}", "CosignerChainCheckBlind"));
 
+    drop((rig_prometheus, rig));
+    assert_pause_raises_its_alert(&rules);
+    fired.insert(format!("{:?}", "CosignerPauseForgotten"));
+
     let is_complete = |alert: &Expression| selectors(&alert.text).into_iter().all(is_exported);
     let left =
         alert_expressions(&prometheus).into_iter().filter(is_complete).map(|alert| alert.place);
     assert_eq!(left.filter(|name| !fired.contains(name)).collect::<Vec<_>>(), [""; 0]);
+}
+
+fn assert_pause_raises_its_alert(rules: &str) {
+    let (cluster, mut node) = started(ClusterSpec::file(1));
+    signs(&mut node, 3);
+    run_ok(cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
+
+    let prometheus = Prometheus::start(&accelerated(rules), &ops_addresses(&cluster));
+    wait_firing(&prometheus, "CosignerPauseForgotten", &[("chain_id", CHAIN)]);
 }

@@ -5,6 +5,9 @@ pub struct Envelope {
     /// unknown body.
     #[prost(message, optional, tag = "22")]
     pub placement: ::core::option::Option<Placement>,
+    /// Sent in the same way.
+    #[prost(message, optional, tag = "23")]
+    pub key_states: ::core::option::Option<KeyStates>,
     #[prost(
         oneof = "envelope::Body",
         tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 20, 21"
@@ -52,6 +55,13 @@ pub mod envelope {
         #[prost(message, tag = "21")]
         RawAnswer(super::RawAnswer),
     }
+}
+/// The sender's records of the keys that it serves, when a link comes up and when they change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyStates {
+    /// At most 4096.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<KnownWatermark>,
 }
 /// The sender's distances and nodes. Durations are in microseconds.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -255,6 +265,9 @@ pub struct KnownWatermark {
     /// An operator has lifted every suspension at or below this height. 0 if there was none.
     #[prost(int64, tag = "12")]
     pub resumed_through: i64,
+    /// The ledger as JSON, at most 1500 bytes. Empty if it follows from the other fields.
+    #[prost(bytes = "vec", tag = "13")]
+    pub ledger: ::prost::alloc::vec::Vec<u8>,
     /// Absent for a key that has never signed.
     #[prost(oneof = "known_watermark::Mark", tags = "3, 4")]
     pub mark: ::core::option::Option<known_watermark::Mark>,

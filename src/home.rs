@@ -6,10 +6,10 @@ mod approval;
 mod certificates;
 mod directory;
 mod dropped_chains;
-mod first_uses;
 mod history_files;
 mod incarnation_store;
 mod keys_secret;
+mod legacy_first_uses;
 mod load;
 mod member_list;
 mod noise_identity;
@@ -27,7 +27,6 @@ pub use certificates::{
 };
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
 pub use dropped_chains::dropped_chain_warnings;
-pub use first_uses::{read_first_uses, write_first_use};
 pub use history_files::{read_histories, write_history};
 pub use incarnation_store::{
     IncarnationError, IncarnationStore, StoredIncarnations, check_owner, clear_proven_in,
@@ -35,6 +34,7 @@ pub use incarnation_store::{
     put_trusted, put_unproven, read_incarnations,
 };
 pub use keys_secret::{open_keys, read_keys_secret};
+pub use legacy_first_uses::{read_legacy_first_uses, write_legacy_first_use};
 pub use load::{
     KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
     LoadedWatermark, LockedState, Membership, check_without_lock, consensus_keys, identity_of,

@@ -12,6 +12,7 @@
 
 mod approvals;
 mod commands;
+mod convergence;
 mod durability;
 mod extension_cache;
 mod nonce_pool;

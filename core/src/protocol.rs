@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use crate::bls::SignatureShare;
 use crate::frost::{RawCommitment, RawShare};
@@ -13,6 +14,7 @@ use crate::privval::{Extension, Fields, RawMessage};
 use crate::types::{
     CertificatePin, ChainId, Height, Incarnation, KeyId, MemberId, SetupHash, UnixMillis,
 };
+use crate::watermark::ledger::Ledger;
 use crate::watermark::{Denial, Epochs, InactiveReason, Mark, PeerReport, Record};
 
 /// Identifies a *link*: one connection between two cosigners. A process never uses a number twice.
@@ -369,8 +371,10 @@ pub struct KnownWatermark {
     pub suspended_at: Option<Height>,
     /// An operator has lifted every suspension at or below this height.
     pub resumed_through: Option<Height>,
-    /// The versions of `ceiling` and `elsewhere`, which show whether they are outdated.
+    /// When `ceiling` and `elsewhere` last changed.
     pub epochs: Epochs,
+    /// The ledger, if the record stores one.
+    pub ledger: Option<Arc<Ledger>>,
     /// The lowest generation of shares that the cosigner still signs with.
     pub min_generation: u32,
     /// Whether the cosigner is not signing for the chain.
@@ -402,6 +406,7 @@ impl KnownWatermark {
             resumed_through: record.resumed_through(),
             epochs,
             min_generation,
+            ledger: record.stored_ledger().cloned(),
             is_idle: false,
         }
     }
@@ -409,8 +414,15 @@ impl KnownWatermark {
     /// Converts the watermark into a report for [`crate::watermark::merge_records`].
     pub fn to_report(&self, now: UnixMillis) -> PeerReport {
         let Self { ceiling, elsewhere, epochs, min_generation, .. } = *self;
-        let record =
-            Record::from_report(self.mark.clone(), ceiling, elsewhere, epochs, min_generation, now);
+        let record = Record::from_report(
+            self.mark.clone(),
+            ceiling,
+            elsewhere,
+            epochs,
+            self.ledger.clone(),
+            min_generation,
+            now,
+        );
         // Of the reported heights, only the watermark is checked for an implausible jump. The
         // heights of the suspension and the resumption are therefore capped at it.
         let signed = record.hrs().map(|hrs| hrs.height);

@@ -28,7 +28,7 @@ use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Mark, PeerReport, Transition, without_limits_lifted_here};
+use crate::watermark::{JumpLimit, Mark, Transition};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
 pub use unserved::{UnservedChains, UnservedKey, UnservedWatermark};
@@ -150,14 +150,10 @@ impl Recovery {
         })
     }
 
-    /// Whether an answer would restrict a key further than this disk does, apart from limits that
-    /// this cosigner has lifted since. Also true if a local record is unreadable.
+    /// Whether the answers would stop a key that this disk does not, or a local record is unreadable.
     fn reports_new_limit(&self, participant: &Participant, now: UnixMillis) -> bool {
         participant.keys().into_iter().any(|(chain, key)| {
-            let reports = self.answers.reports_for(&chain, &key, now);
-            participant.readable_record(&chain, &key).is_none_or(|(own, _)| {
-                without_limits_lifted_here(own, &reports).iter().any(|peer| peer.restricts(own))
-            })
+            participant.would_restrict(&chain, &self.answers.reports_for(&chain, &key, now), now)
         })
     }
 
@@ -219,20 +215,9 @@ impl Recovery {
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
-            let mut reports = reports(&chain, &key);
-            if let Some((record, _)) =
-                participant.readable_record(&chain, &key).filter(|_| is_incomplete)
-            {
-                // Too few peers have answered for a threshold to show that a limit is outdated, so
-                // ignore the limits that this cosigner has itself lifted later.
-                reports = without_limits_lifted_here(record, &reports);
-                // After a confirmed stop, the key keeps its state as after any restart. Only the
-                // peers' watermarks are adopted, not their ceilings or inactive states.
-                let leftovers =
-                    reports.iter_mut().filter(|peer| is_confirmed && peer.restricts(record));
-                leftovers.for_each(PeerReport::drop_limits);
-            }
-            participant.merge(&chain, &reports, 0, now).map(|transition| (chain, transition))
+            participant
+                .merge(&chain, &reports(&chain, &key), 0, now)
+                .map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
 

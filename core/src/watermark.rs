@@ -22,15 +22,14 @@ mod boot_record_tests;
 mod create;
 mod denial;
 mod disk;
-mod epoch;
-#[cfg(test)]
-mod epoch_tests;
 mod fault;
 mod file;
 #[cfg(test)]
 mod file_tests;
 mod inspect;
 mod key_state;
+#[doc(hidden)]
+pub mod ledger;
 mod merge;
 mod observed_height;
 mod pair;
@@ -51,19 +50,20 @@ pub use boot_record::{
 };
 pub use denial::Denial;
 pub use disk::{FileDisk, SlotDisk};
-pub(crate) use epoch::without_limits_lifted_here;
-pub use epoch::{Epoch, Epochs};
 pub use fault::{Fault, FileError};
 pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use inspect::{list, peek};
 pub use key_state::{KeyState, KeyUse};
+pub use ledger::legacy::{Epoch, Epochs};
 pub use merge::{has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
 pub use peer_report::PeerReport;
 pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};
 pub use transition::{FileCondition, KeyEvent, Refusal, Reports, Transition, transition};
+#[doc(hidden)]
+pub use transition::{bind, converge, execute};
 
 // The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]

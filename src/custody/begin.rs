@@ -5,11 +5,11 @@
 //! 1. Each operator approves the old signer's [last signature](LastSigned) on their own cosigner
 //!    ([`ApprovedStates::approve`]). `stale` rejects a state that is known to be outdated.
 //! 2. The cosigners report their approvals and watermarks to each other ([`BeginReply`]).
-//! 3. A cosigner activates the key with the state that its own operator has approved, once a
+//! 3. A cosigner stores the state that its own operator has approved, once a
 //!    threshold of cosigners have approved the same state or are already signing
 //!    ([`ApprovedStates::agreed`]).
-//! 4. The remaining cosigners follow the peers that are signing ([`BeginReplies::records`]). So
-//!    does a cosigner whose chain was removed from its settings and has been added again.
+//! 4. That approval enters the [ledger](crate::watermark::ledger). All cosigners activate the key
+//!    once a threshold of them have stored one.
 //!
 //! A state that arrives after the activation can still raise the watermark ([`LateState`]). Before
 //! the activation, [`AbortCheck`] says whether the old signer may be started again.
@@ -31,6 +31,7 @@ pub use stale::StaleStateError;
 
 use super::{Action, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId};
+use crate::watermark::ledger::Occasion;
 use crate::watermark::{Mark, Record, highest};
 
 /// The old signers' states that the local operator has approved, by chain. They are kept only in
@@ -40,6 +41,8 @@ pub struct ApprovedStates(BTreeMap<ChainId, StateApproval>);
 
 struct StateApproval {
     last: LastSigned,
+    /// The stops that the operator has seen.
+    occasion: Occasion,
     /// Whether the key has been activated here. Other operators are still shown the state, but this
     /// cosigner never activates the key with it again.
     is_used: bool,
@@ -71,7 +74,9 @@ impl ApprovedStates {
         let merged = highest(states.map(|state| Some(state.mark(chain))));
         let last = merged.map_or(last, |mark| LastSigned::from_mark(chain, &mark));
 
-        self.0.insert(chain.clone(), StateApproval { last: last.clone(), is_used: false });
+        let occasion = own.map(Occasion::from_record).unwrap_or_default();
+        self.0
+            .insert(chain.clone(), StateApproval { last: last.clone(), occasion, is_used: false });
         Ok(last)
     }
 
@@ -90,6 +95,18 @@ impl ApprovedStates {
         let is_highest = replies.approval_above(last).is_none();
 
         (has_quorum && is_highest).then(|| last.mark(chain))
+    }
+
+    /// The stops that the approval for a chain may lift.
+    pub fn occasion(&self, chain: &ChainId) -> Occasion {
+        self.0.get(chain).map(|approval| approval.occasion).unwrap_or_default()
+    }
+
+    /// Drops the approval for a chain if the key has been stopped again since.
+    pub fn drop_if_outdated(&mut self, chain: &ChainId, own: &Record) {
+        if !self.occasion(chain).permits_begin(own) {
+            self.0.remove(chain);
+        }
     }
 
     /// The approved state, unless the key has already been activated here.
@@ -115,8 +132,11 @@ impl ApprovedStates {
         own: Record,
         is_ready_to_sign: bool,
     ) -> BeginReply {
-        let is_signing = is_ready_to_sign && own.state().is_active();
-        let approval = self.0.get(chain).filter(|approval| is_signing || !approval.is_used);
+        let is_signing =
+            (is_ready_to_sign && own.state().is_active()) || replies::has_stored_approval(&own);
+        let approval = self.0.get(chain).filter(|approval| {
+            (is_signing || !approval.is_used) && approval.occasion.permits_begin(&own)
+        });
         let approved = approval.map(|approval| approval.last.clone());
 
         BeginReply::new(chain, key, own, approved, is_signing)

@@ -193,8 +193,15 @@ pub struct HolderReport {
     /// When its key was last handed over or activated.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub handover_epoch: u64,
+    /// The commands that were first used before one of its current stops.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_uses: Vec<FirstUse>,
+    /// It has stored an approval to remove its ceiling, which takes effect with those of its peers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_resuming: bool,
+    /// The same for an activation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_activating: bool,
 }
 
 const fn is_zero(number: &u64) -> bool {
@@ -209,6 +216,11 @@ impl HolderReport {
     /// Whether the key is active without a ceiling.
     pub fn is_unlimited(&self) -> bool {
         self.is_active() && self.ceiling.is_none()
+    }
+
+    /// Whether it has this ceiling, and has not agreed to remove it.
+    pub fn holds_ceiling(&self, ceiling: i64) -> bool {
+        self.ceiling == Some(ceiling) && !self.is_resuming
     }
 
     pub fn is_paused(&self) -> bool {
@@ -309,7 +321,7 @@ impl HolderReports {
         match action {
             ChainAction::Pause(height) => {
                 let ceiling = height.unwrap_or_else(|| self.default_ceiling());
-                self.reports().all(|report| report.ceiling == Some(ceiling))
+                self.reports().all(|report| report.holds_ceiling(ceiling))
             }
             ChainAction::Resume(_) => !self.reports().any(HolderReport::is_paused),
             ChainAction::Export => self.final_state().is_ok(),
@@ -362,7 +374,8 @@ impl HolderReports {
     /// any more (I2).
     pub fn final_state(&self) -> Result<Option<Hrs>, ExportError> {
         self.check_complete()?;
-        let can_sign = self.members(|report| report.state != HolderState::HandedOver);
+        let can_sign =
+            self.members(|report| report.state != HolderState::HandedOver || report.is_activating);
         refuse_if_any(can_sign, ExportError::NotHandedOver)?;
         Ok(self.highest())
     }

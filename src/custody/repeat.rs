@@ -5,9 +5,7 @@
 //! not being above the watermark (`begin`, [`is_spent`]). A command that names neither, such as a
 //! bare `resume` in a script, is identical each time it runs. It may therefore lift only the stop
 //! for which it was first used, or the one that `--stopped-at` names.
-//!
-//! Limits: a pause at the previous ceiling counts as the same stop, and a first use counts only
-//! while a cosigner that has stored it answers.
+//! The [ledger](crate::watermark::ledger) holds the first uses, so all cosigners know them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,16 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{APPROVAL_TIMEOUT, HolderReport, HolderReports, HolderState};
 use crate::types::{Hrs, UnixMillis};
-
-/// The command lines that name no state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Form {
-    /// `begin --from-chain`.
-    BeginFromChain,
-    Resume,
-    ResumeNoOtherSigner,
-}
+pub use crate::watermark::ledger::Form;
 
 /// Why a chain is not signing, with the height that identifies the occasion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,10 +53,6 @@ pub enum RepeatError {
     Repeated(Stop),
 }
 
-impl Form {
-    pub const ALL: [Self; 3] = [Self::BeginFromChain, Self::Resume, Self::ResumeNoOtherSigner];
-}
-
 impl Stop {
     const fn height(self) -> i64 {
         let (Self::Paused(height) | Self::Suspended(height) | Self::HandedOver(height)) = self;
@@ -96,11 +81,13 @@ fn height_of(report: &HolderReport) -> i64 {
 fn handover(holders: &HolderReports) -> Option<(i64, bool)> {
     let is_handed_over = |report: &&HolderReport| {
         matches!(report.state, HolderState::HandedOver | HolderState::LeftOut)
+            && !report.is_activating
     };
     let epoch =
         holders.reports().filter(is_handed_over).map(|report| report.handover_epoch).max()?;
-    let is_taken_back =
-        |report: &&HolderReport| report.is_active() && report.handover_epoch > epoch;
+    let is_taken_back = |report: &&HolderReport| {
+        report.is_activating || (report.is_active() && report.handover_epoch > epoch)
+    };
 
     // A holder that missed an earlier activation still has the height of that occasion.
     let stopped = holders.reports().filter(|report| !is_taken_back(report));

@@ -45,7 +45,7 @@ use crate::signing::{ChainSnapshot, Input, Snapshot};
 use crate::types::{Algorithm, ChainId, Hrs, MemberId, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::Record;
 use follow::Turn;
-use gate::Gate;
+use gate::{Gate, KeyChanges};
 use observations::ChainObservations;
 use seen::{PeersAhead, Sightings};
 
@@ -123,6 +123,9 @@ impl WatchedChain {
     pub(in crate::node) fn note_record(&self, record: &Record) {
         if self.gate.note_record(record) {
             self.reopen_settled_vote(record);
+            if let Some(height) = record.resumed_through() {
+                self.observations().foreign.clear_through(height);
+            }
         }
     }
 
@@ -205,6 +208,10 @@ impl ChainChecker {
             tokio::spawn(async move { checker.watch(&chain).await });
         }
         checker
+    }
+
+    pub(in crate::node) fn key_changes(&self) -> KeyChanges {
+        KeyChanges::new(self.chains.values().map(|chain| &chain.gate))
     }
 
     async fn watch(&self, chain: &WatchedChain) {

@@ -109,7 +109,7 @@ pub enum WireError {
 
 impl From<pb::envelope::Body> for Envelope {
     fn from(body: pb::envelope::Body) -> Self {
-        Self { body: Some(body), placement: None }
+        Self { body: Some(body), placement: None, key_states: None }
     }
 }
 
@@ -136,6 +136,9 @@ pub(super) fn decode(
 ) -> Result<Message, WireError> {
     if let Some(report) = envelope.placement {
         return placement::decode(report).map(Message::Placement);
+    }
+    if let Some(states) = envelope.key_states {
+        return recovery::decode_key_states(states).map(Message::KeyStates);
     }
 
     let message = decode::message(envelope.body.ok_or(WireError::Missing("body"))?, certificates)?;

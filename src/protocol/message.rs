@@ -85,6 +85,8 @@ pub enum Message {
     /// Answers a ping immediately, with the same number.
     Pong(u64),
     Placement(PlacementReport),
+    /// The sender's records of the keys that it serves, when a link comes up and when they change.
+    KeyStates(Vec<super::KnownWatermark>),
 }
 
 /// A node's request, forwarded to a coordinator.

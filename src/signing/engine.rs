@@ -15,6 +15,7 @@ mod commands;
 pub(crate) mod context;
 mod faults;
 pub(crate) mod io;
+mod key_states;
 mod nonces;
 mod queries;
 pub(crate) mod quorum_shortfall;
@@ -30,7 +31,7 @@ use tracing::error;
 use crate::privval::SignRequest;
 use crate::protocol::{
     ApprovalRequest, Declined, Forward, Forwarded, LinkId, Message, Misbehaviour, RawShareRequest,
-    Report, ShareRequest, SignVerdict, SigningSet,
+    RecoveryBody, Report, ShareRequest, SignVerdict, SigningSet,
 };
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
@@ -55,6 +56,7 @@ use cosigner_core::participant::{
 use cosigner_core::provenance::{Claim, Statement};
 use cosigner_core::state_current::{PlannedStop, Start};
 use faults::Faults;
+use key_states::KeyStates;
 use nonces::NonceSupply;
 use reports::SettingsMismatches;
 
@@ -77,6 +79,7 @@ pub struct Engine<R> {
     cx: Context,
     requests: Requests,
     commands: Commands,
+    key_states: KeyStates,
     whole_keys: WholeKeys,
     recovery: StateRecovery,
     nonces: NonceSupply<R>,
@@ -142,6 +145,7 @@ impl<R: TryCryptoRng> Engine<R> {
         Self {
             requests: Requests::new(failure_timers, options.keep_open),
             commands: Commands::default(),
+            key_states: KeyStates::default(),
             whole_keys: WholeKeys::new(whole),
             recovery,
             nonces: NonceSupply::new(rng, has_shares),
@@ -209,6 +213,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 let ready = cx.participant.written(&chain, receipt);
                 cx.respond_all(ready);
                 self.recovery.send_answers(cx);
+                self.key_states.send_durable(cx);
                 self.commands.send_replies(cx);
             }
             Input::WriteFailed { chain } => self.on_write_failed(&chain),
@@ -233,7 +238,7 @@ impl<R: TryCryptoRng> Engine<R> {
             }
             Input::Hold(chain, hold) => cx.participant.set_hold(&chain, hold),
             Input::Command { ticket, chain, command } => {
-                self.commands.execute(cx, ticket, chain, command);
+                self.commands.execute(cx, &mut self.key_states, ticket, chain, command);
             }
             Input::Unserved(key, record) => self.recovery.update_unserved(key, record),
             Input::SettingsMismatch { chain, reason } => cx.mismatches.set(chain, reason, now),
@@ -385,6 +390,10 @@ impl<R: TryCryptoRng> Engine<R> {
 
         let (coordinator, event) = cx.coordinating();
         coordinator.link_up(peer, incarnation, event);
+
+        // Even without a record, this tells the peer that it need not ask for them.
+        cx.send(peer, Message::KeyStates(Vec::new()));
+        self.key_states.announce_all(cx);
         self.recovery.introduce(cx, peer);
 
         self.nonces.generate_and_send(cx, Caller::Link(link), NONCE_REFILL_COUNT);
@@ -479,8 +488,24 @@ impl<R: TryCryptoRng> Engine<R> {
             Message::AskRecovery(signed) => {
                 self.recovery.on_recovery_request(cx, peer, link, signed)
             }
-            Message::RecoveryAnswer(answer) => self.recovery.on_recovery_answer(cx, peer, answer),
-            Message::Standing(standing) => self.recovery.on_standing(cx, peer, standing),
+            Message::RecoveryAnswer(answer) => {
+                let is_legacy = cx
+                    .peers
+                    .get(&peer)
+                    .is_some_and(|known| !known.status.has_ledger && known.status.state_current);
+                if is_legacy && let RecoveryBody::Given { watermarks, .. } = &answer.body {
+                    self.key_states.on_report(cx, peer, watermarks.clone());
+                }
+                self.recovery.on_recovery_answer(cx, peer, answer);
+            }
+            Message::Standing(standing) => {
+                self.recovery.on_standing(cx, peer, standing);
+                self.key_states.converge_all(cx);
+            }
+            Message::KeyStates(keys) => {
+                cx.peers.entry(peer).and_modify(|known| known.status.has_ledger = true);
+                self.key_states.on_report(cx, peer, keys);
+            }
             Message::Superseded(signed) => self.recovery.on_superseded(cx, signed),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
             Message::Pong(number) => self.on_pong(peer, number),
@@ -683,6 +708,7 @@ impl<R: TryCryptoRng> Engine<R> {
     /// (I8).
     fn start_signing(&mut self) {
         let cx = &mut self.cx;
+        self.key_states.announce_all(cx);
         self.nonces.generate_and_send(cx, Caller::Own, NONCE_REFILL_COUNT);
         let peers: Vec<(MemberId, LinkId)> =
             cx.peers.iter().map(|(&member, peer)| (member, peer.link)).collect();
@@ -704,6 +730,7 @@ impl<R: TryCryptoRng> Engine<R> {
         if cx.participant.set_generations(key, others, unsettled) {
             cx.coordinator.set_key(Arc::clone(key));
             cx.keys.insert(key.chain.clone(), Arc::clone(key));
+            self.key_states.converge(cx, &key.chain);
         } else {
             error!(chain = %key.chain, "rejected the new shares: they belong to a different key, \
                 or could sign independently of the current shares");
@@ -808,6 +835,10 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &mut self.cx;
         self.recovery.ask_again(cx, None);
         self.recovery.stop_waiting_if_due(cx);
+        self.key_states.retry_deferred(cx);
+        for peer in key_states::legacy_peers_to_ask(cx) {
+            self.recovery.repeat_request(cx, peer);
+        }
 
         for peer in cx.peers.values_mut() {
             peer.ping = Some((self.pings, cx.now));

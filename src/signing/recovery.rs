@@ -27,8 +27,9 @@ use crate::protocol::{
 };
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Effect, EngineOptions, RecoverySnapshot};
-use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
+use crate::types::{ChainId, Incarnation, MemberId, name_members};
 use crate::watermark::{Record, Watermarked};
+use cosigner_core::participant::Checkpoint;
 use cosigner_core::protocol::Predecessor;
 use cosigner_core::recovery::{
     AdoptError, AdoptedRecords, IgnoreReason, Progress, Recovery, UnservedChains, UnservedKey,
@@ -112,8 +113,8 @@ struct PendingAnswer {
     signed: SignedIncarnation,
     watermarks: Vec<KnownWatermark>,
     predecessor: Option<Predecessor>,
-    /// The H/R/S that the file of each chain must reach first.
-    must_be_durable: Vec<(ChainId, Hrs)>,
+    /// What the file of each chain must hold first.
+    must_be_durable: Vec<(ChainId, Checkpoint)>,
 }
 
 /// Whether two different incarnations have the same number. A disk issues each number once, so this
@@ -234,7 +235,14 @@ impl StateRecovery {
     /// Announces this incarnation to a peer that may have missed the recovery. The peer records it,
     /// or replies with a later one.
     fn announce_incarnation(&mut self, cx: &mut Context, peer: MemberId) {
-        if self.announces_incarnation && self.has_finished_asking() {
+        if self.announces_incarnation {
+            self.repeat_request(cx, peer);
+        }
+    }
+
+    /// Sends a peer the request of the finished recovery again.
+    pub(crate) fn repeat_request(&self, cx: &mut Context, peer: MemberId) {
+        if self.has_finished_asking() {
             let standing = self.standing();
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
             // Send this last: a peer that receives a recovery request assumes that the sender's
@@ -729,7 +737,8 @@ impl StateRecovery {
         for pending in std::mem::take(&mut self.pending) {
             let asked = pending.signed.incarnation();
             let is_stored = self.stored.get(&pending.peer) >= Some(&asked);
-            let durable = |(chain, hrs): &(ChainId, Hrs)| cx.participant.is_durable(chain, *hrs);
+            let durable =
+                |(chain, at): &(ChainId, Checkpoint)| cx.participant.is_durable(chain, *at);
             if !is_stored || !pending.must_be_durable.iter().all(durable) {
                 self.pending.push(pending);
                 continue;

@@ -16,6 +16,7 @@ mod extensions;
 mod failover;
 mod gates;
 mod generations;
+mod key_states;
 mod let_go;
 mod members;
 mod placement;

@@ -187,19 +187,15 @@ impl World {
     }
 
     /// Mirrors `BeginKeeper::try_activate`, from the point where the peers have replied.
-    fn begin_or_follow(&mut self, pid: Pid, own: &ChainSnapshot, replies: &BeginReplies) {
-        let peer_records = replies.records(chain(), &self.initial_key.key.id);
-        let needed = own.threshold.unwrap().t();
-        let command = match self.processes[&pid].approved.agreed(
-            chain(),
-            own.record.as_ref(),
-            replies,
-            needed,
-        ) {
-            Some(last) => KeyCommand::Begin(last, peer_records),
-            None => KeyCommand::Follow(peer_records),
-        };
-        self.command(pid, command);
+    fn begin(&mut self, pid: Pid, own: &ChainSnapshot, replies: &BeginReplies) {
+        let active = replies.records(chain(), &self.initial_key.key.id);
+        let approved = &self.processes[&pid].approved;
+        let occasion = approved.occasion(chain());
+        if let Some(last) =
+            approved.agreed(chain(), own.record.as_ref(), replies, own.threshold.unwrap().t())
+        {
+            self.command(pid, KeyCommand::Begin { last, active, occasion });
+        }
     }
 
     fn note_activated(&mut self, pid: Pid) {
@@ -233,6 +229,6 @@ pub async fn begin_keeper(pid: Pid, me: MemberId, handle: WorldHandle) {
         }
 
         handle.sleep(delay).await;
-        handle.with(move |world| world.begin_or_follow(pid, &own, &replies)).await;
+        handle.with(move |world| world.begin(pid, &own, &replies)).await;
     }
 }

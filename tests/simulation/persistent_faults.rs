@@ -103,7 +103,9 @@ impl World {
                 let has_ceiling = |home: &Home| {
                     home.watermark().and_then(|file| file.record.configured_ceiling()).is_some()
                 };
-                if !self.homes.iter().any(has_ceiling) {
+                // Elsewhere, one cosigner's ceiling pauses the whole cluster.
+                let stays_local = self.initial_key.key.threshold.required_limit_reports() > 1;
+                if stays_local && !self.homes.iter().any(has_ceiling) {
                     let ceiling = Height::new(self.node.height).ok();
                     self.change_watermark(member, watermark::KeyEvent::SetCeiling(ceiling));
                 }

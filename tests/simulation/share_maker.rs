@@ -176,7 +176,7 @@ impl Vault for HomeVault {
         } else {
             self.with_home(|home| Ok(home.watermark())).await?
         };
-        Ok(stored.map(|stored| Bytes(stored.to_bytes().unwrap())))
+        Ok(stored.map(|stored| Bytes(stored.to_full_bytes().unwrap())))
     }
 
     async fn merge_watermarks(
@@ -186,7 +186,7 @@ impl Vault for HomeVault {
         min_generation: u32,
     ) -> Result<(), CallError> {
         let reported: Vec<Stored> =
-            records.iter().filter_map(|stored| Stored::from_bytes(&stored.0)).collect();
+            records.iter().filter_map(|stored| Stored::from_peer_bytes(&stored.0)).collect();
         let own = self.with_home(|home| Ok(home.watermark())).await?;
         let now = self.handle.with(|world| world.wall(0)).await;
 

@@ -141,6 +141,7 @@ pub fn summarize(message: &Message) -> String {
         Message::RawShareRequest(_) => "share request for raw bytes".to_owned(),
         Message::RawAnswer(_) => "answer about raw bytes".to_owned(),
         Message::NeedCommitments(count) => format!("needs {count} commitments"),
+        Message::KeyStates(keys) => format!("{keys:?}"),
         Message::Placement(report) => format!("{report:?}"),
         Message::Ping(number) => format!("ping {number}"),
         Message::Pong(number) => format!("pong {number}"),

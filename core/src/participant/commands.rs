@@ -6,8 +6,9 @@
 use super::{ChainState, Participant};
 use crate::provenance::{ForeignVote, Testimony};
 use crate::types::{ChainId, Height, SetupHash, UnixMillis};
+use crate::watermark::ledger::{Binding, Form, Occasion};
 use crate::watermark::{
-    FileCondition, KeyEvent, Mark, PeerReport, Record, Refusal, Reports, Transition, transition,
+    FileCondition, KeyEvent, Mark, PeerReport, Record, Refusal, Transition, bind, execute,
 };
 
 /// What can be done to the key of a running cosigner.
@@ -16,19 +17,35 @@ pub enum KeyCommand {
     /// Changes nothing. Its reply is the record, once that is on disk.
     Read,
     /// Sets a ceiling, unless a lower one is already set.
-    Pause(Height),
-    /// Removes the ceiling of an active key.
+    Pause {
+        /// The last height to sign.
+        ceiling: Height,
+        /// The latest pause that was lifted before the approvals were collected.
+        after: u64,
+    },
+    /// Approves removing the ceiling of an active key.
     Unpause {
         /// Another signer may have signed up to this height.
         above: Option<Height>,
+        /// The stops that the operators meant.
+        occasion: Occasion,
     },
     /// Gives the key to another signer.
-    HandOver,
-    /// Activates the key after the old signer's last signature. The reports come from the peers
-    /// that are already active, whose operators may have supplied a later state.
-    Begin(Mark, Vec<PeerReport>),
-    /// Activates the key because these peers with proven disks are already signing.
-    Follow(Vec<PeerReport>),
+    HandOver {
+        /// The latest handover that was lifted before the approvals were collected.
+        after: u64,
+    },
+    /// Approves activating the key.
+    Begin {
+        /// The old signer's last signature.
+        last: Mark,
+        /// The peers that are already active, whose operators may have supplied a later state.
+        active: Vec<PeerReport>,
+        /// The stops that the operator meant.
+        occasion: Occasion,
+    },
+    /// Records the first use of a command that names no state.
+    Bind(Form, Binding),
     /// Raises the watermark to a state of the old signer.
     Raise(Mark),
     /// Suspends an active key.
@@ -74,16 +91,21 @@ pub enum CommandError {
 }
 
 impl ChainState {
-    /// Applies an event to the record. Returns the record to write.
-    fn apply(&mut self, event: KeyEvent<'_>, now: UnixMillis) -> Result<Transition, Refusal> {
-        let next = transition(Some(&self.record), event, now)?;
-        self.record = next.record().clone();
+    /// Applies an event to the record. Returns the record to write, if it has changed.
+    fn apply(
+        &mut self,
+        event: KeyEvent<'_>,
+        peers: &[PeerReport],
+        now: UnixMillis,
+    ) -> Result<Option<Transition>, Refusal> {
+        let next = execute(&self.record, event, self.reports(peers), now)?;
+        Ok(self.adopt_if_changed(next))
+    }
 
-        // The peers may still be collecting this cosigner's denial of the foreign vote.
-        if !matches!(event, KeyEvent::Suspend(_)) {
-            self.agreements.forget_through(self.record.hrs());
-        }
-        Ok(next)
+    fn adopt_if_changed(&mut self, next: Transition) -> Option<Transition> {
+        let is_same = next.record().mark() == self.record.mark()
+            && next.record().has_key_state_of(&self.record);
+        (!is_same).then(|| self.adopt(next))
     }
 
     /// A peer may request a command, and must not be able to stop the key permanently.
@@ -92,7 +114,7 @@ impl ChainState {
         if is_allowed { Ok(()) } else { Err(CommandError::HeightJump) }
     }
 
-    /// Checks what [`transition`] leaves to the operator of a stopped cosigner.
+    /// Checks what `transition` leaves to the operator of a stopped cosigner.
     fn check(&self, command: &KeyCommand, now: UnixMillis) -> Result<(), CommandError> {
         let record = &self.record;
         let denies = |foreign: &ForeignVote| {
@@ -100,22 +122,35 @@ impl ChainState {
         };
 
         match command {
+            // A delayed command must not bring a lifted stop back, or lift a later one.
+            KeyCommand::Pause { after, .. } if record.ledger().pauses.lifted > *after => {
+                Err(CommandError::Outdated)
+            }
+            KeyCommand::HandOver { after } if record.ledger().handovers.lifted > *after => {
+                Err(CommandError::Outdated)
+            }
+            KeyCommand::Unpause { occasion, .. } if !occasion.permits_resume(record) => {
+                Err(CommandError::Outdated)
+            }
+            KeyCommand::Begin { occasion, .. } if !occasion.permits_begin(record) => {
+                Err(CommandError::Outdated)
+            }
             // Raising a ceiling would lift it for some heights, which no operator has approved.
-            KeyCommand::Pause(height)
+            KeyCommand::Pause { ceiling: height, .. }
                 if record.configured_ceiling().is_some_and(|set| set < *height) =>
             {
                 Err(CommandError::LowerCeiling)
             }
             // A suspended key has a foreign vote, so its watermark does not show everything that
             // was signed and must not be handed over.
-            KeyCommand::HandOver if record.suspended_at().is_some() => {
+            KeyCommand::HandOver { .. } if record.suspended_at().is_some() => {
                 Err(Refusal::Inactive.into())
             }
             // An inactive key must stay inactive, and raising its watermark would activate it.
             KeyCommand::Unpause { .. } if !record.state().is_active() => {
                 Err(Refusal::Inactive.into())
             }
-            KeyCommand::Unpause { above: Some(above) } | KeyCommand::Resume(above) => {
+            KeyCommand::Unpause { above: Some(above), .. } | KeyCommand::Resume(above) => {
                 self.check_rise(*above, now)
             }
             // The key may have been resumed above the vote while the peers were being asked.
@@ -126,7 +161,7 @@ impl ChainState {
 }
 
 impl Participant {
-    /// Applies a command. Returns the record to write, if there is one.
+    /// Applies a command, given the records of the connected `peers`. Returns the record to write.
     ///
     /// # Errors
     /// [`CommandError`], in which case nothing has changed.
@@ -134,6 +169,7 @@ impl Participant {
         &mut self,
         chain: &ChainId,
         command: KeyCommand,
+        peers: &[PeerReport],
         now: UnixMillis,
     ) -> Result<Option<Transition>, CommandError> {
         let state = self.chains.get_mut(chain).ok_or(CommandError::NotServed)?;
@@ -146,35 +182,30 @@ impl Participant {
 
         let next = match command {
             KeyCommand::Read => None,
-            KeyCommand::Pause(height) => {
-                Some(state.apply(KeyEvent::SetCeiling(Some(height)), now)?)
+            KeyCommand::Pause { ceiling, .. } => {
+                state.apply(KeyEvent::SetCeiling(Some(ceiling)), peers, now)?
             }
-            KeyCommand::Unpause { above } => {
-                // The raised record is not written by itself. The one that removes the ceiling
-                // builds on it, so no crash can separate the two changes (I2).
-                if let Some(above) = above {
-                    let _raised = state.apply(KeyEvent::Raise(above, FileCondition::Current), now);
-                }
-                Some(state.apply(KeyEvent::SetCeiling(None), now)?)
+            KeyCommand::Unpause { above, .. } => {
+                // Only the last record is written, so no crash can separate the two changes (I2).
+                let raise = above.map(|above| KeyEvent::Raise(above, FileCondition::Current));
+                let raised = raise.and_then(|event| state.apply(event, &[], now).ok()?);
+                state.apply(KeyEvent::SetCeiling(None), peers, now)?.or(raised)
             }
-            KeyCommand::HandOver => Some(state.apply(KeyEvent::HandOver, now)?),
-            KeyCommand::Begin(last, active) => {
-                Some(state.apply(KeyEvent::Activate { last: &last, active: &active }, now)?)
+            KeyCommand::HandOver { .. } => state.apply(KeyEvent::HandOver, peers, now)?,
+            KeyCommand::Begin { last, active, .. } => {
+                state.apply(KeyEvent::Activate { last: &last, active: &active }, peers, now)?
             }
-            KeyCommand::Follow(active) => {
-                let threshold = state.weakest_threshold();
-                let reports = Reports { peer_reports: &active, threshold, min_generation: 0 };
-                Some(state.apply(KeyEvent::Follow(reports), now)?)
+            KeyCommand::Bind(form, binding) => {
+                state.adopt_if_changed(bind(&state.record, form, binding))
             }
             KeyCommand::Suspend(foreign) => {
-                Some(state.apply(KeyEvent::Suspend(foreign.vote().fields()), now)?)
+                state.apply(KeyEvent::Suspend(foreign.vote().fields()), peers, now)?
             }
-            KeyCommand::Resume(above) => Some(state.apply(KeyEvent::Resume(above), now)?),
-            KeyCommand::Raise(last) => {
-                self.adopt_holder_records(chain, vec![Record::at_mark(last, now)], 0, now)
-            }
+            KeyCommand::Resume(above) => state.apply(KeyEvent::Resume(above), peers, now)?,
+            KeyCommand::Raise(last) => self.raise(chain, &last, now),
             KeyCommand::Adopt { records, min_generation } => {
-                self.adopt_holder_records(chain, records, min_generation, now)
+                let reports: Vec<PeerReport> = records.into_iter().map(PeerReport::from).collect();
+                self.merge(chain, &reports, min_generation, now)
             }
         };
         Ok(next.zip(self.chains.get_mut(chain)).map(|(next, state)| state.revise(next)))

@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Participant;
+use super::{Checkpoint, Participant};
 use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
-use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
+use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    JumpLimit, KeyEvent, PeerReport, Record, Reports, Transition, Watermarked,
-    has_unconfirmed_limit, transition,
+    JumpLimit, KeyEvent, Mark, PeerReport, Record, Reports, Transition, Watermarked,
+    has_unconfirmed_limit, merge, transition,
 };
 
 impl Participant {
@@ -64,13 +64,12 @@ impl Participant {
     }
 
     /// Returns every watermark of this cosigner, including records whose write is in flight. Also
-    /// returns the height, round and step that each file must reach before the watermarks may be
-    /// reported.
-    pub fn watermarks_to_report(&self) -> (Vec<KnownWatermark>, Vec<(ChainId, Hrs)>) {
+    /// returns what must be on disk before they may be reported.
+    pub fn watermarks_to_report(&self) -> (Vec<KnownWatermark>, Vec<(ChainId, Checkpoint)>) {
         let mut watermarks = Vec::with_capacity(self.chains.len());
         let mut must_be_durable = Vec::new();
         for (chain, state) in &self.chains {
-            must_be_durable.extend(state.record.hrs().map(|hrs| (chain.clone(), hrs)));
+            must_be_durable.push((chain.clone(), state.checkpoint()));
 
             // While the holders are changing, a rolled-back peer must retire the shares of earlier
             // generations. The other holders may be about to wipe theirs, or may have left with
@@ -90,11 +89,10 @@ impl Participant {
         (watermarks, must_be_durable)
     }
 
-    /// Whether a write at or above `hrs` has completed. Also true if the chain has stopped, because
-    /// it then gives nothing at `hrs`.
-    pub fn is_durable(&self, chain: &ChainId, hrs: Hrs) -> bool {
-        let Some(state) = self.chains.get(chain) else { return true };
-        state.stopped || state.covers(hrs)
+    /// Whether a checkpoint is on disk. Also true if the chain has stopped, because it then signs
+    /// nothing more.
+    pub fn is_durable(&self, chain: &ChainId, checkpoint: Checkpoint) -> bool {
+        self.has_stopped(chain) || self.is_written(chain, checkpoint)
     }
 
     /// The sequence number of the last completed write, or 0 if the file is damaged.
@@ -152,19 +150,31 @@ impl Participant {
         })
     }
 
-    /// Adopts the records that the previous share holders report in a reshare, in the same way as
-    /// `merge`. Returns the record to write.
-    pub fn adopt_holder_records(
-        &mut self,
+    /// Whether adopting these reports would forbid more than the record does, or it is unreadable.
+    pub(crate) fn would_restrict(
+        &self,
         chain: &ChainId,
-        records: Vec<Record>,
-        min_generation: u32,
+        peer_reports: &[PeerReport],
         now: UnixMillis,
-    ) -> Option<Transition> {
-        let own = self.record(chain);
-        let reports: Vec<PeerReport> =
-            records.into_iter().map(|record| PeerReport::by_holder(record, own)).collect();
-        self.merge(chain, &reports, min_generation, now)
+    ) -> bool {
+        let Some(state) = self.chains.get(chain).filter(|state| !state.is_unreadable) else {
+            return true;
+        };
+        let event = KeyEvent::Recover(state.reports(peer_reports));
+        let ceiling = transition(Some(&state.record), event, now)
+            .ok()
+            .and_then(|next| next.record().ceiling());
+        ceiling.is_some_and(|ceiling| state.record.ceiling().is_none_or(|own| ceiling < own))
+    }
+
+    /// Merges a watermark into a chain's record. Returns the record to write.
+    pub fn raise(&mut self, chain: &ChainId, mark: &Mark, now: UnixMillis) -> Option<Transition> {
+        let state = self.chains.get_mut(chain)?;
+        let raised = merge(Some(&state.record), [Some(mark)], now);
+        state.agreements.forget_through(raised.as_ref().unwrap_or(&state.record).hrs());
+
+        state.record = raised?;
+        Some(Transition::of_vote(state.record.clone()))
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the

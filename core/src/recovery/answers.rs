@@ -423,7 +423,8 @@ impl RecoveryAnswers {
             // A removed member may not know that it was removed, or that the others have since
             // stopped serving the chain.
             let is_idle = reported.is_idle || self.holds_no_share(*member);
-            KnownWatermark { elsewhere, is_idle, ..reported.clone() }.to_report(now)
+            let ledger = reported.ledger.clone().filter(|_| elsewhere == reported.elsewhere);
+            KnownWatermark { elsewhere, ledger, is_idle, ..reported.clone() }.to_report(now)
         };
 
         matching.map(to_report).collect()

@@ -15,10 +15,10 @@ pub(super) mod repair;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::Epochs;
 use super::boot_record::BootRecordSlot;
 use super::create::{both_slots, replace};
 use super::disk::{FileDisk, SlotDisk};
-use super::epoch::Epochs;
 use super::fault::{Fault, FileError};
 use super::pair::{check_owner, check_successor, newest, readable, slot_index};
 use super::rule::{InactiveReason, Record};
@@ -212,7 +212,8 @@ impl<D: SlotDisk> WatermarkFile<D> {
     fn advance(&mut self, record: &Record) -> Result<Watermarked, FileError> {
         let current = &self.current.record;
         let limits_changed = (record.configured_ceiling(), record.inactive_reason())
-            != (current.configured_ceiling(), current.inactive_reason());
+            != (current.configured_ceiling(), current.inactive_reason())
+            || record.stored_ledger() != current.stored_ledger();
 
         check_successor(current, record)
             .and_then(|()| if limits_changed { self.persist(record).map(drop) } else { Ok(()) })

@@ -2,29 +2,26 @@
 //! watermark and its [limits] (I8).
 //!
 //! The highest watermark wins. Its content is kept only if all watermarks at that step agree,
-//! because a cosigner may sign only one content per step (I1). A limit is adopted if enough peers
-//! report it. The reports can also make the key [inactive].
+//! because a cosigner may sign only one content per step (I1). `ledger` merges the limits.
 //!
 //! The functions are pure, and judge only the reports that they are given. The caller must collect
 //! reports from enough peers, and reject implausible heights ([`Record::allows_rise_to`]).
 //!
 //! [limits]: crate::watermark::Record#limits
-//! [inactive]: crate::watermark::KeyState
 
-use std::cmp::Reverse;
-
-use super::epoch::without_superseded_limits;
+use super::ledger::{Round, Source};
 use super::peer_report::PeerReport;
-use super::rule::{InactiveReason, Mark, Record, is_same_content};
-use crate::types::{Height, Threshold, UnixMillis};
+use super::rule::{Mark, Record, is_same_content};
+use super::transition::{Reports, without_implied_ledger};
+use crate::types::{Threshold, UnixMillis};
 
 /// Returns the record to write for one chain and key, or `None` if the local record is unchanged.
 /// It merges the watermarks as [`merge`] does, and also the limits: the ceiling, the handover and
-/// the minimum share generation.
+/// the minimum share generation. The reports must come from disks that are known to be current.
 ///
 /// A limit counts only if enough peers report it ([`Threshold::required_limit_reports`]), so that a
 /// malicious peer cannot stop this cosigner where the others could sign without that peer. A limit
-/// does not count if a threshold of cosigners have lifted it in a later [`Epoch`](super::Epoch).
+/// does not count if a threshold of cosigners have lifted it.
 #[must_use]
 pub fn merge_records(
     own: Option<&Record>,
@@ -32,13 +29,15 @@ pub fn merge_records(
     threshold: Threshold,
     now: UnixMillis,
 ) -> Option<Record> {
-    let current = without_superseded_limits(own, reports, threshold.t().into());
-    merge_confirmed(own, &current, threshold, threshold.required_limit_reports(), now)
+    let reports = Reports { peer_reports: reports, threshold, min_generation: 0 };
+    let recovered = Round::new(reports, Source::Recovery).merge(own, now);
+    let merged = Round::new(reports, Source::Connection).merge(Some(&recovered), now);
+    Some(without_implied_ledger(own, merged)).filter(|merged| own != Some(merged))
 }
 
-/// Whether the peers that have not answered could confirm a limit, or show that one is superseded.
-/// If so, the caller must wait for them. If each restored disk dropped an unconfirmed limit, soon
-/// no cosigner would have it. A superseded limit, once adopted, would stop the chain.
+/// Whether the peers that have not answered could confirm a limit, or show that one is lifted. If
+/// so, the caller must wait for them. If each restored disk dropped an unconfirmed limit, soon no
+/// cosigner would have it.
 #[must_use]
 pub fn has_unconfirmed_limit(
     own: Option<&Record>,
@@ -46,126 +45,8 @@ pub fn has_unconfirmed_limit(
     threshold: Threshold,
     now: UnixMillis,
 ) -> bool {
-    let merged = merge_records(own, reports, threshold, now);
-    let differs = |lifters: usize, reporters: usize| {
-        let current = without_superseded_limits(own, reports, lifters);
-        merge_confirmed(own, &current, threshold, reporters, now) != merged
-    };
-
-    let t = usize::from(threshold.t());
-    let unanswered = usize::from(threshold.n()).saturating_sub(reports.len() + 1);
-    // Would the result change if one report confirmed a limit, or if every peer that has not
-    // answered had lifted it?
-    differs(t, 1)
-        || differs(t.saturating_sub(unanswered).max(1), threshold.required_limit_reports())
-}
-
-/// Like [`merge_records`], but a limit counts if `needed` peers report it.
-fn merge_confirmed(
-    own: Option<&Record>,
-    reports: &[PeerReport],
-    threshold: Threshold,
-    needed: usize,
-    now: UnixMillis,
-) -> Option<Record> {
-    let merged = merge(own, reports.iter().map(|peer| peer.record.mark()), now);
-    let record = merged.or_else(|| own.cloned())?;
-
-    // Adopt the highest minimum generation that the required number of peers have reached.
-    let mut reported: Vec<u32> = reports.iter().map(|peer| peer.record.min_generation()).collect();
-    reported.sort_unstable_by_key(|generation| Reverse(*generation));
-    let required = required_reports(reports, needed, |record| record.min_generation() > 0);
-    let record = record.with_min_generation(reported.get(required - 1).copied().unwrap_or(0));
-
-    let record = record.with_ceiling(merged_ceiling(own, reports, needed));
-    let record =
-        record.with_inactive_reason(merged_inactive_reason(own, reports, threshold, needed));
-    (own != Some(&record)).then_some(record)
-}
-
-/// How many peers must report a limit: `needed`, but no more than can know of it, and at least one.
-/// A peer that does not serve the chain may have been left out when the limit was set.
-fn required_reports(
-    reports: &[PeerReport],
-    needed: usize,
-    has_limit: impl Fn(&Record) -> bool,
-) -> usize {
-    let informed_peers =
-        reports.iter().filter(|peer| is_serving(peer) || has_limit(&peer.record)).count();
-    needed.min(informed_peers).max(1)
-}
-
-fn is_serving(peer: &PeerReport) -> bool {
-    peer.is_served && peer.record.inactive_reason().is_none()
-}
-
-/// The lowest ceiling (`state ceiling`) that is set locally or confirmed by enough peers. A peer's
-/// ceiling also confirms every higher one.
-fn merged_ceiling(own: Option<&Record>, reports: &[PeerReport], needed: usize) -> Option<Height> {
-    let required =
-        required_reports(reports, needed, |record| record.configured_ceiling().is_some());
-    let mut ceilings: Vec<Height> =
-        reports.iter().filter_map(|peer| peer.record.configured_ceiling()).collect();
-    ceilings.sort_unstable();
-
-    let confirmed = ceilings.get(required - 1).copied();
-    own.and_then(Record::configured_ceiling).into_iter().chain(confirmed).min()
-}
-
-/// Why the key must be inactive, or `None` if it may sign. It is inactive if another signer may
-/// have signed since the highest record. The first rule that applies decides.
-fn merged_inactive_reason(
-    own: Option<&Record>,
-    reports: &[PeerReport],
-    threshold: Threshold,
-    needed: usize,
-) -> Option<InactiveReason> {
-    // Only the local operator can undo a local handover. Peer reports never do.
-    if own.is_some_and(|own| own.inactive_reason() == Some(InactiveReason::HandedOver)) {
-        return Some(InactiveReason::HandedOver);
-    }
-
-    let records = || reports.iter().map(|peer| &peer.record);
-    let inactive: Vec<&Record> =
-        records().filter(|record| record.inactive_reason().is_some()).collect();
-    let serving: Vec<&Record> =
-        reports.iter().filter(|peer| is_serving(peer)).map(|peer| &peer.record).collect();
-    let t = usize::from(threshold.t());
-    let peer_count = usize::from(threshold.n()).saturating_sub(1);
-
-    // The key is active if a threshold of peers serve the chain, or all peers do. A single peer is
-    // never enough, because its disk may date from before the chain was removed.
-    if serving.len() >= t.min(peer_count).max(2) {
-        return None;
-    }
-
-    let required = required_reports(reports, needed, |record| record.inactive_reason().is_some());
-    let is_confirmed = |count: usize| count >= required;
-    let handed_over =
-        |record: &&&Record| record.inactive_reason() == Some(InactiveReason::HandedOver);
-    if is_confirmed(inactive.iter().filter(handed_over).count()) {
-        return Some(InactiveReason::HandedOver);
-    }
-
-    // Each cosigner suspends its key by itself, so an active peer may just have missed the vote.
-    let suspended = inactive.iter().filter(|record| record.suspended_at().is_some());
-    if is_confirmed(suspended.count()) {
-        return Some(InactiveReason::LeftOut);
-    }
-
-    // An inactive key stays inactive. A cosigner that has lost its state may have been staged or
-    // left out too, so it is inactive if any peer is. A peer's higher watermark does not prove that
-    // the cluster has signed.
-    if own.map_or(!inactive.is_empty(), |own| own.inactive_reason().is_some()) {
-        return Some(InactiveReason::LeftOut);
-    }
-
-    // Another signer may start only when all cosigners have left the chain out, and then every peer
-    // reports that. Watermarks do not show when a peer left: an idle peer lags, and state recovery
-    // raises its watermark.
-    let can_sign = usize::from(threshold.n()).saturating_sub(inactive.len()) >= t;
-    let peers_continue = !serving.is_empty() && can_sign;
-    (is_confirmed(inactive.len()) && !peers_continue).then_some(InactiveReason::LeftOut)
+    let reports = Reports { peer_reports: reports, threshold, min_generation: 0 };
+    Round::new(reports, Source::Recovery).is_unconfirmed(own, now)
 }
 
 /// Merges the watermarks, and keeps the local limits. Returns the record to write for one chain and
@@ -192,12 +73,7 @@ pub fn merge<'m>(
         return None;
     }
 
-    let min_generation = own.map_or(0, Record::min_generation);
-    let record = Record::at_mark(mark, now).with_min_generation(min_generation);
-    let record = record.with_ceiling(own.and_then(Record::configured_ceiling));
-    let record = record.with_epochs(own.map(Record::epochs).unwrap_or_default());
-    let record = record.with_resumed_through(own.and_then(Record::resumed_through));
-    Some(record.with_inactive_reason(own.and_then(Record::inactive_reason)))
+    Some(own.cloned().unwrap_or(Record::never_signed(now)).with_mark(mark, now))
 }
 
 /// Returns the highest of several watermarks. At an equal height, round and step the content is
@@ -230,7 +106,9 @@ mod tests {
     use super::super::pair::check_successor;
     use super::*;
     use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
+    use crate::types::Height;
     use crate::types::{Hrs, Round, Timestamp};
+    use crate::watermark::{InactiveReason, KeyEvent, transition};
 
     const NOW: UnixMillis = UnixMillis(1_704_164_645_000);
 
@@ -359,6 +237,17 @@ mod tests {
         }
     }
 
+    /// The result without its ledger, which the notation cannot express.
+    fn merge_records(
+        own: Option<&Record>,
+        reports: &[PeerReport],
+        threshold: Threshold,
+        now: UnixMillis,
+    ) -> Option<Record> {
+        let merged = super::merge_records(own, reports, threshold, now)?.with_ledger(None);
+        (own != Some(&merged)).then_some(merged)
+    }
+
     /// Parses a record: a [`mark`], then a ceiling (`|70`), `|x` if the chain was handed over or
     /// `|o` if it was left out, and the minimum share generation (`/2`).
     fn record(notation: &str) -> Record {
@@ -437,25 +326,25 @@ mod tests {
             // Two of five do not serve the chain, and one that does has not answered yet.
             (3, 5, "6a", &["5a|o", "5a|o", "6a"], "="),
             (3, 5, "6a", &["5a|o", "5a|o", "5a|o"], "6a|o"),
-            (3, 3, "-", &["-|o", "-"], "-|o"),
-            // Enough peers are signing to override a reported handover, but not a local one.
+            (3, 3, "-", &["-|o", "-"], "="),
+            // Signing peers do not override a handover that they have not lifted.
             (2, 3, "5a|x", &["5a", "5a"], "="),
-            (2, 3, "5a", &["5a|x", "5a", "5a"], "="),
+            (2, 3, "5a", &["5a|x", "5a", "5a"], "5a|x"),
             (3, 4, "5a|o", &["6a", "6a", "5a"], "6a"),
             // The only peer may have a rolled-back disk.
             (2, 2, "5a|o", &["5a"], "="),
         ];
 
-        for (t, n, before, reports, expected) in table {
+        for (t, n, before, notations, expected) in table {
             let threshold = Threshold::new(t, n).unwrap();
             let own = record(before);
             let reports: Vec<PeerReport> =
-                reports.iter().map(|notation| record(notation).into()).collect();
+                notations.iter().map(|notation| record(notation).into()).collect();
             let expected = (expected != "=").then(|| record(expected));
             assert_eq!(
                 merge_records(Some(&own), &reports, threshold, NOW),
                 expected,
-                "{before} {reports:?}"
+                "{t}-of-{n}: {before} {notations:?}"
             );
         }
 
@@ -481,7 +370,9 @@ mod tests {
     #[test]
     fn lost_state_stays_inactive_if_only_one_peer_is_active() {
         let threshold = Threshold::new(2, 3).unwrap();
-        let raised = record("5?");
+        let last = mark("5?");
+        let event = KeyEvent::Import(last.as_ref());
+        let raised = transition(Some(&Record::staged(NOW)), event, NOW).unwrap().record().clone();
         let reports = [raised.clone(), Record::staged(NOW)].map(PeerReport::from);
         assert_eq!(merge_records(None, &reports, threshold, NOW), Some(record("5?|o")));
 
@@ -490,27 +381,25 @@ mod tests {
         assert_eq!(merge_records(None, &adopted, threshold, NOW), Some(record("5?|o")));
 
         // The active peer may also have received more requests since.
-        let advanced = [record("6a"), record("5a|o")].map(PeerReport::from);
+        let advanced = [raised.clone().with_mark(mark("6a").unwrap(), NOW), record("5a|o")]
+            .map(PeerReport::from);
         assert_eq!(merge_records(None, &advanced, threshold, NOW), Some(record("6a|o")));
 
+        let active = record("5?");
         assert_eq!(
-            merge_records(Some(&raised), &reports, threshold, NOW),
+            merge_records(Some(&active), &reports, threshold, NOW),
             None,
             "an active cosigner must stay active"
         );
     }
 
     #[test]
-    fn one_report_confirms_a_limit_if_the_other_peer_lacks_the_chain() {
-        let threshold = Threshold::new(3, 4).unwrap();
-        for limit in ["5a|60", "5a/3", "5a|x"] {
-            let reports =
-                [PeerReport { is_served: false, ..record("5a").into() }, record(limit).into()];
-            let own = record("5a");
-            assert_eq!(merge_records(Some(&own), &reports, threshold, NOW), Some(record(limit)));
-            let reports = [record("5a").into(), record(limit).into()];
-            assert_eq!(merge_records(Some(&own), &reports, threshold, NOW), None);
-        }
+    fn one_report_retires_shares_if_the_other_peer_lacks_the_chain() {
+        let merged = |is_served| {
+            let reports = [PeerReport { is_served, record: record("5a") }, record("5a/3").into()];
+            merge_records(Some(&record("5a")), &reports, Threshold::new(3, 4).unwrap(), NOW)
+        };
+        assert_eq!([merged(false), merged(true)], [Some(record("5a/3")), None]);
     }
 
     #[test]

@@ -33,8 +33,13 @@ pub(super) fn newest(content: &[u8]) -> Result<Stored, Fault> {
         return Err(Fault::SequenceGap { first: first.seq, second: second.seq });
     }
 
-    let (older, newer) = if first.seq < second.seq { (first, second) } else { (second, first) };
+    let (older, mut newer) = if first.seq < second.seq { (first, second) } else { (second, first) };
     check_successor(&older.record, &newer.record)?;
+
+    // A torn write loses the ledger of its slot. Every change of it was written to both.
+    if newer.record.stored_ledger().is_none() {
+        newer.record = newer.record.with_ledger(older.record.stored_ledger().cloned());
+    }
     Ok(newer)
 }
 

@@ -20,20 +20,6 @@ impl PeerReport {
     pub fn by_holder(record: Record, own: Option<&Record>) -> Self {
         Self { record, is_served: own.is_none_or(|own| own.inactive_reason().is_none()) }
     }
-
-    /// Whether adopting this report could stop or limit a key that is active in `own`.
-    pub(crate) fn restricts(&self, own: &Record) -> bool {
-        let is_lower = |ceiling| own.ceiling().is_none_or(|own| ceiling < own);
-        own.inactive_reason().is_none()
-            && (self.record.inactive_reason().is_some()
-                || self.record.ceiling().is_some_and(is_lower))
-    }
-
-    /// Keeps the peer's watermark, but not its ceiling or the reason why it is inactive.
-    pub(crate) fn drop_limits(&mut self) {
-        self.record = self.record.clone().with_ceiling(None).with_inactive_reason(None);
-        self.is_served = false;
-    }
 }
 
 impl From<Record> for PeerReport {

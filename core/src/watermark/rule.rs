@@ -9,7 +9,11 @@
 //! `privval/file.go`. This project adds the ceiling and the height-jump limit ([`JumpLimit`]).
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+use super::ledger::Ledger;
 use super::{Denial, Epochs, KeyState, KeyUse};
 use crate::privval::{Fields, FieldsDiff, Kind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, UnixMillis};
@@ -76,7 +80,8 @@ pub struct Mark {
 
 /// Why a key is inactive: another signer may have used it since the record was written. The
 /// cosigner signs nothing until it learns what was signed in the meantime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum InactiveReason {
     /// The chain was handed over: its watermark was exported.
     HandedOver,
@@ -96,8 +101,8 @@ pub enum InactiveReason {
 /// - a handover to another signer ([`InactiveReason::HandedOver`]);
 /// - the [minimum share generation](Self::min_generation).
 ///
-/// Limits spread between cosigners in state recovery, so that a restored disk cannot forget one.
-/// The first two can be lifted again, so they have [`Epochs`].
+/// Limits spread between cosigners, so that a restored disk cannot forget one. The first two can be
+/// lifted again, and that spreads too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// The watermark, or `None` if the key has never signed.
@@ -118,6 +123,8 @@ pub struct Record {
     resumed_through: Option<Height>,
     /// The time of the last `state reset`.
     reset_at: Option<UnixMillis>,
+    /// `None` if the ledger follows from the other fields. It is shared, so a vote allocates none.
+    ledger: Option<Arc<Ledger>>,
 }
 
 /// How the rule permits a request.
@@ -245,6 +252,7 @@ impl Record {
         ceiling: Option<Height>,
         inactive_reason: Option<InactiveReason>,
         epochs: Epochs,
+        ledger: Option<Arc<Ledger>>,
         min_generation: u32,
         now: UnixMillis,
     ) -> Self {
@@ -259,6 +267,7 @@ impl Record {
             suspended_at: None,
             resumed_through: None,
             reset_at: None,
+            ledger,
         }
     }
 
@@ -290,6 +299,7 @@ impl Record {
             suspended_at: None,
             resumed_through: None,
             reset_at: None,
+            ledger: None,
         }
     }
 
@@ -331,12 +341,37 @@ impl Record {
         let epochs = self.epochs.latest(previous.epochs);
         let reset_at = self.reset_at.max(previous.reset_at);
         let resumed_through = self.resumed_through.max(previous.resumed_through);
+        let ledger = self.ledger.clone().or_else(|| previous.ledger.clone());
         let record = self
+            .with_ledger(ledger)
             .with_ceiling(ceiling)
             .with_resumed_through(resumed_through)
             .with_min_generation(previous.min_generation)
             .with_epochs(epochs);
         record.with_reset_at(reset_at)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_ledger(mut self, ledger: Option<Arc<Ledger>>) -> Self {
+        self.ledger = ledger;
+        self
+    }
+
+    #[doc(hidden)]
+    pub const fn stored_ledger(&self) -> Option<&Arc<Ledger>> {
+        self.ledger.as_ref()
+    }
+
+    /// The same record with another watermark, and the credit of a new record.
+    pub(super) fn with_mark(self, mark: Mark, now: UnixMillis) -> Self {
+        Self { mark: Some(mark), at: now, credit: MAX_CREDIT, ..self }
+    }
+
+    /// Sets only the height. The ledger then decides whether the key is inactive.
+    pub(super) const fn with_suspension(mut self, height: Option<Height>) -> Self {
+        self.suspended_at = height;
+        self
     }
 
     /// The same record, suspended because of a vote at this height.
@@ -483,6 +518,7 @@ impl Record {
             suspended_at: self.suspended_at,
             resumed_through: self.resumed_through,
             reset_at: self.reset_at,
+            ledger: self.ledger.clone(),
         }))
     }
 

@@ -13,8 +13,11 @@
 //!
 //! Three notes follow, also with checksums of their own: the height at which another signer's vote
 //! suspended the key, the time of the last reset, and the height of the last resumption. A
-//! suspended key is stored as left out, so it still signs nothing if its note is lost. The rest of
-//! the slot is zero.
+//! suspended key is stored as left out, so it still signs nothing if its note is lost.
+//!
+//! The ledger comes last, if the record stores one. Its checksum covers the record's, so a torn
+//! write cannot pair a lifting with an earlier watermark. Version 0.3.0 ignores it, and obeys the
+//! ceiling and the state in the record. The rest of the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -44,6 +47,8 @@
 //! | 576..608 | SHA-256 of bytes 560..576 |
 //! | 608..616 | the height up to which suspensions were lifted; 0 for none |
 //! | 616..648 | SHA-256 of bytes 608..616 |
+//! | 1024..1056 | SHA-256 of bytes 480..512 and the ledger |
+//! | 1056.. | the ledger as JSON, up to the first zero |
 //!
 //! For an inactive key, one of the two highest bits of the credit field gives the reason, and the
 //! other bits hold the configured ceiling. Releases that do not know these bits still obey the
@@ -58,9 +63,10 @@
 
 use sha2::{Digest as _, Sha256};
 
-use super::epoch::{Epoch, Epochs};
 use super::fault::Fault;
+use super::ledger::Ledger;
 use super::rule::{InactiveReason, Mark, Record};
+use super::{Epoch, Epochs};
 use crate::privval::{parse_sign_bytes, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, KeyId, Reader, Round, Step, UnixMillis};
 
@@ -80,6 +86,8 @@ const EPOCH_BYTES: usize = 16 + SUM_BYTES;
 
 /// The height of a suspension, the time of a reset, and their checksum.
 const NOTE_BYTES: usize = 16 + SUM_BYTES;
+
+const LEDGER_OFFSET: usize = 1024;
 
 const NEVER_SIGNED: u8 = 0;
 const BYTES_UNKNOWN: u8 = 1;
@@ -114,6 +122,24 @@ impl Stored {
         encode(self).map(|slot| slot.into_iter().take(BODY_BYTES + SUM_BYTES).collect())
     }
 
+    /// Like [`Self::to_bytes`], but with the whole record. Version 0.3.0 cannot read this form.
+    #[doc(hidden)]
+    pub fn to_full_bytes(&self) -> Result<Vec<u8>, Fault> {
+        encode(self).map(|slot| {
+            slot.into_iter().take(LEDGER_OFFSET + SUM_BYTES + Ledger::MAX_BYTES).collect()
+        })
+    }
+
+    /// Decodes either form, as a peer has sent it.
+    #[doc(hidden)]
+    pub fn from_peer_bytes(bytes: &[u8]) -> Option<Self> {
+        let stored = decode(bytes).ok()?;
+        let signed = stored.record.hrs().map(|hrs| hrs.height);
+        let highest = stored.record.suspended_at().max(stored.record.resumed_through());
+        // Only the watermark is checked for an implausible jump.
+        (highest <= signed).then_some(stored)
+    }
+
     /// Decodes the bytes of [`Self::to_bytes`]; `None` for any others.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         decode(bytes).ok().filter(|_| bytes.len() == BODY_BYTES + SUM_BYTES)
@@ -143,7 +169,28 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
     for (to, from) in slot.iter_mut().zip(content) {
         *to = *from;
     }
+    if let Some(ledger) = stored.record.stored_ledger() {
+        write_ledger(&mut slot, &sum, ledger).ok_or(Fault::RecordTooLong)?;
+    }
     Ok(slot)
+}
+
+/// Encodes in place, because this runs for every vote.
+fn write_ledger(slot: &mut [u8], record_sum: &[u8], ledger: &Ledger) -> Option<()> {
+    let (sum, json) = slot.get_mut(LEDGER_OFFSET..)?.split_first_chunk_mut()?;
+    serde_json::to_writer(json.get_mut(..Ledger::MAX_BYTES)?, ledger).ok()?;
+    *sum = ledger_sum(record_sum, json.split(|byte| *byte == 0).next()?);
+    Some(())
+}
+
+fn read_ledger(slot: &[u8], record_sum: &[u8]) -> Option<Ledger> {
+    let (sum, rest) = slot.get(LEDGER_OFFSET..)?.split_first_chunk()?;
+    let json = rest.split(|byte| *byte == 0).next()?;
+    Ledger::from_bytes(json).filter(|_| *sum == ledger_sum(record_sum, json))
+}
+
+fn ledger_sum(record_sum: &[u8], json: &[u8]) -> [u8; SUM_BYTES] {
+    Sha256::new_with_prefix(record_sum).chain_update(json).finalize().into()
 }
 
 /// Decodes a slot. Only bytes that [`encode`] would write are accepted.
@@ -174,6 +221,7 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, DecodeError> {
         with_stored_notes(stored.record, trailer.get(EPOCH_BYTES..).unwrap_or_default());
     let resumption = trailer.get(EPOCH_BYTES + NOTE_BYTES..).and_then(read_resumption);
     stored.record = stored.record.with_resumed_through(resumption);
+    stored.record = stored.record.with_ledger(read_ledger(slot, sum).map(Into::into));
 
     match encode_body(&stored) {
         Ok(reencoded) if reencoded == body_bytes => Ok(stored),

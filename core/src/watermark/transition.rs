@@ -1,4 +1,4 @@
-//! The state machine of a key: the one function that changes a [`KeyState`](super::KeyState).
+//! The state machine of a key: the one function that changes a [`KeyState`].
 //!
 //! Start-up, state recovery, resharing and every command describe what has happened as a
 //! [`KeyEvent`]. [`transition`] turns it into a [`Refusal`], or into a [`Transition`] that the
@@ -14,17 +14,20 @@
 //! [limits]: crate::watermark::Record#limits
 
 mod commands;
-mod epochs;
+mod connected;
 mod peers;
 mod provision;
 mod suspension;
 #[cfg(test)]
 mod tests;
 
+use super::key_state::KeyState;
+use super::ledger::{Round, Source, legacy};
 use super::peer_report::PeerReport;
-use super::rule::{Mark, Record};
+use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};
+pub use connected::{bind, converge, execute};
 
 /// Something that can change the state of a key on one cosigner.
 #[derive(Clone, Copy, Debug)]
@@ -217,9 +220,8 @@ impl Transition {
 
 /// Applies an event to the record of a key. `own` is `None` if no record can be read.
 ///
-/// No event lowers the minimum share generation. Only [`KeyEvent::SetCeiling`] and
-/// [`KeyEvent::Reset`] lift a ceiling, and only [`KeyEvent::Reset`] lowers the watermark. Only an
-/// operator's command ends a suspension, here or on a peer.
+/// No event lowers the minimum share generation, and only [`KeyEvent::Reset`] lowers the watermark.
+/// A stop ends only on an operator's command, here or on enough peers.
 ///
 /// # Errors
 /// [`Refusal`] if the event does not apply to the key in its current state.
@@ -228,12 +230,6 @@ pub fn transition(
     event: KeyEvent<'_>,
     now: UnixMillis,
 ) -> Result<Transition, Refusal> {
-    // If a peer has seen the suspension lifted, the event applies to the record without it.
-    // `stored` remains the record as it was read.
-    let lifted = own.and_then(|own| suspension::lifted_by_peers(own, event));
-    let stored = own;
-    let own = lifted.as_ref().or(own);
-
     let existing = own.ok_or(Refusal::NoRecord);
     let record = match event {
         KeyEvent::SetCeiling(ceiling) => commands::set_ceiling(existing?, ceiling)?,
@@ -245,8 +241,8 @@ pub fn transition(
         KeyEvent::Suspend(vote) => suspension::suspend(existing?, vote, now)?,
         KeyEvent::Resume(height) => suspension::resume(existing?, height, now)?,
         KeyEvent::LeaveOut => commands::leave_out(existing?),
-        KeyEvent::Recover(reports) => peers::merge_served(own, reports, now),
-        KeyEvent::RecoverUnserved(reports) => peers::merge_unserved(own, reports, now),
+        KeyEvent::Recover(reports) => Round::new(reports, Source::Recovery).merge(own, now),
+        KeyEvent::RecoverUnserved(reports) => Round::new(reports, Source::Unserved).merge(own, now),
         KeyEvent::StoreUnserved { learnt, is_damaged } => {
             peers::store_unserved(own, learnt.record(), is_damaged)
         }
@@ -264,18 +260,67 @@ pub fn transition(
         }
     };
 
+    let peers = peer_records(event);
     let lifts = match event {
-        KeyEvent::SetCeiling(_) => LiftedLimits::Ceiling,
         KeyEvent::Reset => LiftedLimits::CeilingAndWatermark,
+        KeyEvent::SetCeiling(_) => LiftedLimits::Ceiling,
+        _ if peers.is_some() => LiftedLimits::Ceiling,
         _ => LiftedLimits::Nothing,
     };
+
     let mut next = Transition { record, lifts, revision: 0 };
     if let Some(own) = own {
-        next.record = suspension::carry_over(own, next.applied_to(own), event);
+        next.record = next.applied_to(own);
+        if peers.is_none() {
+            next.record = enter_in_ledger(own, next.record, event);
+        }
     }
 
-    let epochs = epochs::after_event(stored, &next.record, event, now);
-    let resumed_through = suspension::resumed_through(stored, &next.record, event);
-    let record = next.record.with_epochs(epochs).with_resumed_through(resumed_through);
-    Ok(Transition { record, lifts, revision: 0 })
+    let epochs = legacy::epochs_after(own, &next.record, event, &peers.unwrap_or_default(), now);
+    next.record = without_implied_ledger(own, next.record.with_epochs(epochs));
+    Ok(next)
+}
+
+/// The records that an event merges. `None` for an event that comes from this cosigner alone.
+fn peer_records(event: KeyEvent<'_>) -> Option<Vec<&Record>> {
+    match event {
+        KeyEvent::Recover(reports)
+        | KeyEvent::RecoverUnserved(reports)
+        | KeyEvent::Follow(reports) => {
+            Some(reports.peer_reports.iter().map(|peer| &peer.record).collect())
+        }
+        KeyEvent::StoreUnserved { learnt, .. } => Some(vec![learnt.record()]),
+        KeyEvent::JoinHolders { records, .. } => Some(records.iter().collect()),
+        _ => None,
+    }
+}
+
+/// Records the stops that a local event has imposed, and the liftings that it has approved.
+fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
+    let next = suspension::after_command(own, next, event);
+    let mut ledger = own.ledger();
+
+    // One operator's `resume` reaches all cosigners, so it must not approve anything.
+    if matches!(event, KeyEvent::Resume(_)) && own.suspended_at().is_some() {
+        return ledger.applied_to(next);
+    }
+
+    ledger.follow(&next);
+    legacy::date_approvals(&mut ledger, own);
+    match event {
+        KeyEvent::SetCeiling(Some(ceiling)) => ledger.pauses.impose(ceiling.get()),
+        KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
+        KeyEvent::Reset => ledger.forget_heights(),
+        _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
+        _ => {}
+    }
+    next.with_ledger(Some(ledger.into()))
+}
+
+/// A key that has never been stopped stores no ledger.
+pub(super) fn without_implied_ledger(own: Option<&Record>, next: Record) -> Record {
+    let bare = next.clone().with_ledger(None);
+    let is_implied =
+        own.and_then(Record::stored_ledger).is_none() && bare.ledger() == next.ledger();
+    if is_implied { bare } else { next }
 }

@@ -53,8 +53,8 @@ const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-h
 /// command only warns. The cosigner keeps checking until the key is active, and withdraws
 /// its approval if it finds a later vote.
 ///
-/// This command also reactivates a chain that was handed over. In that case, approve on every
-/// cosigner. If you find a later state after activation, run this command with it on every cosigner
+/// This command also reactivates a chain that was handed over. If you find a later state after
+/// activation, run this command with it on every cosigner
 /// to raise their watermarks.
 ///
 /// A cosigner does not connect to the nodes of a staged key, unless it has served the chain before
@@ -164,13 +164,6 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
             last.hrs,
             StaleStateError::OwnExport
         )));
-    }
-
-    if handed_over_record.is_some() && home.cluster_toml().exists() {
-        note(format_args!(
-            "this chain was handed over, so you must approve on ALL other cosigners, even after \
-             the key becomes active. They will not activate it automatically"
-        ));
     }
 
     // A script is not prompted: running the command counts as the confirmation.

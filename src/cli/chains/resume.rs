@@ -205,7 +205,7 @@ fn print_outcome(chain: &ChainId, above: i64, after: &KeyReports) -> Result<Outc
         (
             holders_where(after, |report| report.is_none()),
             "no answer from",
-            "run this command again when all cosigners are running and serving the chain",
+            "a cosigner resumes by itself when it reconnects",
         ),
         (
             holders_where(after, |report| {

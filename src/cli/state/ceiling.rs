@@ -20,19 +20,17 @@ use crate::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
 /// finished when the log shows `denied` for N + 1. A restart, `state raise` and `state import` do
 /// not change the ceiling. For running cosigners, use `cosigner chain pause` and `cosigner resume`
 /// instead.
-///
-/// Set the same ceiling on every cosigner of a cluster. Cosigners without a ceiling keep signing
-/// above it if they reach the threshold. A leader with a ceiling denies requests for the whole
-/// cluster. After a reboot, a cosigner adopts the lowest ceiling of its peers.
+/// Set the same ceiling on every cosigner of a cluster before another signer starts. A ceiling on
+/// one cosigner usually spreads when it starts. But the peers can sign without it until then, and
+/// they override it if that cosigner has missed a `resume`. Until then they can sign
+/// without it, so set the same ceiling on every cosigner before another signer starts.
 ///
 /// WARNING: before you remove or raise a ceiling, permanently stop every signer that was set up to
 /// start above it, even if it has not signed yet. Otherwise both would sign the same heights. If
 /// that signer has signed, also run `cosigner state raise` on every cosigner, with a height that
 /// the chain has not reached.
-///
-/// Remove or raise the ceiling on every cosigner, and on at least the threshold before you start
-/// any of them. A ceiling left on a single cosigner protects nothing, and can still spread back to
-/// the others.
+/// Removing or raising a ceiling counts as this cosigner's approval. It takes effect on all
+/// cosigners once the threshold number have run it.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -126,12 +124,13 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     text.push_str(if_in_cluster(
         &locked,
         if is_raised_or_removed {
-            "Run this command on every cosigner of the cluster. Change at least the threshold \
-                 number of cosigners before you start any of them, or the others will restore the \
-                 lower ceiling.\n"
-        } else {
-            "Set the same ceiling on every cosigner of the cluster. Cosigners with a higher \
-                 ceiling, or none, can keep signing without this cosigner.\n"
+            "The previous ceiling applies until you have run this command on the threshold number \
+             of cosigners.\n"
+} else if args.clear {
+"This cosigner had no ceiling, so this does not count towards removing that of others.\n"
+} else {
+            "Set the same ceiling on every cosigner of the cluster. Otherwise it may spread to \
+             the others, but you cannot rely on that.\n"
         },
     ));
     Outcome::from_changed(record.configured_ceiling() != args.height).report(&text)

@@ -41,13 +41,17 @@ impl BeginReply {
         approved: Option<LastSigned>,
         is_signing: bool,
     ) -> Self {
+        // The activation that it has approved will be later than every handover so far.
+        let has_begun = has_stored_approval(&record);
+        let epoch = if has_begun { u64::MAX } else { record.epochs().handover.0 };
+
         let stored = Stored { chain: chain.clone(), key, seq: 0, record };
         Self {
             approved,
             signing_record: stored.to_bytes().ok().filter(|_| is_signing).map(Bytes),
-            is_active: stored.record.state().is_active(),
+            is_active: has_begun || stored.record.state().is_active(),
             last_signature: last_signature(&stored.record),
-            handover_epoch: Some(stored.record.epochs().handover.0),
+            handover_epoch: Some(epoch),
         }
     }
 
@@ -84,6 +88,13 @@ impl BeginReply {
             None => self.last_signature < Some(last.hrs()),
         }
     }
+}
+
+/// Whether the record holds an approval to activate the key. That cannot be withdrawn, so the
+/// cosigner reports itself as signing.
+pub(super) fn has_stored_approval(record: &Record) -> bool {
+    let ledger = record.ledger();
+    ledger.is_awaiting_activation() && ledger.handovers.is_undecided()
 }
 
 /// The last signature that a record shows. The watermark of a staged key is not a signature.

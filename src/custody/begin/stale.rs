@@ -66,6 +66,10 @@ pub(super) fn check_against_watermarks(
         return Err(StaleStateError::NotRenamed);
     }
 
+    // The watermark is then the approved state itself.
+    if own.ledger().is_awaiting_activation() {
+        return Ok(());
+    }
     if is_own_export(last, own, known_signature, replies) {
         return Err(StaleStateError::OwnExport);
     }
@@ -125,7 +129,10 @@ fn may_be_repeated_command(
 fn is_handover_in_force(own: &Record, replies: &BeginReplies, threshold: u16) -> bool {
     match own.state() {
         KeyState::HandedOver => replies.count_signing_since_handover(own) < usize::from(threshold),
-        KeyState::LeftOut => replies.count_active() < usize::from(threshold),
+        // A suspension hides that the key is also left out.
+        KeyState::LeftOut | KeyState::Suspended(_) if own.ledger().inactive_since().is_some() => {
+            replies.count_active() < usize::from(threshold)
+        }
         _ => false,
     }
 }

@@ -136,7 +136,7 @@ fn abort_is_safe_only_if_all_keys_are_staged_unapproved_and_unused() {
     let signed = Record::floor(Height::new(9).unwrap(), NOW);
     let none = ApprovedStates::default();
     let mut approved = ApprovedStates::default();
-    approved.approve(&chain(), up_to(9), None, &replies([]), 2).unwrap();
+    approved.approve(&chain(), up_to(9), Some(&staged_record), &replies([]), 2).unwrap();
 
     assert!(abort_check(Some((&none, staged_record.clone()))).is_safe());
     assert!(!abort_check(None).is_safe());

@@ -26,6 +26,8 @@ pub(in crate::custody) fn report(state: HolderState, height: i64) -> HolderRepor
         suspended_at: None,
         handover_epoch: 0,
         first_uses: Vec::new(),
+        is_resuming: false,
+        is_activating: false,
     }
 }
 

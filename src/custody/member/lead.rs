@@ -296,10 +296,6 @@ impl<P: Peers, V: Vault> Member<P, V> {
         lines: &str,
         progress: ProgressFn<'_>,
     ) {
-        if lines.is_empty() {
-            return;
-        }
-
         for &member in members {
             let call = Call::Settings { chain: chain.clone(), lines: lines.to_owned() };
             let reply = self.ask(member, call).await.map_err(|error| error.to_string());

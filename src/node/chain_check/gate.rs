@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use cosigner_core::provenance::FirstCheck;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -51,6 +52,23 @@ impl State {
 
     fn is_suspended(&self) -> bool {
         self.record.as_ref().and_then(Record::suspended_at).is_some()
+    }
+}
+
+/// Waits for changes in the state of any key.
+pub(in crate::node) struct KeyChanges(Vec<watch::Receiver<State>>);
+
+impl KeyChanges {
+    pub(super) fn new<'g>(gates: impl Iterator<Item = &'g Gate>) -> Self {
+        Self(gates.map(|gate| gate.state.subscribe()).collect())
+    }
+
+    pub(in crate::node) async fn next(&mut self) {
+        let mut changes: FuturesUnordered<_> =
+            self.0.iter_mut().map(watch::Receiver::changed).collect();
+        if !matches!(changes.next().await, Some(Ok(()))) {
+            std::future::pending().await
+        }
     }
 }
 

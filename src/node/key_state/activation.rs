@@ -1,10 +1,7 @@
 //! `cosigner begin` in the running process: activates a staged key once its old signer has stopped.
-//!
-//! While a key is inactive, the [`BeginKeeper`] polls the other cosigners that hold it. If the
-//! local operator has approved the old signer's [last state](LastSigned), [`ApprovedStates`]
-//! decides whether enough holders agree, and the keeper then asks the engine to activate the key
-//! above that state (I2). Otherwise the keeper passes on the watermarks of the peers that are
-//! signing, so that the engine can follow them and activate the key without a local approval.
+//! Once the local operator has approved the old signer's [last state](LastSigned), the
+//! [`BeginKeeper`] polls the other cosigners that hold the key. [`ApprovedStates`] decides whether
+//! enough of them agree, and the keeper then has the engine store the approval and that state (I2).
 //!
 //! The keeper cannot prove that the old signer has stopped. It relies on the operators' approvals,
 //! and on a search of the chain for later votes if the command supplied an RPC. Approvals are kept
@@ -38,7 +35,7 @@ use crate::signing::{ChainSnapshot, InitialChainState, KeyCommand};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record};
 
-/// How often the peers are polled while a key is inactive.
+/// How often the peers are polled while an approval is pending.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a peer may take to answer.
@@ -127,6 +124,7 @@ impl BeginKeeper {
 
     async fn run(self: Arc<Self>) {
         let mut activated_at = BTreeMap::new();
+        let mut key_changes = self.checker.key_changes();
         loop {
             let Ok(chains) = proven_chains(&self.events).await else {
                 sleep(POLL_INTERVAL).await;
@@ -158,10 +156,13 @@ impl BeginKeeper {
 
             self.approved_inactive.send_replace(self.approved.lock().await.actions());
 
-            let needs_polling =
-                chains.values().any(is_inactive) || !self.not_dialled.borrow().is_empty();
+            let is_active =
+                |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));
+            let needs_polling = !self.approved_inactive.borrow().is_empty()
+                || self.not_dialled.borrow().iter().any(is_active);
             tokio::select! {
                 () = self.approval_added.notified() => {}
+                () = key_changes.next() => {}
                 () = sleep(POLL_INTERVAL), if needs_polling => {}
             }
         }
@@ -181,24 +182,29 @@ impl BeginKeeper {
         self.approved_inactive.borrow().clone()
     }
 
-    /// Asks the engine to activate an inactive key if enough holders have approved, and otherwise
-    /// to follow the peers that are signing.
+    /// Has the engine store the local approval, once enough holders have approved the same state.
     async fn try_activate(&self, chain: &ChainId, own: &ChainSnapshot) {
+        let Some(record) = &own.record else { return };
+        self.approved.lock().await.drop_if_outdated(chain, record);
+        if !self.may_begin(chain).await {
+            return;
+        }
+
         let replies = self.ask_holders(chain, own).await;
-        let peer_reports =
+        let active =
             self.keys.get(chain).map(|key| replies.records(chain, key)).unwrap_or_default();
         let is_clear = self.is_chain_clear(chain, own, &replies).await;
 
         let approved = self.approved.lock().await;
-        let command = match approved
-            .agreed(chain, own.record.as_ref(), &replies, required_approvals(own))
-            .filter(|_| is_clear)
-        {
-            Some(last) => KeyCommand::Begin(last, peer_reports),
-            None => KeyCommand::Follow(peer_reports),
-        };
-        // The next round reads the result, and repeats a command that was refused.
-        drop(queue(&self.events, chain, command));
+        let agreed = approved.agreed(chain, Some(record), &replies, required_approvals(own));
+        if let Some(last) = agreed.filter(|_| is_clear) {
+            // The next round reads the result, and repeats a command that was refused.
+            drop(queue(
+                &self.events,
+                chain,
+                KeyCommand::Begin { last, active, occasion: approved.occasion(chain) },
+            ));
+        }
     }
 
     /// Whether the search for votes after the approved state permits an activation now. A later

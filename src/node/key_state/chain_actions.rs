@@ -4,10 +4,11 @@
 //!
 //! The cosigner that receives the last approval asks all holders to apply the proposal. They do not
 //! trust that call: each holder collects the approvals itself, and [`ChainApprovals`] decides. A
-//! cosigner that is offline at that time misses the proposal, and the command names it.
+//! cosigner that is offline at that time learns the key's new state from its peers.
 //!
 //! `cosigner chain rename` works in the same way, but has rules of its own: see `rename`.
 
+mod first_uses;
 mod removal;
 mod rename;
 mod reports;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use cosigner_core::participant::KeyCommand;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tracing::{info, warn};
 
 use crate::call::CallError;
@@ -41,6 +42,7 @@ use crate::raft::Raft;
 use crate::rollback::Watermarks;
 use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, Height, MemberId};
+use crate::watermark::ledger::Occasion;
 pub(in crate::node) use rename::{ApplyRename, OpenRenames, ReportRename};
 
 /// How long a cosigner may take to report its state, which it must first write to disk.
@@ -82,6 +84,9 @@ pub(in crate::node) struct ChainActions {
     /// `None` for a standalone signer.
     shares: Option<Arc<ShareMaker>>,
     approvals: Mutex<ChainApprovals>,
+    /// For each chain, the stops that the operator saw at the last approval.
+    occasions: Mutex<BTreeMap<ChainId, Occasion>>,
+    imported_first_uses: OnceCell<()>,
     renames: Mutex<RenameApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
@@ -109,6 +114,8 @@ impl ChainActions {
             checker: Arc::clone(checker),
             shares,
             approvals: Mutex::default(),
+            occasions: Mutex::default(),
+            imported_first_uses: OnceCell::new(),
             renames: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
@@ -149,7 +156,8 @@ impl ChainActions {
 
     /// Stores the approval. If it is the last one needed, all holders apply the proposal.
     pub(in crate::node) async fn approve(&self, proposal: &ChainProposal) -> Result<(), CallError> {
-        self.snapshot(&proposal.chain).await?;
+        let own = self.snapshot(&proposal.chain).await?.record.ok_or(CallError::NotReady)?;
+        self.occasions().insert(proposal.chain.clone(), Occasion::from_record(&own));
         self.approvals().approve(proposal.clone(), Instant::now());
         info!(chain = %proposal.chain, action = ?proposal.action, "approved a chain action");
 
@@ -167,15 +175,20 @@ impl ChainActions {
     }
 
     async fn apply(&self, proposal: &ChainProposal, default_ceiling: i64) -> Result<(), CallError> {
+        // Read the record before the approvals, so that the engine can tell if they are outdated.
+        let own = self.snapshot(&proposal.chain).await?.record.ok_or(CallError::NotReady)?;
+        let (ledger, occasion) = (own.ledger(), Occasion::from_record(&own));
+
         let height = |height: i64| Height::new(height).map_err(CallError::rejected);
         let command = match proposal.action {
-            ChainAction::Pause(at) => {
-                Some(KeyCommand::Pause(height(at.unwrap_or(default_ceiling))?))
-            }
+            ChainAction::Pause(at) => Some(KeyCommand::Pause {
+                ceiling: height(at.unwrap_or(default_ceiling))?,
+                after: ledger.pauses.lifted,
+            }),
             ChainAction::Resume(above) => {
-                Some(KeyCommand::Unpause { above: above.map(height).transpose()? })
+                Some(KeyCommand::Unpause { above: above.map(height).transpose()?, occasion })
             }
-            ChainAction::Export => Some(KeyCommand::HandOver),
+            ChainAction::Export => Some(KeyCommand::HandOver { after: ledger.handovers.lifted }),
             // Removal is a separate step, because its reload would discard the approvals that peers
             // are still collecting.
             ChainAction::Remove => None,
@@ -237,6 +250,10 @@ impl ChainActions {
     /// Returns a snapshot of the chain. Fails unless the disk is proven to be current (I8).
     async fn snapshot(&self, chain: &ChainId) -> Result<ChainSnapshot, CallError> {
         proven_chain(&self.events, chain).await
+    }
+
+    fn occasions(&self) -> MutexGuard<'_, BTreeMap<ChainId, Occasion>> {
+        self.occasions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn approvals(&self) -> MutexGuard<'_, ChainApprovals> {

@@ -38,9 +38,8 @@ use crate::node::shares::maker::ShareMaker;
 use crate::ops::ChangeStatus;
 use crate::protocol::Certificates;
 use crate::signing::Start;
-use crate::types::{Cluster, ClusterKey, MemberId};
+use crate::types::{Cluster, MemberId};
 use crate::validator::Control;
-use crate::watermark::peek;
 pub(in crate::node) use calls::{Leave, Moved, ShowProgress};
 pub(in crate::node) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
@@ -92,9 +91,6 @@ pub fn check_change(
     let joining = joining(change);
     let list = list_for(home, joining.is_some())?;
     change.check(&list, &roster_of(&list, certificates)).map_err(CallError::rejected)?;
-    if change.machines.iter().any(|machine| machine.role != Role::Renews) {
-        check_no_suspended_key(home, &list)?;
-    }
 
     let extended_list = joining
         .map(|addition| addition.apply(&list, certificates, me))
@@ -133,20 +129,6 @@ pub fn check_change(
         }
     }
     Ok(())
-}
-
-/// Refuses while a key is suspended, because a new machine would treat its chain as removed.
-fn check_no_suspended_key(home: &Home, list: &Cluster) -> Result<(), CallError> {
-    let is_suspended = |key: &&ClusterKey| {
-        let stored = peek(&home.watermarks(), &key.chain, &key.public_key.id());
-        stored.is_ok_and(|stored| stored.record.suspended_at().is_some())
-    };
-    match list.keys().values().find(is_suspended) {
-        Some(ClusterKey { chain, .. }) => Err(CallError::Rejected(format!(
-            "chain {chain} is waiting for `cosigner resume`. No machine can join until that is done"
-        ))),
-        None => Ok(()),
-    }
 }
 
 /// Returns the addition of the change's joining machines, or `None` if no machine joins.

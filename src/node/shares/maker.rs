@@ -173,9 +173,11 @@ impl Vault for HomeVault {
             let chain = chain.clone();
             self.blocking(move |home, _| home.watermark(&chain)).await?
         };
-        stored
-            .map(|watermark| watermark.to_bytes().map(Bytes).map_err(CallError::failed))
-            .transpose()
+
+        let peers = self.status().await?.snapshot.reachable;
+        let all_have_ledgers = peers.values().all(|peer| peer.has_ledger);
+        let encode = if all_have_ledgers { Stored::to_full_bytes } else { Stored::to_bytes };
+        stored.map(|watermark| encode(&watermark).map(Bytes).map_err(CallError::failed)).transpose()
     }
 
     async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, CallError> {
@@ -191,7 +193,7 @@ impl Vault for HomeVault {
     ) -> Result<(), CallError> {
         let malformed = || CallError::failed("it received a malformed watermark");
         let reported =
-            records.iter().map(|bytes| Stored::from_bytes(&bytes.0).ok_or_else(malformed));
+            records.iter().map(|bytes| Stored::from_peer_bytes(&bytes.0).ok_or_else(malformed));
         let reported: Vec<Stored> = reported.collect::<Result<_, _>>()?;
 
         let served = self.serves(chain);

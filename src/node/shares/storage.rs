@@ -90,12 +90,24 @@ impl RunningHome {
     }
 
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
+    ///
+    /// A suspended chain is added only now, because its record does not show whether peers serve it.
     pub(in crate::node) fn adopt_settings_of(
         &self,
         chain: &ChainId,
         lines: &str,
     ) -> Result<(), CallError> {
         let path = self.home.cosigner_toml();
+        if self.watermark(chain)?.is_some_and(|stored| stored.record.suspended_at().is_some())
+            && let Some(text) =
+                settings_with_chain(&self.home, chain, &NewChain::split(chain).render(), None)?
+        {
+            replace(&path, text.as_bytes())?;
+        }
+        if lines.is_empty() {
+            return Ok(());
+        }
+
         let current = read_text(&path)?;
         match with_shared_settings(&current, &path, chain, lines)? {
             Some(updated) => replace(&path, updated.as_bytes()).map_err(CallError::failed),

@@ -139,6 +139,7 @@ impl StartupState {
             &checker,
             maker.clone(),
         ));
+        tokio::spawn(Arc::clone(&actions).import_at_start());
 
         let Some((member, maker)) = self.member.as_mut().zip(maker) else {
             return Ok(Keepers::standalone(begins, checker, actions, reloader));

@@ -175,7 +175,7 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             };
             let remedy = format!(
                 "to sign here again, permanently stop any other signer of the key. Then run \
-                 `cosigner begin --chain-id {id} {state}` on each cosigner{note}. If the key has \
+                 `cosigner begin --chain-id {id} {state}`{note}{approval}. If the key has \
                  moved permanently, run `cosigner chain remove --chain-id {id}`",
                 id = shell_quote(&id)
             );

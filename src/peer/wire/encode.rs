@@ -24,7 +24,11 @@ pub(super) fn envelope(message: Message) -> Result<pb::Envelope, WireError> {
             // Earlier releases close the stream on an unknown body, so the report travels next to a
             // ping.
             let placement = Some(placement::encode(report));
-            return Ok(pb::Envelope { body: Some(Body::Ping(0)), placement });
+            return Ok(pb::Envelope { placement, ..Body::Ping(0).into() });
+        }
+        Message::KeyStates(keys) => {
+            let key_states = Some(recovery::encode_key_states(keys)?);
+            return Ok(pb::Envelope { key_states, ..Body::Ping(0).into() });
         }
         Message::ShareRequest(message) => Body::ShareRequest(share_request(message)?),
         Message::ApprovalRequest(message) => Body::ApprovalRequest(approval_request(message)?),

@@ -17,6 +17,7 @@ use crate::protocol::{
     RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
+use crate::watermark::ledger::Ledger;
 use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_core::protocol::Predecessor;
 use pb::known_watermark::Mark as WireMark;
@@ -181,6 +182,16 @@ fn reported_incarnations(
     Ok((highest.into_values().collect(), replaced))
 }
 
+pub(super) fn encode_key_states(keys: Vec<KnownWatermark>) -> Result<pb::KeyStates, WireError> {
+    check_limit("key states", MAX_KNOWN_WATERMARKS, keys.len())?;
+    Ok(pb::KeyStates { keys: keys.into_iter().map(encode_watermark).collect() })
+}
+
+pub(super) fn decode_key_states(states: pb::KeyStates) -> Result<Vec<KnownWatermark>, WireError> {
+    check_limit("key states", MAX_KNOWN_WATERMARKS, states.keys.len())?;
+    states.keys.into_iter().map(decode_watermark).collect()
+}
+
 fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
     let mark = known.mark.map(|mark| match mark.fields() {
         Some(fields) => WireMark::Fields(encode_fields(fields.clone())),
@@ -199,6 +210,7 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
             .map(|state| pb::Elsewhere { ceiling, left_out: state == InactiveReason::LeftOut }),
         lowest: known.min_generation,
         idle: known.is_idle,
+        ledger: known.ledger.map(|ledger| ledger.to_bytes()).unwrap_or_default(),
         ceiling_epoch: known.epochs.ceiling.0,
         handover_epoch: known.epochs.handover.0,
         suspended_at: known.suspended_at.map_or(0, Height::get),
@@ -225,6 +237,10 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
 
+    let ledger = match known.ledger.as_slice() {
+        [] => None,
+        bytes => Some(Ledger::from_bytes(bytes).ok_or(WireError::Missing("valid ledger"))?.into()),
+    };
     Ok(KnownWatermark {
         chain,
         key,
@@ -234,6 +250,7 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         suspended_at: unless_zero(known.suspended_at)?,
         resumed_through: unless_zero(known.resumed_through)?,
         epochs,
+        ledger,
         min_generation: known.lowest,
         is_idle: known.idle,
     })

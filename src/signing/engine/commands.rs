@@ -2,6 +2,7 @@
 
 use cosigner_core::participant::{Checkpoint, CommandError, KeyCommand};
 
+use super::key_states::{KeyStates, forget_legacy_records, peer_reports};
 use super::{Context, Effect};
 use crate::types::ChainId;
 use crate::watermark::Record;
@@ -21,13 +22,25 @@ impl Commands {
     pub(super) fn execute(
         &mut self,
         cx: &mut Context,
+        key_states: &mut KeyStates,
         ticket: u64,
         chain: ChainId,
         command: KeyCommand,
     ) {
-        let executed = cx.participant.command(&chain, command, cx.wall).and_then(|write| {
-            cx.effects
-                .extend(write.map(|transition| Effect::Write { chain: chain.clone(), transition }));
+        if matches!(
+            command,
+            KeyCommand::Pause { .. } | KeyCommand::Unpause { .. } | KeyCommand::HandOver { .. }
+        ) {
+            forget_legacy_records(cx);
+        }
+
+        let peers = peer_reports(cx, &chain);
+        let executed = cx.participant.command(&chain, command, &peers, cx.wall).and_then(|write| {
+            if let Some(transition) = write {
+                cx.effects.push(Effect::Write { chain: chain.clone(), transition });
+                key_states.announce_later(&chain);
+                key_states.converge(cx, &chain);
+            }
             cx.participant.record(&chain).cloned().map(Box::new).ok_or(CommandError::NotServed)
         });
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
 use super::io::{Cause, Effect, PeerSnapshot, Replica};
+use super::key_states::PeerKeyStates;
 use super::quorum_shortfall::QuorumShortfall;
 use super::reports::SettingsMismatches;
 use crate::backend::KeyFault;
@@ -88,6 +89,7 @@ pub(crate) struct Peer {
     pub(crate) ping: Option<(u64, Instant)>,
     pub(crate) round_trips: RoundTrips,
     pub(crate) confirms_stops: bool,
+    pub(super) key_states: PeerKeyStates,
     pub(crate) status: PeerSnapshot,
 }
 
@@ -99,6 +101,7 @@ impl Peer {
             ping: None,
             round_trips: RoundTrips::resume(last_distance),
             confirms_stops: false,
+            key_states: PeerKeyStates::default(),
             status: PeerSnapshot::default(),
         }
     }
@@ -218,8 +221,7 @@ impl Context {
         let ahead =
             (self.replica)(chain, &key.id, from).filter(|entry| entry.hrs().is_ok_and(is_ahead));
         if let Some(mark) = ahead.and_then(|entry| verified::replicated_mark(key, &entry)) {
-            let records = vec![Record::at_mark(mark, self.wall)];
-            let next = self.participant.adopt_holder_records(chain, records, 0, self.wall);
+            let next = self.participant.raise(chain, &mark, self.wall);
             self.effects
                 .extend(next.map(|transition| Effect::Write { chain: chain.clone(), transition }));
         }

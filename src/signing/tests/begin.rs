@@ -1,15 +1,12 @@
 //! Activation of a staged key.
-//!
-//! `KeyCommand::Begin` activates the key at its previous signer's last vote, and `KeyCommand::Follow`
-//! activates it because peers are signing.
-//!
 //! The tests make a key inactive with `KeyCommand::Adopt`, which adopts the given watermark
 //! records.
 
 use super::cluster::{Cluster, id, precommit};
 use crate::signing::{KeyCommand, SignVerdict};
-use crate::types::{Height, UnixMillis};
-use crate::watermark::{InactiveReason, Mark, PeerReport, Record};
+use crate::types::UnixMillis;
+use crate::watermark::ledger::Occasion;
+use crate::watermark::{Mark, PeerReport, Record};
 
 const NOW: UnixMillis = UnixMillis(1);
 
@@ -33,8 +30,14 @@ fn signing_at(height: i64) -> PeerReport {
     Record::at_mark(Mark::signed(precommit(height, 1, 6)), NOW).into()
 }
 
-fn activate(cluster: &mut Cluster, member: u64, height: i64, reports: Vec<PeerReport>) {
-    cluster.command(id(member), KeyCommand::Begin(Mark::signed(precommit(height, 1, 6)), reports));
+/// Activates a key that was staged.
+pub(super) fn begin(height: i64, active: Vec<PeerReport>) -> KeyCommand {
+    let occasion = Occasion::from_record(&Record::staged(NOW));
+    KeyCommand::Begin { last: Mark::signed(precommit(height, 1, 6)), active, occasion }
+}
+
+fn activate(cluster: &mut Cluster, member: u64, height: i64, active: Vec<PeerReport>) {
+    cluster.command(id(member), begin(height, active));
     cluster.run();
 }
 
@@ -63,58 +66,23 @@ fn activated_key_repeats_the_last_vote_and_signs_only_above_it() {
 fn activation_covers_the_watermarks_of_active_peers() {
     let mut cluster = staged_cluster(2, 3);
     activate(&mut cluster, 1, 40, vec![signing_at(50)]);
+    activate(&mut cluster, 2, 40, Vec::new());
     assert_eq!(
         (record(&cluster, 1).hrs(), record(&cluster, 1).ceiling()),
         (signing_at(50).record.hrs(), None)
     );
 }
 
-/// A cosigner activates its staged key only if t peers are signing, and then adopts their ceiling.
 #[test]
-fn staged_key_follows_a_threshold_of_peers_and_adopts_their_ceiling() {
+fn staged_key_becomes_active_everywhere_with_the_last_approval() {
     let mut cluster = staged_cluster(3, 5);
-    let follow = |cluster: &mut Cluster, reports| {
-        cluster.command(id(1), KeyCommand::Follow(reports));
-        cluster.run();
-        record(cluster, 1)
-    };
+    activate(&mut cluster, 1, 50, Vec::new());
+    activate(&mut cluster, 2, 51, Vec::new());
+    assert!((1..=5).all(|member| !record(&cluster, member).state().is_active()));
 
-    assert!(follow(&mut cluster, vec![signing_at(50); 2]).is_staged());
+    activate(&mut cluster, 3, 49, Vec::new());
 
-    let ceiling = Height::new(70).ok();
-    let limited = signing_at(51).record.with_ceiling(ceiling).into();
-    let followed = follow(&mut cluster, vec![signing_at(50), limited, signing_at(49)]);
-    assert_eq!((followed.hrs(), followed.ceiling()), (signing_at(51).record.hrs(), ceiling));
-}
-
-/// Peers that are signing do not undo a handover by the local operator.
-#[test]
-fn active_peers_do_not_undo_a_local_handover() {
-    let mut cluster = Cluster::new(2, 3);
-    let records =
-        vec![signing_at(7).record.with_inactive_reason(Some(InactiveReason::HandedOver)); 2];
-    cluster.command(id(1), KeyCommand::Adopt { records, min_generation: 0 });
-    cluster.command(id(1), KeyCommand::Follow(vec![signing_at(9); 2]));
-    cluster.run();
-    assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::HandedOver));
-}
-
-/// State recovery never reactivates a key, because its answers may be stale or come from a
-/// rolled-back disk.
-#[test]
-fn state_recovery_does_not_reactivate_a_key() {
-    let mut cluster = Cluster::all_leaders(2, 3);
-    let left_out = Record::never_signed(NOW).with_inactive_reason(Some(InactiveReason::LeftOut));
-    let records = vec![left_out; 2];
-    cluster.command(id(1), KeyCommand::Adopt { records, min_generation: 0 });
-    cluster.run();
-
-    cluster.reboot(id(1));
-    cluster.join(id(1), &[id(2), id(3)]);
-    assert!(cluster.is_state_current(id(1)));
-    assert_eq!(record(&cluster, 1).inactive_reason(), Some(InactiveReason::LeftOut));
-
-    cluster.command(id(1), KeyCommand::Follow(vec![signing_at(9); 2]));
-    cluster.run();
-    assert_eq!(record(&cluster, 1).inactive_reason(), None);
+    for own in (1..=5).map(|member| record(&cluster, member)) {
+        assert_eq!((own.hrs(), own.ceiling()), (signing_at(51).record.hrs(), None));
+    }
 }

@@ -9,15 +9,18 @@ use cosigner_core::participant::{CommandError, KeyCommand};
 use super::cluster::{Cluster, chain, id, precommit};
 use super::testimony::{foreign_vote, state_after};
 use crate::signing::Input;
-use crate::types::Height;
-use crate::watermark::KeyState;
+use crate::types::{Height, UnixMillis};
+use crate::watermark::ledger::Occasion;
+use crate::watermark::{KeyState, Record};
 
 fn height(height: i64) -> Height {
     Height::new(height).unwrap()
 }
 
-fn unpause(above: i64) -> KeyCommand {
-    KeyCommand::Unpause { above: Some(height(above)) }
+/// Lifts the first pause.
+pub(super) fn unpause(above: i64) -> KeyCommand {
+    let paused = Record::never_signed(UnixMillis(0)).with_ceiling(Some(height(6)));
+    KeyCommand::Unpause { above: Some(height(above)), occasion: Occasion::from_record(&paused) }
 }
 
 fn signed_up_to_five() -> Cluster {
@@ -30,7 +33,8 @@ fn signed_up_to_five() -> Cluster {
 fn a_pause_never_raises_a_ceiling() {
     let mut cluster = signed_up_to_five();
     for (requested, ceiling) in [(20, 20), (30, 20), (10, 10)] {
-        let state = state_after(&mut cluster, KeyCommand::Pause(height(requested)));
+        let state =
+            state_after(&mut cluster, KeyCommand::Pause { ceiling: height(requested), after: 0 });
         assert_eq!(state, KeyState::ActiveUpTo(height(ceiling)));
     }
 }
@@ -38,9 +42,10 @@ fn a_pause_never_raises_a_ceiling() {
 #[test]
 fn unpause_raises_the_watermark_within_a_limit() {
     let mut cluster = signed_up_to_five();
-    let paused = state_after(&mut cluster, KeyCommand::Pause(height(6)));
+    let paused = state_after(&mut cluster, KeyCommand::Pause { ceiling: height(6), after: 0 });
     assert_eq!(state_after(&mut cluster, unpause(1 << 40)), paused);
 
+    cluster.command(id(2), unpause(30));
     assert_eq!(state_after(&mut cluster, unpause(30)), KeyState::Active);
     assert_eq!(cluster.cosigners[&id(1)].file.record().hrs().unwrap().height, height(30));
 }
@@ -48,8 +53,8 @@ fn unpause_raises_the_watermark_within_a_limit() {
 #[test]
 fn unpause_does_not_activate_a_handed_over_key() {
     let mut cluster = signed_up_to_five();
-    state_after(&mut cluster, KeyCommand::Pause(height(6)));
-    assert_eq!(state_after(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
+    state_after(&mut cluster, KeyCommand::Pause { ceiling: height(6), after: 0 });
+    assert_eq!(state_after(&mut cluster, KeyCommand::HandOver { after: 0 }), KeyState::HandedOver);
     assert_eq!(state_after(&mut cluster, unpause(30)), KeyState::HandedOver);
 }
 
@@ -57,7 +62,10 @@ fn unpause_does_not_activate_a_handed_over_key() {
 fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
     let mut cluster = signed_up_to_five();
     assert_eq!(state_after(&mut cluster, foreign_vote(9)), KeyState::Suspended(height(9)));
-    assert_eq!(state_after(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
+    assert_eq!(
+        state_after(&mut cluster, KeyCommand::HandOver { after: 0 }),
+        KeyState::Suspended(height(9))
+    );
 }
 
 #[test]
@@ -77,8 +85,8 @@ fn settled_setup_is_not_reported_while_holders_are_changing() {
 #[test]
 fn command_is_answered_only_after_its_own_write() {
     let mut cluster = signed_up_to_five();
-    cluster.command(id(1), KeyCommand::Pause(height(20)));
-    cluster.command(id(1), KeyCommand::Pause(height(10)));
+    cluster.command(id(1), KeyCommand::Pause { ceiling: height(20), after: 0 });
+    cluster.command(id(1), KeyCommand::Pause { ceiling: height(10), after: 0 });
     cluster.command(id(1), KeyCommand::Read);
 
     for expected in [&[][..], &[20], &[10, 10]] {
@@ -93,7 +101,7 @@ fn command_is_answered_only_after_its_own_write() {
 #[test]
 fn failed_write_fails_its_command_and_all_later_ones() {
     let mut cluster = signed_up_to_five();
-    cluster.command(id(1), KeyCommand::HandOver);
+    cluster.command(id(1), KeyCommand::HandOver { after: 0 });
 
     cluster.input(id(1), Input::WriteFailed { chain: chain() });
     cluster.command(id(1), KeyCommand::Read);
@@ -108,6 +116,6 @@ fn refused_command_is_answered_with_the_reason() {
     assert_eq!(cluster.at(id(1)).command_replies, [Err(CommandError::HeightJump)]);
 
     cluster.reboot(id(1));
-    cluster.command(id(1), KeyCommand::HandOver);
+    cluster.command(id(1), KeyCommand::HandOver { after: 0 });
     assert_eq!(cluster.at(id(1)).command_replies, [Err(CommandError::Recovering)]);
 }

@@ -458,9 +458,10 @@ fn replicated_signature_above_the_ceiling_is_not_repeated() {
     assert_eq!(verdict, SignVerdict::Denied(denial));
 }
 
+/// In 3-of-4, that cosigner may be malicious, so its peers do not adopt the ceiling.
 #[test]
 fn one_cosigners_ceiling_excludes_only_that_cosigner() {
-    let mut cluster = Cluster::with_ceilings(2, 3, &[(id(2), 5)]);
+    let mut cluster = Cluster::with_ceilings(3, 4, &[(id(2), 5)]);
     for number in 4..20 {
         let fields = prevote(number, 1, 6);
         let reply = cluster.answer(id(1), fields.clone(), None);

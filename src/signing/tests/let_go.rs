@@ -114,12 +114,9 @@ fn standalone_signer_keeps_even_its_first_request_open() {
 }
 
 #[test]
-fn leftover_ceilings_on_a_minority_do_not_stop_signing() {
-    let mut cluster = Cluster::with_ceilings(2, 3, &[(id(1), 4)]);
-    assert!(matches!(timed(&mut cluster, 1, 5).0, SignVerdict::Signed(_)));
-
-    let mut cluster = Cluster::with_ceilings(3, 5, &[(id(1), 4), (id(2), 4)]);
-    for (at, height) in [(1, 5), (2, 6), (5, 7)] {
+fn ceiling_that_the_peers_do_not_adopt_does_not_stop_signing() {
+    let mut cluster = Cluster::with_ceilings(3, 4, &[(id(1), 4)]);
+    for (at, height) in [(1, 5), (2, 6)] {
         let (verdict, _) = timed(&mut cluster, at, height);
         assert!(matches!(verdict, SignVerdict::Signed(_)), "at {at}: {verdict:?}");
     }

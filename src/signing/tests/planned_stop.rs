@@ -221,7 +221,10 @@ fn stopped_before(command: Option<KeyCommand>) -> (Cluster, Image) {
 }
 
 fn limits() -> [KeyCommand; 2] {
-    [KeyCommand::Pause(Height::new(9).unwrap()), KeyCommand::HandOver]
+    [
+        KeyCommand::Pause { ceiling: Height::new(9).unwrap(), after: 0 },
+        KeyCommand::HandOver { after: 0 },
+    ]
 }
 
 #[test]
@@ -243,12 +246,12 @@ fn limit_of_a_confirmer_makes_a_rebooted_cosigner_wait() {
 }
 
 #[test]
-fn limit_of_a_confirmer_does_not_spread_to_a_restarted_process() {
+fn limit_of_a_confirmer_spreads_to_a_restarted_process() {
     let [a, b, c] = members();
     for limit in limits() {
         let (mut cluster, image) = stopped_before(Some(limit));
         assert!(cluster.resumes(b, &image, After::Restart, &[a]));
         cluster.join(b, &[c]);
-        assert!(cluster.signs(b, prevote(10, 1, 6)));
+        assert!(!cluster.signs(b, prevote(10, 1, 6)));
     }
 }

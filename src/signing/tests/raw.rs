@@ -198,10 +198,11 @@ fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
 
         // A coordinator whose own key is active gets no share either.
         let mut cluster = raw_cluster();
-        adopt_record(&mut cluster, 2, &record);
-        adopt_record(&mut cluster, 3, &record);
+
         let (recipient, request) =
             intercept_share_requests(&mut cluster, plain(b"hello, world")).remove(0);
+        cluster
+            .command(recipient, KeyCommand::Adopt { records: vec![record; 2], min_generation: 0 });
         let answer = answer_to(&mut cluster, recipient, request);
         assert!(matches!(answer, RawAnswerBody::Failed(Failure::State)), "{answer:?}");
     }

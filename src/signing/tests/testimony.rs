@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use cosigner_core::provenance::{Claim, ForeignVote, Hold, SignedVote, Statement, Testimony};
 use ed25519_dalek::{Signer as _, SigningKey};
 
+use super::begin::begin;
 use super::cluster::{Cluster, chain, id, precommit};
 use crate::privval::{VoteEncoding, sign_bytes};
 use crate::signing::{Input, KeyCommand};
 use crate::types::{Algorithm, Height, PublicKey, Signature, UnixMillis, Verifier};
-use crate::watermark::{KeyState, Mark, Record};
+use crate::watermark::{KeyState, Record};
 
 /// The testimony of cosigner 1 about a precommit for block 1.
 fn testimony(cluster: &Cluster, height: i64, seconds: i64) -> Testimony {
@@ -87,8 +88,8 @@ fn an_activated_key_does_not_deny_the_votes_of_its_previous_signer() {
     let staged = state_after(&mut cluster, KeyCommand::Adopt { records, min_generation: 0 });
     assert_eq!(staged, KeyState::Staged);
 
-    let begin = KeyCommand::Begin(Mark::signed(precommit(50, 1, 6)), Vec::new());
-    assert_eq!(state_after(&mut cluster, begin), KeyState::Active);
+    cluster.command(id(2), begin(50, Vec::new()));
+    assert_eq!(state_after(&mut cluster, begin(50, Vec::new())), KeyState::Active);
     assert_eq!(testimony(&cluster, 49, 6), Testimony::Covered);
     assert_eq!(testimony(&cluster, 51, 6), Testimony::Denied);
 }

@@ -1,16 +1,22 @@
 //! The record of a key, small enough to be part of a searched state.
 //!
 //! This file has no rules. Each change expands a [`Key`] into the product's `Record`, and calls the
-//! product's `transition` or `decide`. A key has no epochs; `crate::epochs` adds them.
+//! product's `transition` or `decide`. A key has no epochs, so no clock can affect it.
 
 use std::fmt;
+use std::sync::Arc;
 
 use cosigner_core::privval::{Fields, Vote, VoteKind};
 use cosigner_core::types::{self, ChainId, Round, Threshold, Timestamp, UnixMillis};
+use cosigner_core::watermark::ledger::Ledger;
 use cosigner_core::watermark::{
     Decision, InactiveReason, JumpLimit, KeyEvent, KeyState, KeyUse, Mark, PeerReport, Record,
     Reports, decide, transition,
 };
+
+use crate::interned::Interner;
+
+static LEDGERS: Interner<Arc<Ledger>> = Interner::new();
 
 pub type Height = u8;
 
@@ -26,6 +32,8 @@ pub struct Key {
     ceiling: Option<Height>,
     /// Whether the key is active, and if not, why.
     activity: Activity,
+    /// The number of the stored ledger.
+    ledger: Option<u16>,
 }
 
 /// The product's `InactiveReason`, with the ordering and hash that a search needs.
@@ -73,8 +81,13 @@ pub fn apply(own: Option<Key>, event: KeyEvent<'_>) -> Option<Key> {
 }
 
 impl Key {
-    pub const NEW: Self =
-        Self { watermark: 0, has_content: false, ceiling: None, activity: Activity::Active };
+    pub const NEW: Self = Self {
+        watermark: 0,
+        has_content: false,
+        ceiling: None,
+        activity: Activity::Active,
+        ledger: None,
+    };
 
     /// A key that is installed, but signs nothing until it is activated.
     pub fn staged() -> Self {
@@ -88,7 +101,12 @@ impl Key {
 
     /// What a cosigner would report or adopt if it knew only watermarks.
     pub const fn without_limits(self) -> Self {
-        Self { ceiling: None, activity: Activity::Active, ..self }
+        Self { ceiling: None, activity: Activity::Active, ledger: None, ..self }
+    }
+
+    /// The key as version 0.3.0 stores it.
+    pub const fn without_ledger(self) -> Self {
+        Self { ledger: None, ..self }
     }
 
     pub fn after(self, event: KeyEvent<'_>) -> Option<Self> {
@@ -128,6 +146,7 @@ impl Key {
             Activity::LeftOut => Some(InactiveReason::LeftOut),
             Activity::HandedOver => Some(InactiveReason::HandedOver),
         };
+        let record = record.with_ledger(self.ledger.map(|number| LEDGERS.value(number)));
         record.with_ceiling(self.ceiling.map(height)).with_inactive_reason(inactive_reason)
     }
 
@@ -136,6 +155,7 @@ impl Key {
         Self {
             watermark: record.hrs().map_or(0, |hrs| small(hrs.height)),
             has_content: record.mark().is_some_and(|mark| mark.fields().is_some()),
+            ledger: record.stored_ledger().map(|ledger| LEDGERS.number(ledger)),
             ceiling: record.configured_ceiling().map(small),
             activity: match record.inactive_reason() {
                 None => Activity::Active,

@@ -12,8 +12,9 @@ mod boot_record;
 mod chain_check;
 mod clusters;
 mod condition_list;
+mod convergence;
 mod describe;
-mod epochs;
+mod interned;
 mod key;
 mod mutation;
 mod mutation_cases;
@@ -40,7 +41,7 @@ use another_signer::AnotherSigner;
 use begin::Begin;
 use chain_check::ChainCheck;
 use clusters::{Cluster, Suite, clusters};
-use epochs::LimitEpochs;
+use convergence::Convergence;
 use mutation_cases::{Expected, MutationCase, mutation_cases};
 use planned_stop::PlannedStop;
 use properties::NOT_STUCK;
@@ -69,7 +70,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   approval      Approving a membership change on each cosigner
   begin         Activating a staged key after the old signer has stopped
   removal       Removing a chain while machines reboot and are restored
-  epochs        Lifting a handover or a ceiling on only some cosigners
+  convergence   Spreading stops and their liftings between cosigners
   chain-check   Asking the cosigners whether a vote is their own
   unexplained   Keeping a vote that too few cosigners have answered for
   suspension    Suspending and resuming a key while disks are restored
@@ -97,7 +98,8 @@ Additional properties:
   approval         No member deals shares for a change that its operator does not want
   begin            The old signer and the cluster never sign the same height, and enough approvals
                    let the cluster sign
-  removal, epochs  The cluster never signs alongside the other signer, and reboots alone never
+  convergence      A stop holds until a threshold lifts it, and then stays lifted on all cosigners
+  removal          The cluster never signs alongside the other signer, and reboots alone never
                    stop the chain
   chain-check      No own vote is judged foreign, and a vote above all watermarks always is
   unexplained      A cosigner does not sign on after a foreign vote, and own votes never stop it
@@ -185,7 +187,7 @@ fn main() -> ExitCode {
                 approval::check(runner);
                 Begin::check(runner);
                 Removal::check(runner);
-                LimitEpochs::check(runner);
+                Convergence::check(runner);
                 ChainCheck::check(runner);
                 Unexplained::check(runner);
                 Suspension::check(runner);
@@ -201,7 +203,7 @@ fn main() -> ExitCode {
         "approval" => run_procedures(&arguments, approval::run),
         "begin" => run_procedures(&arguments, Begin::run),
         "removal" => run_procedures(&arguments, Removal::run),
-        "epochs" => run_procedures(&arguments, LimitEpochs::run),
+        "convergence" => run_procedures(&arguments, Convergence::run),
         "chain-check" => run_procedures(&arguments, ChainCheck::run),
         "unexplained" => run_procedures(&arguments, Unexplained::run),
         "suspension" => run_procedures(&arguments, Suspension::run),
@@ -225,7 +227,7 @@ fn main() -> ExitCode {
         condition_list::is_complete("approval", approval::conditions()),
         condition_list::is_complete("begin", Begin::conditions()),
         condition_list::is_complete("removal", Removal::conditions()),
-        condition_list::is_complete("epochs", LimitEpochs::conditions()),
+        condition_list::is_complete("convergence", Convergence::conditions()),
         condition_list::is_complete("chain-check", ChainCheck::conditions()),
         condition_list::is_complete("unexplained", Unexplained::conditions()),
         condition_list::is_complete("suspension", Suspension::conditions()),

@@ -43,8 +43,6 @@ pub struct Removal {
     pub restores: u8,
     /// Whether the images of member 0 can be from before it was upgraded from 0.2.0.
     pub has_legacy_image: bool,
-    /// The state was exported from member 0 alone, and is never re-imported.
-    pub has_stale_export: bool,
     pub without: Option<Condition>,
 }
 

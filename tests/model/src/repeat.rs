@@ -52,8 +52,6 @@ pub enum Condition {
     PeersRememberFirstUse,
     /// With `--stopped-at`, it acts only on a stop at that height.
     MatchesStoppedAt,
-    /// It identifies the stop from the answers of a threshold of holders.
-    ThresholdIdentifiesStop,
     /// The height of a handover is the highest watermark of the answering holders, except those
     /// that were activated after it.
     HandoverHeightFromAllHolders,

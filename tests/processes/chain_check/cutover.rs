@@ -54,8 +54,9 @@ fn key_stays_staged_while_its_rpc_returns_errors() {
     wait::until(TIMEOUT, || rig.cluster.log(1), is_waiting);
 
     run_ok(rig.cluster.home(2), &["approve", "--yes"], "");
-    wait::until(TIMEOUT, || rig.cluster.log(2), || rig.status(2)["key_state"] == "active");
-    assert!(rig.refuses(6).contains("handed over"));
+    let has_stored_approval = || rig.status(2)["watermark"]["height"].as_i64() > Some(1);
+    wait::until(TIMEOUT, || rig.cluster.log(2), has_stored_approval);
+    assert_ne!(rig.status(2)["key_state"], "active");
     assert_eq!(rig.status(1)["key_state"], "staged");
 
     rig.chain().fails_with = None;

@@ -72,9 +72,8 @@ fn foreign_vote_suspends_the_key_until_resume() {
     rig.sign(resume_height + 1);
 }
 
-/// A cosigner that was offline during `resume` can be resumed later, while its peers sign.
 #[test]
-fn cosigner_offline_during_resume_can_be_resumed_later() {
+fn cosigner_offline_during_resume_catches_up_by_itself() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     rig.commit(rig.foreign(5, 9));
     rig.wait_state("suspended");
@@ -83,10 +82,7 @@ fn cosigner_offline_during_resume_can_be_resumed_later() {
     assert!(text.contains("no answer from cosigner 3"), "{text}");
     rig.sign_and_commit(9);
 
-    // New blocks now have the cluster's own votes, so the command must not wait for quiet ones.
     rig.cluster.start(3);
-    assert!(wait_finding(&rig.cluster, 1, "key_suspended").contains("on cosigner 3"));
-    run_ok(rig.cluster.home(3), &["resume"], "");
     rig.wait_state("active");
     rig.cluster.terminate(1);
     rig.sign(10);
@@ -122,7 +118,6 @@ fn suspension_survives_a_disk_restore() {
     rig.cluster.start(3);
     wait::until(TIMEOUT, || rig.cluster.log(3), || rig.status(3)["key_state"] == "suspended");
 
-    // Too few peers remain for cosigner 3 to follow them, so the command has to reach it.
     rig.cluster.terminate(2);
     run_ok(rig.cluster.home(1), &["resume", "--height", "8"], "");
     rig.sign(9);
@@ -145,14 +140,11 @@ fn cosigners_check_blocks_even_if_a_peer_has_the_chain_check_off() {
 }
 
 #[test]
-fn suspended_key_refuses_new_members_and_resuming_below_the_vote() {
+fn suspended_key_refuses_resuming_below_the_vote() {
     let rig = Rig::new(ClusterSpec::new(2, 3)).started();
     rig.commit(rig.foreign(5, 9));
     rig.wait_state("suspended");
 
-    let request = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
-    let (code, text) = run(rig.cluster.home(1), &["propose", "--add", &request], "");
-    assert!(code == 2 && text.contains("is waiting for `cosigner resume`"), "{text}");
     rig.chain().fails_with = Some(502);
     let (code, text) = run(rig.cluster.home(1), &["resume", "--height", "5"], "");
     assert!(code == 3 && text.contains("block 5 already exists"), "{text}");

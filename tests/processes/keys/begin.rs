@@ -505,9 +505,8 @@ fn begin_with_a_later_state_names_peers_activated_below_it() {
 }
 
 #[test]
-fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
+fn handed_over_chain_returns_on_all_cosigners_with_a_threshold_of_approvals() {
     let (mut cluster, mut mock_node) = handed_over();
-    let chain = with_rpc(&cluster, 3, "a");
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
 
@@ -515,26 +514,9 @@ fn handed_over_chain_needs_approval_on_each_cosigner_to_reactivate() {
     assert!(code == 2 && output.contains("knows of a later signature"), "{output}");
     run_ok(cluster.home(1), &["begin", "--state-height", "40"], "");
     run_ok(cluster.home(2), &["approve"], "y");
-    [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
-    assert!(run_ok(cluster.home(3), &["state", "show"], "").contains("handed over"));
-
-    // Cosigner 3 does not count towards the threshold, and does not deny what its peers sign.
-    assert!(wait_finding(&cluster, 1, "member_unable").contains("its key is handed over"));
-    let (code, output) = run(cluster.home(1), &["drain"], "");
-    assert!(code != 0 && output.contains("Cosigner 3 cannot sign"), "{output}");
-
-    let third_leads = || {
-        let leader = cluster.wait_leader();
-        run(cluster.home(leader), &["leader", "transfer", "--to", "3"], "");
-        cluster.wait_leader() == 3
-    };
-    wait::until(TIMEOUT, || cluster.log(3), third_leads);
-    (41..=44).for_each(|height| signs(&mut mock_node, height));
-
-    // These votes are the cluster's own.
-    chain.lock().unwrap().letters = "c".repeat(42);
-    assert!(run_ok(cluster.home(3), &["approve"], "y").contains("above height 40"));
-    cluster.wait_all_ready();
+    let is_active = || cluster.status(3)["chains"][0]["key_state"] == "active";
+    wait::until(TIMEOUT, || cluster.log(3), is_active);
+    cluster.terminate(1);
 
     let outcome = mock_node.ask(&NodeRequest::new(Kind::Precommit, 40, [2; 32]), TIMEOUT);
     assert!(matches!(outcome, SignOutcome::Refused(_)), "{outcome:?}");

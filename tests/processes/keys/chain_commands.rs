@@ -221,14 +221,12 @@ fn pause_reports_a_late_approval_or_an_offline_cosigner() {
 
     cluster.kill(3);
     run_ok(cluster.home(1), &["chain", "pause"], "");
-    assert_exit(
-        &cluster,
-        2,
-        &["approve"],
-        1,
-        &format!("ceiling of 6 for chain {CHAIN} is not confirmed on cosigner 3"),
-    );
+    assert_exit(&cluster, 2, &["approve"], 0, "cosigner 3 will adopt the ceiling");
     assert_vote_refused(&mut node, 7);
+
+    cluster.start(3);
+    let on_disk = || state_on_disk(&cluster, 3);
+    wait::until(TIMEOUT, on_disk, || on_disk().contains("ceiling 6"));
 }
 
 #[test]

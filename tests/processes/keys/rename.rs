@@ -255,7 +255,10 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     // Cosigners 2 and 3 would be enough, if they both took the key for unused.
     cluster.terminate(1);
     let replayed = script(cluster.home(2), &begin(NEW, 0));
-    assert!(replayed.code == 2 && replayed.message.contains("later signature"), "{replayed:?}");
+    assert_ne!(replayed.changed, Some(true), "{replayed:?}");
+    let status = cluster.status(2);
+    let renamed = status["chains"].as_array().unwrap().iter().find(|chain| chain["id"] == NEW);
+    assert_eq!(renamed.unwrap()["watermark"]["height"], 1);
 }
 
 /// A backup has no watermark for a removed chain ID, so the restored signer must not take that ID

@@ -14,6 +14,7 @@ use crate::support::cli::{run, run_ok};
 use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
 use crate::support::findings::wait_finding;
 use crate::support::holders::{admit, reload, wait_linked};
+use crate::support::rig::Rig;
 use crate::support::script::{at_once, script, write_private};
 use crate::support::second_chain::{SECOND, SecondChain};
 use crate::support::staged::has_staged_key;
@@ -494,4 +495,27 @@ fn change_approval_survives_a_restart_but_not_a_disk_restore() {
     disk::restore_state(&cluster, 1, &image);
     cluster.start(1);
     assert!(!is_approved(&mut cluster));
+}
+
+#[test]
+fn replacement_takes_a_suspension_over_and_resumes_with_its_peers() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    rig.commit(rig.foreign(5, 9));
+    rig.wait_state("suspended");
+    let cluster = &mut rig.cluster;
+    cluster.kill(3);
+    cluster.reboot(3);
+    fs::remove_dir_all(cluster.home(3)).unwrap();
+
+    let new = JoinProcess::spawn(cluster, cluster.home(3));
+    let replace = format!("3={}", new.request);
+    run_ok(cluster.home(1), &["propose", "--replace", &replace, "--number", &new.code], "");
+    run_ok(cluster.home(2), &["approve"], &new.code);
+    new.start(cluster, 3);
+    wait_change_complete(cluster, &[1, 2, 3]);
+    rig.wait_state("suspended");
+
+    rig.cluster.kill(2);
+    run_ok(rig.cluster.home(1), &["resume", "--height", "8"], "");
+    rig.sign(9);
 }

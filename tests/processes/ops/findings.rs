@@ -523,7 +523,7 @@ fn vote_delayed_by_an_outage_counts_as_missed_and_explain_names_the_cause() {
 }
 
 #[test]
-fn watermark_ahead_of_the_chain_and_a_differing_ceiling_are_reported() {
+fn watermark_ahead_of_the_chain_is_reported() {
     let mut scenario = Scenario::start_default();
     let on_stopped = |scenario: &mut Scenario, id, args: &[&str]| {
         scenario.cluster.terminate(id);
@@ -531,11 +531,6 @@ fn watermark_ahead_of_the_chain_and_a_differing_ceiling_are_reported() {
         scenario.cluster.start(id);
         scenario.cluster.wait_ready(id);
     };
-
-    on_stopped(&mut scenario, 3, &["state", "ceiling", "--height", "90"]);
-    assert!(wait_finding(&scenario.cluster, 1, "settings_differ").contains("90 there, none here"));
-    on_stopped(&mut scenario, 3, &["state", "ceiling", "--clear"]);
-    scenario.assert_healthy();
 
     on_stopped(&mut scenario, 3, &["state", "raise", "--height", "50"]);
     scenario.sign_next();
@@ -550,4 +545,14 @@ fn watermark_ahead_of_the_chain_and_a_differing_ceiling_are_reported() {
 
     scenario.height = 50;
     scenario.assert_healthy_except(&["votes_missed"]);
+}
+
+/// In 3-of-4, one cosigner's ceiling does not spread.
+#[test]
+fn differing_ceiling_is_reported() {
+    let mut cluster = Cluster::new(ClusterSpec::new(3, 4));
+    run_ok(cluster.home(3), &["state", "ceiling", "--height", "90"], "");
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+
+    assert!(wait_finding(&cluster, 1, "settings_differ").contains("90 there, none here"));
 }

@@ -8,7 +8,7 @@ use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
 use cosigner::watermark::{KeyEvent, WatermarkFile, transition};
 
-use crate::support::cli::{run, run_ok, terminal_command};
+use crate::support::cli::{run_ok, terminal_command};
 use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
 use crate::support::rig::Rig;
 use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
@@ -193,15 +193,6 @@ fn export_of_an_earlier_handover_is_refused_to_a_script() {
 }
 
 #[test]
-fn no_machine_joins_while_a_key_is_suspended() {
-    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
-    suspend(&rig);
-    let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
-    let (code, output) = run(rig.cluster.home(1), &["propose", "--add", &line], "");
-    assert!(code == 2 && output.contains("is waiting for `cosigner resume`"), "{output}");
-}
-
-#[test]
 fn chain_that_a_reload_drops_is_named_and_returns_only_with_approvals() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     drop_and_restore(&rig, &[1, 2, 3]);
@@ -231,13 +222,11 @@ fn chain_that_only_one_cosigner_has_kept_is_neither_done_nor_taken_back_by_a_rep
     changes_all(&rig.cluster, begin);
     drop_and_restore(&rig, &[1, 2]);
 
-    let reports = at_once(&rig.cluster, begin);
-    assert_all_exit(&reports[..2], 2);
-    assert_eq!(reports[2].state, "pending", "{reports:#?}");
+    rig.wait_state("handed_over");
+    assert_all_exit(&at_once(&rig.cluster, begin), 2);
     assert_all_exit(&at_once(&rig.cluster, "resume"), 2);
 
-    let report = script(rig.cluster.home(1), "begin --state-height 10 --wait 60");
-    assert!(report.is(0, "done", Some(true)), "{report:#?}");
+    changes_all(&rig.cluster, "begin --state-height 10");
 }
 
 #[test]
@@ -274,7 +263,7 @@ fn waiting_resume_ends_with_its_timeout_or_its_suspension() {
 }
 
 #[test]
-fn last_cosigner_takes_a_chain_back_while_the_others_are_signing() {
+fn last_cosigner_has_nothing_to_do_once_the_others_have_taken_a_chain_back() {
     let mut rig = staged();
     changes_all(&rig.cluster, "begin --state-height 5");
     export(&rig);
@@ -283,8 +272,9 @@ fn last_cosigner_takes_a_chain_back_while_the_others_are_signing() {
     }
     rig.sign(7);
 
+    rig.wait_state("active");
     let report = script(rig.cluster.home(3), "begin --from-chain --wait 60");
-    assert!(report.is(0, "done", Some(true)), "{report:#?}");
+    assert!(report.is(0, "done", Some(false)), "{report:#?}");
     rig.cluster.kill(1);
     rig.sign(8);
 }

@@ -273,10 +273,16 @@ impl Repair {
     /// # Errors
     /// [`FileError`] as for [`Self::write`].
     pub fn commit(
-        self,
+        mut self,
         transition: &Transition,
         after: u64,
     ) -> Result<(WatermarkFile, Watermarked), FileError> {
+        // The transition has judged the readable ceiling, and may have learned that it is lifted.
+        if transition.lifts != LiftedLimits::Nothing {
+            for stored in &mut self.readable {
+                stored.record = stored.record.clone().with_ceiling(None);
+            }
+        }
         self.write_after(transition.record(), after)
     }
 

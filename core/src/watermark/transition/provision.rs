@@ -6,9 +6,9 @@
 //! [inactive]: crate::watermark::KeyState
 
 use super::Reports;
-use super::peers::merged;
 use crate::types::{Threshold, UnixMillis};
 use crate::watermark::key_state::KeyState;
+use crate::watermark::ledger::{Round, Source};
 use crate::watermark::merge::merge;
 use crate::watermark::peer_report::PeerReport;
 use crate::watermark::rule::{InactiveReason, Record};
@@ -59,8 +59,8 @@ pub(super) fn join_holders(
 ) -> Record {
     // Before its first share, this cosigner cannot have left the chain out itself, so it takes the
     // state of the holders.
-    let own_as_holder = own.filter(|_| has_share);
-    let peer_reports: Vec<PeerReport> =
-        records.iter().map(|record| PeerReport::by_holder(record.clone(), own_as_holder)).collect();
-    merged(own, Reports { peer_reports: &peer_reports, threshold, min_generation: 0 }, now)
+    let source = if has_share { Source::Unserved } else { Source::FirstShare };
+    let peer_reports: Vec<PeerReport> = records.iter().cloned().map(PeerReport::from).collect();
+    Round::new(Reports { peer_reports: &peer_reports, threshold, min_generation: 0 }, source)
+        .merge(own, now)
 }

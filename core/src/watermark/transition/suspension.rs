@@ -3,20 +3,15 @@
 //! A foreign vote means that another signer has the key, or that the cosigners were rolled back.
 //! Either can cause a double sign, so only an operator can reactivate the key.
 //!
-//! Each record keeps the height up to which suspensions were lifted. State recovery adopts a
-//! suspension above that height, and drops one at or below it. A restored disk therefore neither
-//! loses a suspension nor brings one back.
+//! Each record keeps the height up to which suspensions were lifted. Peers adopt a suspension
+//! above that height, and drop one at or below it.
 //!
 //! [foreign vote]: crate::provenance::ForeignVote
 
-use super::epochs::peer_records;
-use super::{KeyEvent, Refusal, Reports};
+use super::{KeyEvent, Refusal};
 use crate::privval::Fields;
 use crate::types::{Height, UnixMillis};
-use crate::watermark::epoch::without_lifted_suspensions;
-use crate::watermark::merge::highest;
-use crate::watermark::peer_report::PeerReport;
-use crate::watermark::rule::{InactiveReason, Mark, Record};
+use crate::watermark::{KeyState, Mark, Record, highest};
 
 /// Suspends an active key. The watermark rises to the vote, so that no command can activate the key
 /// below it (I2).
@@ -44,77 +39,29 @@ pub(super) fn resume(own: &Record, height: Height, now: UnixMillis) -> Result<Re
     Ok(Record::floor(own_height.map_or(height, |own| own.max(height)), now))
 }
 
-/// The record without its suspension, if a peer that signs for the chain has seen it lifted. The
-/// recovery then merges that peer's watermark and all limits, as for any active key.
-pub(super) fn lifted_by_peers(own: &Record, event: KeyEvent<'_>) -> Option<Record> {
-    let (KeyEvent::Recover(reports), Some(height)) = (event, own.suspended_at()) else {
-        return None;
-    };
-    let has_lifted = |peer: &PeerReport| {
-        peer.is_served
-            && peer.record.state().is_active()
-            && peer.record.resumed_through() >= Some(height)
-    };
-    reports.peer_reports.iter().any(has_lifted).then(|| own.clone().with_inactive_reason(None))
-}
-
-/// The height up to which suspensions are lifted in `next`, the record that `event` has produced.
-///
-/// It is the highest of the heights that `own` and the peers already record, the height of a
-/// suspension that this event ends, and the height below the one that the operator resumes from.
-pub(super) fn resumed_through(
-    own: Option<&Record>,
-    next: &Record,
-    event: KeyEvent<'_>,
-) -> Option<Height> {
-    let ended = own.and_then(Record::suspended_at).filter(|_| next.state().is_active());
+/// Completes `next`, the result of a local event. Only an operator's activation or a handover ends
+/// a suspension, and an activation records the height through which it lifts them.
+pub(super) fn after_command(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
+    let is_activated = !own.state().is_active() && next.state().is_active();
     let continues_at = match event {
-        KeyEvent::Reset => return None,
+        KeyEvent::Reset => return next,
         KeyEvent::Resume(height) => Some(height),
-        KeyEvent::Raise(..) | KeyEvent::Import(_) | KeyEvent::Activate { .. } => {
-            ended.and(next.hrs()).map(|hrs| hrs.height)
+        KeyEvent::Raise(..) | KeyEvent::Import(_) | KeyEvent::Activate { .. } if is_activated => {
+            // A handover may hide a suspension that a peer still holds.
+            let may_be_suspended =
+                own.suspended_at().is_some() || own.state() == KeyState::HandedOver;
+            next.hrs().map(|hrs| hrs.height).filter(|_| may_be_suspended)
         }
-        _ => None,
+        _ => {
+            let kept = own.suspended_at().filter(|_| next.state() != KeyState::HandedOver);
+            return kept.into_iter().fold(next, Record::suspended);
+        }
     };
+
     // Exclude `continues_at` itself: a cosigner that is signing at that height can still find a
     // foreign vote there.
     let vouched = continues_at.and_then(|height| Height::new(height.get() - 1).ok());
-
-    let known = peer_records(event).into_iter().chain(own).filter_map(Record::resumed_through);
-    known.chain(ended).chain(vouched).max()
-}
-
-/// The suspension height that peers report, or `None` if any record is inactive for another reason.
-/// `resume` lifts a suspension on another operator's approval, so a suspension must not hide that
-/// the chain was removed or handed over.
-pub(super) fn reported_height(own: Option<&Record>, reports: Reports<'_>) -> Option<Height> {
-    let current = without_lifted_suspensions(own, reports.peer_reports);
-    let records = current.iter().map(|peer| &peer.record).chain(own);
-    let inactive = records.filter(|record| !record.state().is_active());
-    inactive.map(Record::suspended_at).collect::<Option<Vec<Height>>>()?.into_iter().max()
-}
-
-/// Carries a suspension over to the next record, unless an operator has activated the key or it was
-/// handed over.
-pub(super) fn carry_over(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
-    let Some(own_height) = own.suspended_at() else { return next };
-    // Keep the latest suspension, so that the lifting of an earlier one cannot end it.
-    let reported = peer_records(event).into_iter().filter_map(Record::suspended_at);
-    let height = reported.fold(own_height, Height::max);
-    let is_command = matches!(
-        event,
-        KeyEvent::Resume(_)
-            | KeyEvent::Raise(..)
-            | KeyEvent::Import(_)
-            | KeyEvent::Activate { .. }
-            | KeyEvent::Reset
-    );
-
-    match next.inactive_reason() {
-        Some(InactiveReason::HandedOver) => next,
-        None if is_command => next,
-        _ => next.suspended(height),
-    }
+    next.with_resumed_through(own.resumed_through().max(own.suspended_at()).max(vouched))
 }
 
 #[cfg(test)]
@@ -123,6 +70,7 @@ mod tests {
     use super::*;
     use crate::privval::{Vote, VoteKind};
     use crate::types::{ChainId, KeyId, Round, Threshold, Timestamp};
+
     use crate::watermark::{KeyState, PeerReport, Stored, WatermarkFile, peek};
 
     const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
@@ -172,23 +120,15 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_adopts_a_suspension_only_if_nothing_else_stops_the_key() {
+    fn resume_does_not_activate_a_suspended_key_that_is_also_left_out() {
         let active = Record::floor(height(5), NOW);
         let left_out = after(&active, KeyEvent::LeaveOut).unwrap();
-        let recovered_state = |own: Option<&Record>, other: &Record| {
-            let peer_reports = [suspended().into(), other.clone().into()];
-            let reports = Reports {
-                peer_reports: &peer_reports,
-                threshold: Threshold::new(2, 3).unwrap(),
-                min_generation: 0,
-            };
-            transition(own, KeyEvent::Recover(reports), NOW).unwrap().record().state()
-        };
 
-        assert_eq!(recovered_state(Some(&active), &suspended()), KeyState::Suspended(height(9)));
-        assert_eq!(recovered_state(None, &suspended()), KeyState::Suspended(height(9)));
-        assert_eq!(recovered_state(Some(&active), &left_out), KeyState::LeftOut);
-        assert_eq!(recovered_state(Some(&left_out), &suspended()), KeyState::LeftOut);
+        for own in [active, left_out] {
+            let adopted = recovered(Some(&own), [suspended(), suspended()]);
+            assert_eq!(adopted.state(), KeyState::Suspended(height(9)));
+            assert_eq!(after(&adopted, KeyEvent::Resume(height(20))).unwrap().state(), own.state());
+        }
     }
 
     fn recovered(own: Option<&Record>, peers: [Record; 2]) -> Record {

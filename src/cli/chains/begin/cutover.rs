@@ -180,7 +180,10 @@ impl<'a> Cutover<'a> {
     /// approval is gone.
     fn is_complete(&self) -> Result<bool, Failure> {
         let holders = self.holders().map_err(|failure| Failure::failed(failure.message))?;
-        if holders.members(|report| !report.is_active() && !report.may_begin).contains(&self.me) {
+        let has_no_approval = |report: &HolderReport| {
+            !report.is_active() && !report.may_begin && !report.is_activating
+        };
+        if holders.members(has_no_approval).contains(&self.me) {
             return Err(Failure::refused(
                 "the approval was withdrawn or lost before the key became active. The cosigner \
                  withdraws it if the old signer votes again. See its log",

@@ -22,7 +22,7 @@ Examples:
   cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
   cosigner chain pause --chain-id cosmoshub-4
 
-Exit codes: 0 approved, or paused on all cosigners; 1 some cosigners do not have the ceiling; 2 the
+Exit codes: 0 approved or paused; 1 too few cosigners have the ceiling; 2 the
 key is not active; 3 a later height has already been signed, or you answered no.")]
 pub(in crate::cli) struct Args {
     /// Chain ID; optional if the home directory has only one chain
@@ -80,8 +80,8 @@ fn signed_above(height: i64, holders: &HolderReports) -> Option<i64> {
     holders.highest().map(|hrs| hrs.height.get()).filter(|signed| *signed > height)
 }
 
-/// Reports the result of an applied pause. Fails unless every share holder has the same ceiling,
-/// and nothing above it was signed.
+/// Reports the result of an applied pause. Fails unless a threshold of share holders have the same
+/// ceiling, and nothing above it was signed.
 pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<String, Failure> {
     let Some(ceiling) = holders.reports().filter_map(|report| report.ceiling).min() else {
         return Err(Failure::failed(format!("chain {chain} is not paused: its key is not active")));
@@ -95,18 +95,25 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<Strin
         )));
     }
 
-    let mut missing = holders.members(|report| report.ceiling != Some(ceiling));
+    let mut missing = holders.members(|report| !report.holds_ceiling(ceiling));
     missing.extend(holders.unreachable());
-    if !missing.is_empty() {
+    if holders.members(|report| report.holds_ceiling(ceiling)).len() < holders.threshold.into() {
         return Err(Failure::failed(format!(
             "the ceiling of {ceiling} for chain {chain} is not confirmed on {}. Do not start \
-             another signer. When all cosigners are online, run `cosigner chain pause --chain-id \
+             another signer. When more cosigners are online, run `cosigner chain pause --chain-id \
              {quoted_chain} --at-height {ceiling}`",
             name_members(&missing),
             quoted_chain = shell_quote(&chain)
         )));
     }
 
+    if !missing.is_empty() {
+        return Ok(format!(
+            "chain {chain} is paused. Nothing above height {ceiling} will be signed, and {} will adopt \
+             the ceiling from the others\n",
+            name_members(&missing)
+        ));
+    }
     Ok(format!(
         "chain {chain} is paused on all cosigners. Nothing above height {ceiling} will be signed\n"
     ))

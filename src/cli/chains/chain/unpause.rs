@@ -226,8 +226,7 @@ pub(super) fn conclude(
     let unreachable = holders.unreachable();
     if !unreachable.is_empty() {
         note(format_args!(
-            "WARNING: no response from {}. A leftover ceiling can stop signing for this chain, so \
-             run this command again when all cosigners are online",
+            "no response from {}, which will resume on reconnecting",
             name_members(&unreachable)
         ));
     }

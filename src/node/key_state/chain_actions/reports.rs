@@ -8,12 +8,11 @@ use std::time::Instant;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{ChainActions, REPORT_TIMEOUT, ReportKey, StoreFirstUse};
+use super::{ChainActions, REPORT_TIMEOUT, ReportKey, first_uses};
 use crate::call::CallError;
-use crate::custody::{HolderReport, HolderReports, Vault as _};
+use crate::custody::{ChainAction, ChainProposal, HolderReport, HolderReports, Vault as _};
 use crate::fs::sync;
-use crate::home::{SeenVotesFile, read_first_uses, write_first_use};
-use crate::node::control::{Changed, RecordFirstUse};
+use crate::home::SeenVotesFile;
 use crate::node::runtime::key_commands::queue;
 use crate::node::runtime::peer_calls::proven_chains;
 use crate::signing::{ChainSnapshot, KeyCommand};
@@ -22,6 +21,7 @@ use crate::watermark::{KeyState, Record, file_name, peek};
 
 /// The part of a report that the record supplies.
 fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
+    let ledger = record.ledger();
     HolderReport {
         state: record.state().into(),
         ceiling: record.configured_ceiling().map(Height::get),
@@ -33,7 +33,9 @@ fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
         applied: None,
         suspended_at: record.suspended_at().map(Height::get),
         handover_epoch: record.epochs().handover.0,
-        first_uses: Vec::new(),
+        first_uses: first_uses::spent(record),
+        is_resuming: ledger.pauses.is_lifting(),
+        is_activating: ledger.is_awaiting_activation(),
     }
 }
 
@@ -75,41 +77,23 @@ impl ChainActions {
             return self.exported(chain).await.map(|(report, _)| report);
         };
 
+        self.import_first_uses().await.ok()?;
         let read = queue(&self.events, chain, KeyCommand::Read).durable();
         let record = timeout(REPORT_TIMEOUT, read).await.ok()?.ok()?;
 
-        let (home, name, key) = (self.home.clone(), chain.clone(), self.activations.key_id(chain)?);
-        let first_uses = spawn_blocking(move || read_first_uses(&home, &name, &key)).await.ok()?;
+        let approved = self.approvals().approved(chain, Instant::now()).cloned();
+        let occasion = self.occasions().get(chain).copied().unwrap_or_default();
+        let is_current = |proposal: &ChainProposal| {
+            !matches!(proposal.action, ChainAction::Resume(_)) || occasion.permits_resume(&record)
+        };
 
         Some(HolderReport {
             seen: self.checker.highest_seen(chain),
             may_begin: may_begin && !record.state().is_active(),
-            approved: self.approvals().approved(chain, Instant::now()).cloned(),
+            approved: approved.filter(is_current),
             applied,
-            first_uses,
             ..report_of(&record, own.settled_setup)
         })
-    }
-
-    /// Stores for which pause, suspension or handover a `begin` or `resume` was first used, so that
-    /// repeating the command cannot lift a later one. All online peers store it too. Lifting takes
-    /// a threshold of cosigners, so any later threshold includes one that has stored it.
-    pub(in crate::node) async fn record_first_use(
-        &self,
-        RecordFirstUse(chain, first): RecordFirstUse,
-    ) -> Result<Changed, CallError> {
-        let call = StoreFirstUse(chain, first);
-        self.peers.ask_all(self.peers.others(), &call).await;
-        Ok(Changed { changed: self.store_first_use(call).await? })
-    }
-
-    pub(in crate::node) async fn store_first_use(
-        &self,
-        StoreFirstUse(chain, first): StoreFirstUse,
-    ) -> Result<bool, CallError> {
-        let key = self.activations.key_id(&chain).ok_or(CallError::NotReady)?;
-        let home = self.home.clone();
-        Ok(spawn_blocking(move || write_first_use(&home, &chain, &key, &first)).await??)
     }
 
     /// The report on a chain that was exported and then removed here, with the holders and their
@@ -131,8 +115,8 @@ impl ChainActions {
             sync(&home.watermarks().join(file_name(&name, &id))).ok()?;
             let seen = SeenVotesFile::new(&home, &name, &id).read(Some(&record)).ok()?.highest();
             let is_handed_over = record.state() == KeyState::HandedOver;
-            let first_uses = read_first_uses(&home, &name, &id);
-            is_handed_over.then(|| HolderReport { seen, first_uses, ..report_of(&record, setup) })
+
+            is_handed_over.then(|| HolderReport { seen, ..report_of(&record, setup) })
         });
         Some((read.await.ok()??, (members, key.threshold.or(majority))))
     }

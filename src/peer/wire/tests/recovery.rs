@@ -102,6 +102,7 @@ fn every_watermark() -> Vec<KnownWatermark> {
             elsewhere: None,
             suspended_at: Height::new(9).ok(),
             resumed_through: Height::new(4).ok(),
+            ledger: Some(Default::default()),
             epochs: Epochs { ceiling: Epoch(7), handover: Epoch(8) },
             min_generation: 0,
         })
@@ -129,6 +130,7 @@ fn longest_watermark() -> KnownWatermark {
         elsewhere: None,
         suspended_at: Height::new(i64::MAX).ok(),
         resumed_through: Height::new(i64::MAX).ok(),
+        ledger: Some(Default::default()),
         epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
         min_generation: 0,
     }

@@ -2,7 +2,6 @@
 //! (`edits`) while machines reboot and are restored. Each safety rule (a [`Condition`]) is paired
 //! with a case that must fail without it.
 
-use super::steps::STOPPED_BY_REBOOTS;
 use super::{Condition, Removal};
 use crate::runner::{self, Cases};
 
@@ -16,7 +15,7 @@ const TWO_OF_THREE: Removal = Removal {
     reboots: 0,
     restores: 0,
     has_legacy_image: false,
-    has_stale_export: false,
+
     without: None,
 };
 const THREE_OF_FOUR: Removal = Removal { threshold: 3, members: 4, max_height: 2, ..TWO_OF_THREE };
@@ -50,11 +49,6 @@ impl Cases for Removal {
             case("3-of-4, removed, restores", Removal { edits: 5, restores: 3, ..THREE_OF_FOUR }),
             case("3-of-5, removed, restores", Removal { edits: 5, restores: 3, ..THREE_OF_FIVE }),
         ]
-    }
-
-    fn known_faults() -> Vec<(&'static str, Case)> {
-        let protocol = Removal { has_stale_export: true, reboots: 3, ..TWO_OF_THREE };
-        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, exported from one", protocol))]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case)> {

@@ -14,7 +14,7 @@ use stateright::{Model, Property};
 use super::{Condition, Removal};
 use crate::key::{Height, Key, reports, subsets, threshold};
 
-pub const STOPPED_BY_REBOOTS: &str = "reboots have stopped the chain";
+const STOPPED_BY_REBOOTS: &str = "reboots have stopped the chain";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Member {
@@ -97,9 +97,8 @@ impl Model for Removal {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let exported = Key::NEW.after(KeyEvent::HandOver).filter(|_| self.has_stale_export);
         let member = |index| Member {
-            key: exported.filter(|_| index == 0).unwrap_or(Key::NEW),
+            key: Key::NEW,
             serves: true,
             is_state_current: true,
             is_legacy: false,
@@ -173,7 +172,8 @@ impl Model for Removal {
             state.must_sign = false;
         }
         state.must_sign |=
-            state.members.iter().all(|member| member.is_state_current) && self.can_sign(&state);
+            state.members.iter().all(|member| member.is_state_current && !member.is_legacy)
+                && self.can_sign(&state);
         Some(state)
     }
 

@@ -51,7 +51,6 @@ impl Cases for Repeat {
             (Condition::BoundToFirstStop, BEGIN),
             (Condition::PeersRememberFirstUse, RESUME),
             (Condition::MatchesStoppedAt, RESUME_STOPPED_AT),
-            (Condition::ThresholdIdentifiesStop, RESUME_STOPPED_AT),
             (Condition::HandoverHeightFromAllHolders, BEGIN_STOPPED_AT),
             (Condition::RefusesAmbiguousStop, NO_OTHER_SIGNER_STOPPED_AT),
         ]

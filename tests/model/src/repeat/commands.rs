@@ -29,7 +29,7 @@ impl Repeat {
 
     /// The stop that the command would lift, or `None` if the answers do not identify one.
     pub(super) fn shown_stop(&self, state: &State, index: usize, online: &[usize]) -> Option<Stop> {
-        if online.len() < THRESHOLD && self.enforces(Condition::ThresholdIdentifiesStop) {
+        if online.len() < THRESHOLD {
             return None;
         }
 

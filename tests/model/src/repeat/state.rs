@@ -86,7 +86,7 @@ impl Member {
     pub fn apply(&mut self, event: KeyEvent<'_>) -> bool {
         let Ok(next) = transition(Some(&self.record()), event, NOW) else { return false };
         let record = next.record();
-        self.key = Key::from_record(record);
+        self.key = Key::from_record(record).without_ledger();
         self.suspended_at = record.suspended_at();
         self.resumed_through = record.resumed_through();
         self.ceiling_epoch = record.epochs().ceiling.0.try_into().unwrap();

@@ -31,7 +31,6 @@ pub enum Step {
     /// `state export`, which restarts the cosigner.
     Export(usize),
     Kill(usize),
-    Reboot(usize),
 }
 
 impl Model for Repeat {
@@ -55,7 +54,7 @@ impl Model for Repeat {
             }
             steps.extend((member.stop() == Stop::Inactive).then_some(Step::Follow(index)));
             if !state.has_restarted {
-                steps.extend([Step::Kill(index), Step::Reboot(index)]);
+                steps.push(Step::Kill(index));
             }
             if matches!(state.phase, Phase::Succeeded | Phase::Exporting)
                 && member.later_stop.is_none()
@@ -190,13 +189,6 @@ impl Repeat {
                 state.members[index].approved.take()?;
                 state.has_restarted = true;
             }
-            Step::Reboot(index) => {
-                let answers = state.peer_reports(index, |_| true);
-                let member = &mut state.members[index];
-                member.apply(KeyEvent::Recover(reports(&answers, threshold(THRESHOLD, MEMBERS))));
-                member.approved = None;
-                state.has_restarted = true;
-            }
         }
         Some(())
     }
@@ -290,7 +282,6 @@ impl fmt::Display for Step {
             Self::Suspend(set) => write!(f, "{set:?} suspend the key"),
             Self::Export(index) => write!(f, "{index} hands the key over"),
             Self::Kill(index) => write!(f, "{index} is killed, and starts again"),
-            Self::Reboot(index) => write!(f, "{index} reboots, and recovers its state"),
         }
     }
 }

@@ -6,12 +6,12 @@
 //! In these tests, `stale` is the record of a cosigner that missed the lifting of a limit, and
 //! `lifted` is the record of one that lifted it.
 
-use super::slot::{decode, encode};
-use super::{
-    Epoch, Epochs, FileCondition, KeyEvent, KeyState, PeerReport, Record, Reports, Stored,
-    has_unconfirmed_limit, transition, without_limits_lifted_here,
-};
 use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
+use crate::watermark::slot::{decode, encode};
+use crate::watermark::{
+    Epoch, Epochs, FileCondition, KeyEvent, KeyState, PeerReport, Record, Reports, Stored,
+    has_unconfirmed_limit, merge_records, transition,
+};
 
 const NOW: UnixMillis = UnixMillis(100);
 
@@ -19,9 +19,9 @@ fn height(height: i64) -> Height {
     Height::new(height).unwrap()
 }
 
-/// The record after an event at `time`, in milliseconds.
+/// The record after an event at `time`, in milliseconds, as version 0.3.0 stores it.
 fn after_event(own: &Record, event: KeyEvent<'_>, time: u64) -> Record {
-    transition(Some(own), event, UnixMillis(time)).unwrap().record().clone()
+    transition(Some(own), event, UnixMillis(time)).unwrap().record().clone().with_ledger(None)
 }
 
 /// A record at height 5 that has never had a limit.
@@ -93,10 +93,9 @@ fn a_limit_is_ignored_only_if_a_threshold_has_lifted_it_later() {
             !signs(&lifted, &[idle, stale.clone().into()]),
             "a peer without a share must not count"
         );
-        assert!(
-            !signs(&stale, &reports_from(&[&lifted, &lifted])),
-            "peers must not lift a local limit"
-        );
+        let (peers, threshold) = (reports_from(&[&lifted, &lifted]), Threshold::new(2, 3).unwrap());
+        let caught_up = merge_records(Some(&stale), &peers, threshold, NOW).unwrap();
+        assert_eq!(caught_up.state(), lifted.state(), "a local leftover ends too");
     }
 }
 
@@ -136,9 +135,7 @@ fn recovery_waits_for_peers_that_could_confirm_a_lifted_limit() {
 
 #[test]
 fn start_without_waiting_ignores_only_limits_lifted_locally_later() {
-    let signs_after = |own: &Record, peer: &Record| {
-        signs(own, &without_limits_lifted_here(own, &reports_from(&[peer])))
-    };
+    let signs_after = |own: &Record, peer: &Record| signs(own, &reports_from(&[peer]));
     for (set, lift) in limits() {
         let stale = after_event(&never_limited(), set, 10);
         let lifted = after_event(&stale, lift, 20);
@@ -210,4 +207,58 @@ fn stored_epochs_count_only_with_the_limits_that_they_were_written_for() {
         slot[byte] ^= 1;
         assert_eq!(decode(&slot).unwrap().record, limited.clone().with_epochs(Epochs::NONE));
     }
+}
+
+/// Like [`after_event`], on this release.
+fn upgraded(own: Option<&Record>, event: KeyEvent<'_>, time: u64) -> Record {
+    transition(own, event, UnixMillis(time)).unwrap().record().clone()
+}
+
+fn upgraded_recovery(own: Option<&Record>, peers: &[&Record], time: u64) -> Record {
+    let reports = Reports {
+        peer_reports: &reports_from(peers),
+        threshold: Threshold::new(2, 3).unwrap(),
+        min_generation: 0,
+    };
+    upgraded(own, KeyEvent::Recover(reports), time)
+}
+
+#[test]
+fn earlier_lifting_on_a_legacy_peer_is_no_approval() {
+    for (set, lift) in limits() {
+        let legacy = after_event(&after_event(&never_limited(), set, 10), lift, 20);
+        let stopped = upgraded(Some(&never_limited()), set, 30);
+        let approver = upgraded(Some(&stopped), lift, 40);
+
+        assert!(!signs(&approver, &reports_from(&[&stopped, &legacy])), "{lift:?}");
+    }
+}
+
+#[test]
+fn liftings_add_up_during_an_upgrade_and_survive_a_restore() {
+    for (set, lift) in limits().into_iter().take(2) {
+        let [a, b, c] = [10, 11, 12].map(|time| after_event(&never_limited(), set, time));
+        let a = upgraded_recovery(Some(&upgraded(Some(&a), lift, 20)), &[&b, &c], 21);
+        let threshold = Threshold::new(2, 3).unwrap();
+        let connected = merge_records(Some(&a), &reports_from(&[&b, &c]), threshold, NOW);
+        assert_ne!(connected.as_ref().unwrap_or(&a).state(), KeyState::Active);
+
+        let b = upgraded_recovery(Some(&upgraded(Some(&b), lift, 30)), &[&a, &c], 31);
+        assert_eq!(b.state(), KeyState::Active);
+
+        let restored = upgraded_recovery(None, &[&b, &b], 40);
+        assert!(signs(&restored, &reports_from(&[&b, &c])), "{lift:?}");
+    }
+}
+
+#[test]
+fn handed_over_cosigners_still_know_that_a_ceiling_was_lifted() {
+    let stale = after_event(&never_limited(), KeyEvent::SetCeiling(Some(height(9))), 10);
+    let lifted = after_event(&stale, KeyEvent::SetCeiling(None), 20);
+    let exported = after_event(&lifted, KeyEvent::HandOver, 30);
+
+    assert_eq!(
+        upgraded_recovery(Some(&stale), &[&exported, &exported], 40).configured_ceiling(),
+        None
+    );
 }

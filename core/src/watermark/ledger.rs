@@ -1,0 +1,134 @@
+//! The *ledger* of a key: its stops and their liftings, in a form on which all cosigners converge.
+//!
+//! A *stop* is a pause, a handover or a suspension. The stops of each kind are numbered, and a
+//! lifting names a number. Both only grow, so cosigners can merge their ledgers in any order, and
+//! one number per kind stands for all past liftings.
+//!
+//! - `stops` has the rules for one kind of stop.
+//! - `converge` merges the peers' records into this cosigner's.
+//! - `first_use` binds a scripted command to the stops of its first use.
+//! - `legacy` translates for version 0.3.0, which has no ledger.
+//!
+//! The ceiling and the [`KeyState`](super::KeyState) of a [`Record`] show its strictest stops, and
+//! only they decide what is signed. A suspension's number is the height of its foreign vote, which
+//! the record already holds.
+
+mod converge;
+mod first_use;
+pub(super) mod legacy;
+mod stops;
+#[cfg(test)]
+mod tests;
+
+use serde::{Deserialize, Serialize};
+
+use super::{InactiveReason, Record};
+use crate::types::Height;
+pub(super) use converge::{Round, Source};
+pub use first_use::{Binding, Form, Occasion};
+pub use stops::{Stop, Stops};
+
+/// What one cosigner knows about the stops of one key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ledger {
+    /// The pauses, each with its ceiling.
+    pub pauses: Stops<i64>,
+    /// The handovers. Staging a key is the first, and removing its chain everywhere is one too.
+    pub handovers: Stops<InactiveReason>,
+    /// This cosigner alone is inactive, for example because its settings lacked the chain. If too
+    /// many are, that becomes the handover with this number.
+    pub left_out: Option<u64>,
+    /// The first use of each [`Form`].
+    pub first_uses: [Option<Binding>; 3],
+}
+
+impl Ledger {
+    /// The size limit of an encoded ledger. No valid ledger reaches it.
+    pub const MAX_BYTES: usize = 1500;
+
+    /// Encodes the ledger.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Decodes a ledger. `None` if it is invalid.
+    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        if bytes.len() > Self::MAX_BYTES {
+            return None;
+        }
+
+        let ledger: Self = serde_json::from_slice(bytes).ok()?;
+        let has_valid_ceilings = ledger.pauses.held.iter().all(|stop| stop.level > 0);
+        let is_bounded = ledger.pauses.is_bounded() && ledger.handovers.is_bounded();
+        (has_valid_ceilings && is_bounded).then_some(ledger)
+    }
+
+    /// Whether the key is inactive only until peers confirm a lifting.
+    pub fn is_awaiting_activation(&self) -> bool {
+        self.inactive_since().is_some_and(|number| number <= self.handovers.approved)
+    }
+
+    /// The number of the latest handover that keeps the key inactive.
+    pub fn inactive_since(&self) -> Option<u64> {
+        self.handovers.latest().max(self.left_out)
+    }
+
+    fn inactive_reason(&self, handover: Option<InactiveReason>) -> Option<InactiveReason> {
+        handover.or(self.left_out.map(|_| InactiveReason::LeftOut))
+    }
+
+    /// Records what the local operator has changed in `record`. A stricter state is a new stop, and
+    /// a laxer one approves the lifting of the stops that this cosigner holds.
+    pub(super) fn follow(&mut self, record: &Record) {
+        self.pauses.follow(record.configured_ceiling().map(Height::get));
+
+        // A suspension hides whether the key is also left out.
+        let levels = [self.handovers.strictest(), self.handovers.strictest_unapproved()];
+        let is_explained =
+            levels.map(|level| self.inactive_reason(level)).contains(&record.inactive_reason());
+        if record.suspended_at().is_some() || is_explained {
+            return;
+        }
+        match record.inactive_reason() {
+            Some(InactiveReason::HandedOver) => self.handovers.impose(InactiveReason::HandedOver),
+            laxer => {
+                self.handovers.approve(self.inactive_since().unwrap_or(0));
+                self.left_out = None;
+                if laxer.is_some() {
+                    self.leave_out();
+                }
+            }
+        }
+    }
+
+    pub(super) fn leave_out(&mut self) {
+        self.left_out.get_or_insert(self.handovers.next_number());
+    }
+
+    /// Returns `record` with this ledger, and with the state that follows from it.
+    pub(super) fn applied_to(self, record: Record) -> Record {
+        let ceiling = self.pauses.strictest().and_then(|height| Height::new(height).ok());
+        let suspended = record.suspended_at().map(|_| InactiveReason::LeftOut);
+        let reason = self.inactive_reason(self.handovers.strictest()).or(suspended);
+        record.with_ceiling(ceiling).with_inactive_reason(reason).with_ledger(Some(self.into()))
+    }
+}
+
+impl Record {
+    /// The ledger of this record.
+    #[doc(hidden)]
+    pub fn ledger(&self) -> Ledger {
+        let Some(stored) = self.stored_ledger() else { return legacy::ledger_of(self) };
+
+        // The two differ after a torn write, or after a library user has called a setter.
+        let mut ledger = Ledger::clone(stored);
+        ledger.follow(self);
+        ledger
+    }
+
+    /// Whether both records have the same stops, liftings and first uses.
+    pub(crate) fn has_key_state_of(&self, other: &Self) -> bool {
+        let state = |record: &Self| (record.ledger(), record.state(), record.resumed_through());
+        state(self) == state(other)
+    }
+}

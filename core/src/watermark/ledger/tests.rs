@@ -1,0 +1,299 @@
+//! Small histories of a cluster's records. `scripts/model convergence` searches all of them.
+
+use super::{Binding, Form, Ledger, Occasion, Stop, Stops};
+use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
+use crate::watermark::pair::newest;
+use crate::watermark::slot::{decode, encode};
+use crate::watermark::{
+    FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
+    converge, transition,
+};
+
+/// The clock stands still, so it can order nothing.
+const NOW: UnixMillis = UnixMillis(0);
+const EXPORT: KeyEvent<'_> = KeyEvent::HandOver;
+const CLEAR: KeyEvent<'_> = KeyEvent::SetCeiling(None);
+
+fn height(height: i64) -> Height {
+    Height::new(height).unwrap()
+}
+
+fn ceiling(at: i64) -> KeyEvent<'static> {
+    KeyEvent::SetCeiling(Some(height(at)))
+}
+
+fn raise(to: i64) -> KeyEvent<'static> {
+    KeyEvent::Raise(height(to), FileCondition::Current)
+}
+
+struct Cluster {
+    records: Vec<Record>,
+    threshold: Threshold,
+}
+
+impl Cluster {
+    fn new(t: u16, n: u16) -> Self {
+        Self {
+            records: vec![Record::floor(height(5), NOW); n.into()],
+            threshold: Threshold::new(t, n).unwrap(),
+        }
+    }
+
+    /// Runs a `state` command.
+    fn run(&mut self, members: &[usize], event: KeyEvent<'_>) -> &mut Self {
+        for &at in members {
+            self.records[at] =
+                transition(Some(&self.records[at]), event, NOW).unwrap().record().clone();
+        }
+        self
+    }
+
+    fn peers(&self, at: usize, members: &[usize]) -> Vec<PeerReport> {
+        members
+            .iter()
+            .filter(|peer| **peer != at)
+            .map(|peer| self.records[*peer].clone().into())
+            .collect()
+    }
+
+    fn connect(&mut self, members: &[usize]) -> &mut Self {
+        for at in members.repeat(4) {
+            let reports = Reports {
+                peer_reports: &self.peers(at, members),
+                threshold: self.threshold,
+                min_generation: 0,
+            };
+            if let Some(next) = converge(&self.records[at], reports, NOW) {
+                self.records[at] = next.record().clone();
+            }
+        }
+        self
+    }
+
+    fn restore(&mut self, at: usize, image: Option<&Record>, from: &[usize]) -> &mut Self {
+        let reports = Reports {
+            peer_reports: &self.peers(at, from),
+            threshold: self.threshold,
+            min_generation: 0,
+        };
+        self.records[at] =
+            transition(image, KeyEvent::Recover(reports), NOW).unwrap().record().clone();
+        self
+    }
+
+    /// The cosigners that would sign any later height.
+    fn signers(&self) -> Vec<usize> {
+        (0..self.records.len()).filter(|at| self.records[*at].state() == KeyState::Active).collect()
+    }
+}
+
+const ALL: &[usize] = &[0, 1, 2];
+const NONE: [usize; 0] = [];
+
+/// Cosigner 2 has missed the lifting of a stop.
+fn lifted_without_the_last(stop: KeyEvent<'_>, lift: KeyEvent<'_>) -> Cluster {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, stop).connect(ALL).run(&[0, 1], lift).connect(&[0, 1]);
+    assert_eq!(cluster.signers(), [0, 1]);
+    cluster
+}
+
+#[test]
+fn stop_spreads_and_is_lifted_only_by_a_threshold() {
+    for (stop, lift) in [(ceiling(9), CLEAR), (EXPORT, raise(20))] {
+        let mut cluster = Cluster::new(2, 3);
+        assert_eq!(cluster.run(&[0], stop).connect(ALL).signers(), NONE);
+        assert_eq!(cluster.run(&[1], lift).connect(ALL).signers(), NONE);
+        assert_eq!(cluster.run(&[2], lift).connect(ALL).signers(), ALL);
+    }
+}
+
+#[test]
+fn one_peer_passes_a_lifting_on_with_its_floor() {
+    let mut cluster = lifted_without_the_last(EXPORT, raise(20));
+    assert_eq!(cluster.connect(&[1, 2]).signers(), ALL);
+    assert_eq!(cluster.records[2].hrs().unwrap().height, height(20));
+}
+
+#[test]
+fn restored_disk_does_not_bring_a_lifted_stop_back() {
+    for is_lost in [false, true] {
+        let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
+        let image = Some(cluster.records[2].clone()).filter(|_| !is_lost);
+        assert_eq!(cluster.restore(1, image.as_ref(), ALL).connect(ALL).signers(), ALL);
+    }
+}
+
+#[test]
+fn earlier_approval_does_not_count_for_a_repeated_stop() {
+    for repeated_on in [0, 1] {
+        let mut cluster = Cluster::new(2, 3);
+        cluster.run(ALL, ceiling(9)).connect(ALL).run(&[0], CLEAR).connect(ALL);
+        cluster.run(&[repeated_on], ceiling(9)).connect(ALL);
+        assert_eq!(cluster.run(&[2], CLEAR).connect(ALL).signers(), NONE);
+    }
+}
+
+#[test]
+fn approval_keeps_the_stop_for_a_peer_that_missed_it() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(&[0, 1], ceiling(9)).connect(&[0, 1]).run(&[0], CLEAR);
+    assert_eq!(cluster.connect(&[0, 2]).signers(), NONE);
+}
+
+#[test]
+fn stop_that_is_withdrawn_before_a_start_does_not_spread() {
+    let mut cluster = Cluster::new(2, 3);
+    assert_eq!(cluster.run(&[0], EXPORT).run(&[0], raise(6)).connect(&[0, 1]).signers(), ALL);
+}
+
+#[test]
+fn missed_lifting_does_not_lift_a_new_stop() {
+    let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
+    assert_eq!(cluster.run(&[0, 2], ceiling(9)).connect(&[1, 2]).signers(), [1]);
+    assert_eq!(cluster.connect(ALL).signers(), NONE);
+}
+
+#[test]
+fn ceiling_is_raised_one_cosigner_at_a_time() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, ceiling(9)).connect(ALL);
+    for (at, expected) in [(0, 9), (1, 50)] {
+        cluster.run(&[at], ceiling(50)).connect(ALL);
+        assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(expected))));
+    }
+}
+
+#[test]
+fn one_malicious_cosigner_of_four_neither_imposes_nor_lifts_a_stop() {
+    let (mut cluster, all) = (Cluster::new(3, 4), &[0, 1, 2, 3]);
+    assert_eq!(cluster.run(&[3], ceiling(9)).connect(all).signers(), [0, 1, 2]);
+
+    cluster.run(all, ceiling(9)).connect(all);
+    let pauses =
+        Stops { approved: u64::MAX, contested: u64::MAX, lifted: u64::MAX, ..Stops::default() };
+    cluster.records[3] =
+        Ledger { pauses, ..Ledger::default() }.applied_to(Record::never_signed(NOW));
+    assert_eq!(cluster.connect(all).signers(), [3]);
+
+    // It has not used up the numbers.
+    for (event, signers) in [(CLEAR, 4), (ceiling(9), 1)].repeat(2) {
+        assert_eq!(cluster.run(ALL, event).connect(all).signers().len(), signers);
+    }
+}
+
+#[test]
+fn missing_settings_stop_only_their_cosigner() {
+    let mut cluster = Cluster::new(2, 3);
+    assert_eq!(cluster.run(&[2], KeyEvent::LeaveOut).connect(&[1, 2]).signers(), [0, 1]);
+    assert_eq!(cluster.connect(ALL).signers(), ALL);
+}
+
+#[test]
+fn state_recovery_does_not_reactivate_a_key() {
+    let mut cluster = Cluster::new(2, 3);
+    let left_out = cluster.run(&[2], KeyEvent::LeaveOut).records[2].clone();
+    assert_eq!(cluster.restore(2, Some(&left_out), ALL).signers(), [0, 1]);
+}
+
+#[test]
+fn removal_on_all_survives_a_restore_and_ends_with_a_threshold() {
+    let mut cluster = Cluster::new(2, 3);
+    let image = cluster.records[0].clone();
+    assert_eq!(cluster.run(ALL, KeyEvent::LeaveOut).restore(0, Some(&image), ALL).signers(), NONE);
+    assert_eq!(cluster.run(&[0, 1], raise(20)).connect(ALL).signers(), ALL);
+}
+
+#[test]
+fn missed_lifting_does_not_activate_a_key_that_the_peers_have_removed_since() {
+    let mut cluster = Cluster::new(3, 5);
+    cluster.run(&[0], EXPORT).connect(&[0, 1, 2, 3, 4]).run(ALL, raise(20)).connect(&[0, 1, 2, 3]);
+    assert_eq!(cluster.run(&[0, 1, 2, 3], KeyEvent::LeaveOut).connect(&[3, 4]).signers(), NONE);
+}
+
+#[test]
+fn first_use_survives_the_loss_of_each_disk_and_names_only_its_stop() {
+    let mut cluster = Cluster::new(2, 3);
+    let own = &cluster.run(ALL, ceiling(9)).connect(ALL).records[0];
+    let binding = Binding { occasion: Occasion::from_record(own), at_unix_ms: 0 };
+    cluster.records[0] = bind(own, Form::Resume, binding).record().clone();
+    let is_permitted = |cluster: &Cluster| {
+        let own = &cluster.records[0];
+        own.ledger().first_use(Form::Resume).unwrap().occasion.permits(Form::Resume, own)
+    };
+
+    assert!(is_permitted(
+        cluster.restore(2, None, ALL).restore(1, None, ALL).restore(0, None, ALL)
+    ));
+    assert!(!is_permitted(cluster.run(ALL, CLEAR).connect(ALL).run(ALL, ceiling(9))));
+}
+
+#[test]
+fn ledger_is_bounded() {
+    let mut cluster = Cluster::new(2, 3);
+    for at in 9..30 {
+        cluster.run(&[0], ceiling(at)).connect(ALL);
+    }
+    assert_eq!(cluster.records[1].ceiling(), Some(height(9)));
+    assert!(cluster.records[1].ledger().pauses.is_bounded());
+
+    fn largest<L: Copy>(level: L) -> Stops<L> {
+        let number = u64::MAX;
+        Stops {
+            held: vec![Stop { number, level }; 3],
+            approved: number,
+            contested: number,
+            lifted: number,
+            approved_date: number,
+            ..Stops::default()
+        }
+    }
+    let (pauses, handovers) = (largest(i64::MAX), largest(InactiveReason::HandedOver));
+    let mut ledger = Ledger { pauses, handovers, left_out: Some(u64::MAX), first_uses: [None; 3] };
+    let record = ledger
+        .clone()
+        .applied_to(Record::never_signed(NOW))
+        .with_resumed_through(Some(height(i64::MAX)));
+    ledger.first_uses =
+        [Some(Binding { occasion: Occasion::from_record(&record), at_unix_ms: u64::MAX }); 3];
+    assert_eq!(Ledger::from_bytes(&ledger.to_bytes()).as_ref(), Some(&ledger));
+
+    ledger.pauses.held.push(Stop { number: 1, level: 1 });
+    assert_eq!(Ledger::from_bytes(&ledger.to_bytes()), None);
+}
+
+#[test]
+fn torn_write_neither_loses_the_ledger_nor_separates_a_lifting_from_its_floor() {
+    let cluster = lifted_without_the_last(EXPORT, raise(20));
+    let (lifted, stopped) = (&cluster.records[0], &cluster.records[2]);
+    let slot = |seq, record: &Record| {
+        let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+        encode(&Stored { chain, key, seq, record: record.clone() }).unwrap()
+    };
+
+    let only_ledger_written = [&slot(2, stopped)[..512], &slot(4, lifted)[512..]].concat();
+    assert_eq!(decode(&only_ledger_written).unwrap().record.ledger().handovers.lifted, 0);
+
+    let only_record_written =
+        [&slot(4, lifted)[..512], &slot(2, lifted)[512..], &slot(3, lifted)].concat();
+    assert_eq!(newest(&only_record_written).unwrap().record.ledger(), lifted.ledger());
+}
+
+#[test]
+fn lost_state_is_left_out_with_a_peer_unless_another_is_signing() {
+    let active = Record::floor(height(5), NOW);
+    let record = active.clone().with_inactive_reason(Some(InactiveReason::LeftOut));
+    let peers = [PeerReport { record, is_served: false }, active.into()];
+
+    for (answers, expected) in [(1, KeyState::LeftOut), (2, KeyState::Active)] {
+        let reports = Reports {
+            peer_reports: &peers[..answers],
+            threshold: Threshold::new(2, 3).unwrap(),
+            min_generation: 0,
+        };
+        assert_eq!(
+            transition(None, KeyEvent::Recover(reports), NOW).unwrap().record().state(),
+            expected
+        );
+    }
+}

@@ -202,7 +202,11 @@ impl<'a> Round<'a> {
         }
 
         let left_out = peers.iter().chain([own]).filter(|ledger| ledger.left_out.is_some());
-        left_out.filter_map(number).max().map(|number| number.min(next))
+
+        // A malicious peer must not turn a handover that is being lifted into a later one.
+        let confirmed =
+            reached_by(self.quorums.reports, peers.iter().filter_map(number)).max(number(own));
+        left_out.filter_map(number).max().min(confirmed).map(|number| number.min(next))
     }
 
     /// The height of the suspension in force, and the height through which all are lifted. One peer's

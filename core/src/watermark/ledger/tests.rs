@@ -297,3 +297,16 @@ fn lost_state_is_left_out_with_a_peer_unless_another_is_signing() {
         );
     }
 }
+
+#[test]
+fn malicious_cosigner_cannot_prolong_a_handover_by_leaving_the_chain_out() {
+    let (mut cluster, all) = (Cluster::new(3, 4), &[0, 1, 2, 3]);
+    cluster.run(ALL, EXPORT).connect(ALL);
+
+    for at in 0..3 {
+        let lie = Ledger { left_out: Some(u64::MAX), ..Ledger::default() };
+        cluster.records[3] = lie.applied_to(Record::never_signed(NOW));
+        cluster.run(&[at], raise(20)).connect(all);
+    }
+    assert!(cluster.signers().starts_with(ALL));
+}

@@ -150,7 +150,8 @@ impl Recovery {
         })
     }
 
-    /// Whether the answers would stop a key that this disk does not, or a local record is unreadable.
+    /// Whether the answers would stop a key that this disk does not, or a local record is
+    /// unreadable.
     fn reports_new_limit(&self, participant: &Participant, now: UnixMillis) -> bool {
         participant.keys().into_iter().any(|(chain, key)| {
             participant.would_restrict(&chain, &self.answers.reports_for(&chain, &key, now), now)

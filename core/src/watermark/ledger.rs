@@ -6,6 +6,7 @@
 //!
 //! - `stops` has the rules for one kind of stop.
 //! - `converge` merges the peers' records into this cosigner's.
+//! - `left_out` has the rules for a key that is inactive on single cosigners.
 //! - `first_use` binds a scripted command to the stops of its first use.
 //! - `legacy` translates for version 0.3.0, which has no ledger.
 //!
@@ -15,6 +16,7 @@
 
 mod converge;
 mod first_use;
+mod left_out;
 pub(super) mod legacy;
 mod stops;
 #[cfg(test)]

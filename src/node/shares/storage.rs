@@ -91,7 +91,8 @@ impl RunningHome {
 
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
     ///
-    /// A suspended chain is added only now, because its record does not show whether peers serve it.
+    /// A suspended chain is added only now, because its record does not show whether peers serve
+    /// it.
     pub(in crate::node) fn adopt_settings_of(
         &self,
         chain: &ChainId,

@@ -1,8 +1,8 @@
 //! Exchanges the state of each key with the peers, so that the cluster converges on it.
 //!
 //! A cosigner sends its records when a link comes up, and again when one has changed and is on
-//! disk. An idle cluster therefore sends nothing. Each link's latest records are kept for as long as
-//! it lasts, because adopting a stop or a lifting can take several peers' reports.
+//! disk. An idle cluster therefore sends nothing. Each link's latest records are kept for as long
+//! as it lasts, because adopting a stop or a lifting can take several peers' reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 

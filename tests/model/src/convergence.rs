@@ -1,9 +1,10 @@
 //! Models how stops and their liftings spread. Every change of a record runs the product's
 //! `transition`, `execute` or `converge`.
 //!
-//! Operators stop a key and lift the stop, on running or stopped cosigners. A command may reach only
-//! some of its quorum, and a cosigner may hear from any of its peers at any time. Meanwhile disks are
-//! restored or lost, and machines join or are replaced. Suspensions are left to `suspension`.
+//! Operators stop a key and lift the stop, on running or stopped cosigners. A command may reach
+//! only some of its quorum, and a cosigner may hear from any of its peers at any time. Meanwhile
+//! disks are restored or lost, and machines join or are replaced. Suspensions are left to
+//! `suspension`.
 
 mod cases;
 mod merge;

@@ -5,10 +5,10 @@
 //! knows a lifting therefore covers what its approvers said that the other signer had signed (I2).
 //! The caller must reject implausible heights ([`Record::allows_rise_to`]).
 
-use super::stops::{Quorums, Stop, is_laxer, reached_by};
+use super::stops::{Quorums, is_laxer, reached_by};
 use super::{Ledger, legacy};
 use crate::types::{Height, Threshold, UnixMillis};
-use crate::watermark::{InactiveReason, PeerReport, Record, Reports, merge};
+use crate::watermark::{PeerReport, Record, Reports, merge};
 
 /// How the reports have arrived.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,131 +87,21 @@ impl<'a> Round<'a> {
     }
 
     fn merge_ledgers(self, own: Option<&Record>, record: &Record) -> Ledger {
-        let before = &record.ledger();
         let peers: Vec<Ledger> = self.records().map(Record::ledger).collect();
         let mut ledger = Ledger {
             pauses: legacy::PAUSES.merge(record, self),
             handovers: legacy::HANDOVERS.merge(record, self),
-            ..before.clone()
+            ..record.ledger()
         };
         peers.iter().for_each(|peer| ledger.merge_first_uses(peer));
 
-        ledger.left_out = ledger.left_out.max(self.waits_for_peers(own, &ledger, &peers));
-
-        if self.is_back_in(&ledger, &peers) {
-            ledger.left_out = None;
-        }
-        if let Some(number) = self.removal(before, &ledger, &peers) {
-            ledger.handovers.insert(Stop { number, level: InactiveReason::LeftOut });
-        }
+        self.merge_left_out(own, &mut ledger, &peers);
         ledger
     }
 
-    /// The number under which the key must stay left out until the peers are seen active, if any.
-    /// They may have removed the chain since the lifting that this cosigner is adopting.
-    fn waits_for_peers(
-        self,
-        own: Option<&Record>,
-        merged: &Ledger,
-        peers: &[Ledger],
-    ) -> Option<u64> {
-        let next = merged.handovers.next_number();
-        let left_out = |counts: fn(&PeerReport) -> bool| {
-            let reports = self.peers.iter().zip(peers).filter(|(report, _)| counts(report));
-            reports.filter_map(|(_, peer)| peer.left_out).max().map(|number| number.min(next))
-        };
-        if self.suspension(own).0.is_some()
-            && own.is_none_or(|own| own.ledger().handovers.held.is_empty())
-        {
-            return None;
-        }
-
-        // A lost record may have been staged or left out, like those of its peers. One peer's
-        // missing settings do not count while another is signing, unless only that one
-        // has activated the key.
-        let Some(own) = own else {
-            let may_be_alone =
-                |peer: &Ledger| peer.handovers.is_undecided() || peer.handovers.is_legacy;
-            let is_in_use = self
-                .peers
-                .iter()
-                .zip(peers)
-                .any(|(report, peer)| is_signing(report) && !may_be_alone(peer));
-            let inherited =
-                left_out(if is_in_use { |peer| peer.record.is_staged() } else { |_| true });
-            return match self.source {
-                Source::Recovery => inherited.filter(|number| *number > merged.handovers.lifted),
-                _ => left_out(|_| true).max(Some(merged.handovers.lifted.max(1))),
-            };
-        };
-
-        let before = own.ledger();
-        let has_resumed = |peer: &Record| {
-            peer.state().is_active() && peer.resumed_through() >= own.suspended_at()
-        };
-        if self.source == Source::Unserved && !own.state().is_active() {
-            before.inactive_since().or(Some(next))
-        } else if own.suspended_at().is_some()
-            && before.handovers.held.is_empty()
-            && !self.records().any(has_resumed)
-        {
-            left_out(|_| true)
-        } else {
-            let unapproved = before.handovers.latest().filter(|it| *it > before.handovers.approved);
-            unapproved.filter(|_| merged.handovers.held.is_empty())
-        }
-    }
-
-    /// Whether the peers show that the cluster still has a key that is left out here. Only proven
-    /// disks can, because a stale one may date from before the chain was removed everywhere.
-    fn is_back_in(self, own: &Ledger, peers: &[Ledger]) -> bool {
-        if !matches!(self.source, Source::Connection | Source::FirstShare) {
-            return false;
-        }
-
-        let serving = self.peers.iter().zip(peers).filter(|(report, _)| report.is_served);
-        let present = serving.map(|(_, peer)| peer).filter(|peer| peer.inactive_since().is_none());
-        let witnesses = present.clone().filter(|peer| Some(peer.handovers.lifted) >= own.left_out);
-        witnesses.count() >= self.quorums.witnesses
-            || present.count() >= self.quorums.approvals.min(self.quorums.peers).max(2)
-    }
-
-    /// The number of the handover that results if so many cosigners have left the chain out that
-    /// the others cannot sign. A restored disk cannot tell that from a removal on all of them.
-    fn removal(self, before: &Ledger, merged: &Ledger, peers: &[Ledger]) -> Option<u64> {
-        // Such a cosigner is inactive anyway, and may only have heard of the chain.
-        let own = match self.source {
-            Source::Unserved | Source::FirstShare => return None,
-            Source::Connection | Source::Recovery => before,
-        };
-
-        let next = merged.handovers.next_number();
-        let number = |ledger: &Ledger| {
-            ledger.inactive_since().and_then(|it| legacy::number(ledger, it, next, self))
-        };
-        let absent =
-            peers.iter().filter_map(number).count() + usize::from(own.inactive_since().is_some());
-        let blocking = (self.quorums.peers + 2 - self.quorums.approvals).max(2);
-
-        // A peer without a share does not show that the chain is still served.
-        let mut reports = self.peers.iter().zip(peers);
-        let is_abandoned = peers.len() >= blocking.min(self.quorums.peers)
-            && reports.all(|(report, peer)| !report.is_served || number(peer).is_some());
-        if absent < blocking && !is_abandoned {
-            return None;
-        }
-
-        let left_out = peers.iter().chain([own]).filter(|ledger| ledger.left_out.is_some());
-
-        // A malicious peer must not turn a handover that is being lifted into a later one.
-        let confirmed =
-            reached_by(self.quorums.reports, peers.iter().filter_map(number)).max(number(own));
-        left_out.filter_map(number).max().min(confirmed).map(|number| number.min(next))
-    }
-
-    /// The height of the suspension in force, and the height through which all are lifted. One peer's
-    /// report lifts a suspension, because one operator can resume the key anyway.
-    fn suspension(self, own: Option<&Record>) -> (Option<Height>, Option<Height>) {
+    /// The height of the suspension in force, and the height through which all are lifted. One
+    /// peer's report lifts a suspension, because one operator can resume the key anyway.
+    pub(super) fn suspension(self, own: Option<&Record>) -> (Option<Height>, Option<Height>) {
         let lifted = self
             .records()
             .filter_map(Record::resumed_through)
@@ -232,7 +122,7 @@ impl<'a> Round<'a> {
     }
 }
 
-fn is_signing(peer: &PeerReport) -> bool {
+pub(super) fn is_signing(peer: &PeerReport) -> bool {
     peer.is_served && peer.record.state().is_active()
 }
 

@@ -32,7 +32,8 @@ pub(super) fn ledger_of(record: &Record) -> Ledger {
     ledger
 }
 
-/// The number under which a ledger is left out: its `stored` one, or the `next` one if it is legacy.
+/// The number under which a ledger is left out: its `stored` one, or the `next` one if it is
+/// legacy.
 pub(super) fn number(ledger: &Ledger, stored: u64, next: u64, round: Round<'_>) -> Option<u64> {
     if ledger.handovers.is_legacy {
         (round.source != Source::Connection).then_some(next)

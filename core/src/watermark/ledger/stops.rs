@@ -147,8 +147,8 @@ impl<L: Copy + Ord> Stops<L> {
         }
     }
 
-    /// Agrees to lift the stops up to a number. They stay until a threshold has agreed, unless they may
-    /// be known only here. Such a stop must not spread after its withdrawal.
+    /// Agrees to lift the stops up to a number. They stay until a threshold has agreed, unless they
+    /// may be known only here. Such a stop must not spread after its withdrawal.
     pub(super) fn approve(&mut self, through: u64) {
         if self.is_withdrawable {
             self.remove_through(through);
@@ -165,8 +165,8 @@ impl<L: Copy + Ord> Stops<L> {
         self.is_withdrawable &= self.is_provisional;
     }
 
-    /// The strictest stop whose lifting this cosigner has not approved. A stopped cosigner shows this
-    /// level, until its next merge counts the approvals.
+    /// The strictest stop whose lifting this cosigner has not approved. A stopped cosigner shows
+    /// this level, until its next merge counts the approvals.
     pub(super) fn strictest_unapproved(&self) -> Option<L> {
         self.held.iter().filter(|stop| stop.number > self.approved).map(|stop| stop.level).min()
     }
@@ -212,8 +212,9 @@ impl<L: Copy + Ord> Stops<L> {
             self.remove_through(lifted);
         }
 
-        // Peers cannot approve lifting a stop that none of them holds.
         self.is_withdrawable &= self.is_provisional && reported().next().is_none();
+
+        // Peers cannot approve lifting a stop that none of them holds.
         if have_all_answered && reported().all(|stop| stop.number > self.approved) {
             self.remove_through(self.approved);
         }

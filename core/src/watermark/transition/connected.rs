@@ -40,7 +40,8 @@ pub fn execute(
 pub fn bind(own: &Record, form: Form, binding: Binding) -> Transition {
     let mut ledger = own.ledger();
     ledger.bind(form, binding);
-    Transition::of_vote(own.clone().with_ledger(Some(ledger.into())))
+    let record = own.clone().with_ledger(Some(ledger.into()));
+    Transition { record, lifts: LiftedLimits::Nothing, revision: 0 }
 }
 
 /// Merges the reports into `next`, which `event` has produced from `own`.

@@ -1,5 +1,5 @@
-//! Records in the ledger for which stops a `begin` or `resume` was first used, so that repeating the
-//! command cannot lift a later one.
+//! Records in the ledger for which stops a `begin` or `resume` was first used, so that repeating
+//! the command cannot lift a later one.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -324,7 +324,8 @@ impl Convergence {
         };
         self.note(state, change, &[at]);
 
-        // A cosigner that has taken the chain back alone does not show that its peers still have it.
+        // A cosigner that has taken the chain back alone does not show that its peers still have
+        // it.
         let is_out = |member: &Member| {
             let is_alone = member.disk.record().ledger().handovers.is_undecided();
             is_alone || member.disk.is_stopped() || member.image.is_some_and(Disk::is_stopped)

@@ -5,6 +5,7 @@
 //! not being above the watermark (`begin`, [`is_spent`]). A command that names neither, such as a
 //! bare `resume` in a script, is identical each time it runs. It may therefore lift only the stop
 //! for which it was first used, or the one that `--stopped-at` names.
+//!
 //! The [ledger](crate::watermark::ledger) holds the first uses, so all cosigners know them.
 
 use std::collections::BTreeSet;

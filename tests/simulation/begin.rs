@@ -3,8 +3,7 @@
 //! This runs the real `custody::ApprovedStates` inside a model of `node::key_state::activation`.
 //!
 //! Each operator approves the old signer's last height (`cosigner begin`), and a cosigner activates
-//! the key once a threshold agrees. Without that agreement, it may still follow its peers if enough
-//! of them are already signing.
+//! the key once a threshold agrees. The other cosigners adopt the activation from their peers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -54,8 +54,7 @@ const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-h
 /// its approval if it finds a later vote.
 ///
 /// This command also reactivates a chain that was handed over. If you find a later state after
-/// activation, run this command with it on every cosigner
-/// to raise their watermarks.
+/// activation, run this command with it on every cosigner to raise their watermarks.
 ///
 /// A cosigner does not connect to the nodes of a staged key, unless it has served the chain before
 /// or a state has been lost.

@@ -20,15 +20,16 @@ use crate::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
 /// finished when the log shows `denied` for N + 1. A restart, `state raise` and `state import` do
 /// not change the ceiling. For running cosigners, use `cosigner chain pause` and `cosigner resume`
 /// instead.
+///
 /// Set the same ceiling on every cosigner of a cluster before another signer starts. A ceiling on
 /// one cosigner usually spreads when it starts. But the peers can sign without it until then, and
-/// they override it if that cosigner has missed a `resume`. Until then they can sign
-/// without it, so set the same ceiling on every cosigner before another signer starts.
+/// they override it if that cosigner has missed a `resume`.
 ///
 /// WARNING: before you remove or raise a ceiling, permanently stop every signer that was set up to
 /// start above it, even if it has not signed yet. Otherwise both would sign the same heights. If
 /// that signer has signed, also run `cosigner state raise` on every cosigner, with a height that
 /// the chain has not reached.
+///
 /// Removing or raising a ceiling counts as this cosigner's approval. It takes effect on all
 /// cosigners once the threshold number have run it.
 #[derive(Debug, clap::Args)]
@@ -126,9 +127,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         if is_raised_or_removed {
             "The previous ceiling applies until you have run this command on the threshold number \
              of cosigners.\n"
-} else if args.clear {
-"This cosigner had no ceiling, so this does not count towards removing that of others.\n"
-} else {
+        } else if args.clear {
+            "This cosigner had no ceiling, so this does not count towards removing that of \
+             others.\n"
+        } else {
             "Set the same ceiling on every cosigner of the cluster. Otherwise it may spread to \
              the others, but you cannot rely on that.\n"
         },

@@ -58,9 +58,9 @@ use crate::watermark::{
 Examples:
   cosigner state export --home /var/lib/cosigner --chain-id cosmoshub-4 --out priv_validator_state.json
 
-Stop all cosigners first, and keep them stopped. If an exported cosigner starts again, it can hand the
-chain over on all of them. A node that used a remote signer has a state file
-at height 0. Replace it with the exported file BEFORE you put the key file back.")]
+Stop all cosigners first, and keep them stopped. If an exported cosigner starts again, it can hand
+the chain over on all of them. A node that used a remote signer has a state file at height 0.
+Replace it with the exported file BEFORE you put the key file back.")]
 pub(in crate::cli) struct Args {
     /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]

@@ -1,4 +1,5 @@
 //! `cosigner begin` in the running process: activates a staged key once its old signer has stopped.
+//!
 //! Once the local operator has approved the old signer's [last state](LastSigned), the
 //! [`BeginKeeper`] polls the other cosigners that hold the key. [`ApprovedStates`] decides whether
 //! enough of them agree, and the keeper then has the engine store the approval and that state (I2).
@@ -56,7 +57,6 @@ pub(in crate::node) struct BeginKeeper {
     public_keys: BTreeMap<ChainId, PublicKey>,
     /// A search holds the lock of its chain's watch, but not of the map.
     watches: Mutex<BTreeMap<ChainId, Arc<Mutex<CutoverWatch>>>>,
-
     events: UnboundedSender<EngineEvent>,
     checker: Arc<ChainChecker>,
     peers: PeerCaller,
@@ -107,7 +107,6 @@ impl BeginKeeper {
                 .collect(),
             watches: Mutex::default(),
             keys: chains.map(|chain| (chain.key.chain.clone(), chain.key.id)).collect(),
-
             events: peers.events.clone(),
             checker: Arc::clone(checker),
             peers: peers.clone(),
@@ -406,8 +405,8 @@ impl BeginKeeper {
         let written = queue(&self.events, &chain, command).durable().await;
         if let Err(error) = written {
             return Err(CallError::Rejected(format!(
-                "this cosigner would forget {}: {error}. Keep the validator's node stopped until you \
-                 have submitted this state again",
+                "this cosigner would forget {}: {error}. Keep the validator's node stopped until \
+                 you have submitted this state again",
                 last.hrs
             )));
         }

@@ -151,7 +151,6 @@ pub enum Input {
         /// signed before the holders changed.
         unsettled: Option<BTreeSet<MemberId>>,
     },
-
     /// The chain check, which searches the chain for votes of another signer, has changed its
     /// restrictions on what this key may sign.
     Hold(ChainId, Hold),

@@ -1,4 +1,5 @@
 //! Activation of a staged key.
+//!
 //! The tests make a key inactive with `KeyCommand::Adopt`, which adopts the given watermark
 //! records.
 

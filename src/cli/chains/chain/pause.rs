@@ -22,8 +22,8 @@ Examples:
   cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
   cosigner chain pause --chain-id cosmoshub-4
 
-Exit codes: 0 approved or paused; 1 too few cosigners have the ceiling; 2 the
-key is not active; 3 a later height has already been signed, or you answered no.")]
+Exit codes: 0 approved or paused; 1 too few cosigners have the ceiling; 2 the key is not active;
+3 a later height has already been signed, or you answered no.")]
 pub(in crate::cli) struct Args {
     /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -109,8 +109,8 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<Strin
 
     if !missing.is_empty() {
         return Ok(format!(
-            "chain {chain} is paused. Nothing above height {ceiling} will be signed, and {} will adopt \
-             the ceiling from the others\n",
+            "chain {chain} is paused. Nothing above height {ceiling} will be signed, and {} will \
+             adopt the ceiling from the others\n",
             name_members(&missing)
         ));
     }

@@ -15,7 +15,6 @@ const TWO_OF_THREE: Removal = Removal {
     reboots: 0,
     restores: 0,
     has_legacy_image: false,
-
     without: None,
 };
 const THREE_OF_FOUR: Removal = Removal { threshold: 3, members: 4, max_height: 2, ..TWO_OF_THREE };

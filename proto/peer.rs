@@ -59,7 +59,7 @@ pub mod envelope {
 /// The sender's records of the keys that it serves, when a link comes up and when they change.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyStates {
-    /// At most 4096.
+    /// At most 256. More keys take several messages.
     #[prost(message, repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<KnownWatermark>,
 }
@@ -234,7 +234,7 @@ pub struct Predecessor {
     #[prost(bool, tag = "2")]
     pub seen_running: bool,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KnownWatermark {
     #[prost(string, tag = "1")]
     pub chain: ::prost::alloc::string::String,
@@ -265,9 +265,9 @@ pub struct KnownWatermark {
     /// An operator has lifted every suspension at or below this height. 0 if there was none.
     #[prost(int64, tag = "12")]
     pub resumed_through: i64,
-    /// The ledger as JSON, at most 1500 bytes. Empty if it follows from the other fields.
-    #[prost(bytes = "vec", tag = "13")]
-    pub ledger: ::prost::alloc::vec::Vec<u8>,
+    /// Absent if it follows from the other fields.
+    #[prost(message, optional, tag = "13")]
+    pub ledger: ::core::option::Option<Ledger>,
     /// Absent for a key that has never signed.
     #[prost(oneof = "known_watermark::Mark", tags = "3, 4")]
     pub mark: ::core::option::Option<known_watermark::Mark>,
@@ -282,6 +282,70 @@ pub mod known_watermark {
         #[prost(message, tag = "4")]
         BytesUnknown(super::Hrs),
     }
+}
+/// What the sender knows about the stops of one key, and about their lifting.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Ledger {
+    #[prost(message, optional, tag = "1")]
+    pub pauses: ::core::option::Option<Stops>,
+    #[prost(message, optional, tag = "2")]
+    pub handovers: ::core::option::Option<Stops>,
+    /// Set if the key is inactive on the sender alone: the number that such a handover would get.
+    #[prost(uint64, optional, tag = "3")]
+    pub left_out: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub begin_from_chain: ::core::option::Option<FirstUse>,
+    #[prost(message, optional, tag = "5")]
+    pub resume: ::core::option::Option<FirstUse>,
+    #[prost(message, optional, tag = "6")]
+    pub resume_no_other_signer: ::core::option::Option<FirstUse>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Stops {
+    /// At most 3.
+    #[prost(message, repeated, tag = "1")]
+    pub held: ::prost::alloc::vec::Vec<HeldStop>,
+    /// The sender agrees to lift the stops up to this number.
+    #[prost(uint64, tag = "2")]
+    pub approved: u64,
+    /// The highest number that any cosigner is known to have approved.
+    #[prost(uint64, tag = "3")]
+    pub contested: u64,
+    /// A threshold has agreed to lift the stops up to this number.
+    #[prost(uint64, tag = "4")]
+    pub lifted: u64,
+    /// The number of the latest stop is unconfirmed.
+    #[prost(bool, tag = "5")]
+    pub provisional: bool,
+    /// That stop has replaced none that peers may rely on.
+    #[prost(bool, tag = "6")]
+    pub withdrawable: bool,
+    /// The state comes from version 0.3.0, and is not numbered yet.
+    #[prost(bool, tag = "7")]
+    pub legacy: bool,
+    /// The epoch of the stop that `approved` names.
+    #[prost(uint64, tag = "8")]
+    pub approved_date: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeldStop {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The ceiling of a pause. For a handover, 1 if the state was exported, and otherwise 2.
+    #[prost(int64, tag = "2")]
+    pub level: i64,
+}
+/// The latest stops at the time when a command that names none was first used.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FirstUse {
+    #[prost(uint64, tag = "1")]
+    pub pause: u64,
+    #[prost(uint64, tag = "2")]
+    pub handover: u64,
+    #[prost(int64, tag = "3")]
+    pub suspension: i64,
+    #[prost(uint64, tag = "4")]
+    pub at_unix_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Elsewhere {

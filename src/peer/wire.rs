@@ -11,6 +11,7 @@ mod decode;
 mod encode;
 mod extension;
 mod fields;
+mod ledger;
 mod placement;
 mod raw;
 mod recovery;

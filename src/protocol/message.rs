@@ -229,6 +229,9 @@ pub struct Standing {
 }
 
 impl Message {
+    /// The maximum number of keys in one [`Self::KeyStates`].
+    pub const MAX_KEY_STATES: usize = 256;
+
     const fn carried(&self) -> Option<&CarriedExtension> {
         match self {
             Self::ShareRequest(request) => request.extension.as_ref(),

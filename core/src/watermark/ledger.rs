@@ -45,24 +45,18 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// The size limit of an encoded ledger. No valid ledger reaches it.
-    pub const MAX_BYTES: usize = 1500;
+    /// The space for a stored ledger. No valid ledger needs all of it.
+    pub(super) const MAX_BYTES: usize = 1500;
 
-    /// Encodes the ledger.
-    pub fn to_bytes(&self) -> Vec<u8> {
-        serde_json::to_vec(self).unwrap_or_default()
+    /// Decodes a stored ledger. `None` if it is invalid.
+    pub(super) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok().filter(Self::is_valid)
     }
 
-    /// Decodes a ledger. `None` if it is invalid.
-    pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        if bytes.len() > Self::MAX_BYTES {
-            return None;
-        }
-
-        let ledger: Self = serde_json::from_slice(bytes).ok()?;
-        let has_valid_ceilings = ledger.pauses.held.iter().all(|stop| stop.level > 0);
-        let is_bounded = ledger.pauses.is_bounded() && ledger.handovers.is_bounded();
-        (has_valid_ceilings && is_bounded).then_some(ledger)
+    /// Whether the ceilings are heights, and the number of stops is within its bound.
+    pub fn is_valid(&self) -> bool {
+        let has_valid_ceilings = self.pauses.held.iter().all(|stop| stop.level > 0);
+        has_valid_ceilings && self.pauses.is_bounded() && self.handovers.is_bounded()
     }
 
     /// Whether the key is inactive only until peers confirm a lifting.

@@ -17,12 +17,13 @@ use tonic_prost::ProstEncoder;
 use super::{
     Envelope, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, RaftCall, RaftReply, WireError, check_limit,
 };
+use crate::protocol::Message as PeerMessage;
 
 /// Limits a message's outline: its lists and short fields, without the [`bulk_fields`]. The largest
 /// honest share request has 75 KiB.
 pub(super) const MAX_OUTLINE_BYTES: usize = 256 << 10;
-/// Limits a state recovery answer. 4096 watermarks with the longest content have 900 KiB.
-pub(super) const MAX_RECOVERY_ANSWER_BYTES: usize = 2 << 20;
+/// Limits a state recovery answer. 4096 watermarks with the longest content and ledgers fit.
+pub(super) const MAX_RECOVERY_ANSWER_BYTES: usize = 3 << 20;
 
 /// Field numbers from `proto/peer.proto`, by message.
 mod number {
@@ -32,6 +33,7 @@ mod number {
     pub(super) const APPROVAL_REQUEST: usize = 12;
     pub(super) const RECOVERY_ANSWER: usize = 14;
     pub(super) const RAW_SHARE_REQUEST: usize = 20;
+    pub(super) const KEY_STATES: usize = 23;
 
     // The bodies of an envelope
     pub(super) const SHARE_REQUEST_EXTENSION: usize = 7;
@@ -66,6 +68,7 @@ impl Outlined for Envelope {
         let mut outline_bytes = 0;
         let mut answer_bytes = 0;
         let mut given_entries = 0;
+        let mut key_states = 0;
 
         // Sum over all occurrences of a field, because protobuf merges them when it decodes.
         for_each_field(encoded, |body| {
@@ -75,6 +78,9 @@ impl Outlined for Envelope {
             } else {
                 outline_bytes += body.encoded_len - count_bulk_bytes(body)?;
             }
+            if body.number == number::KEY_STATES {
+                key_states += count_entries(body.content)?;
+            }
             Ok(())
         })?;
 
@@ -83,6 +89,7 @@ impl Outlined for Envelope {
             MAX_OUTLINE_BYTES,
             outline_bytes,
         )?;
+        check_limit("key states", PeerMessage::MAX_KEY_STATES, key_states)?;
         check_limit("an answer to a state recovery", MAX_RECOVERY_ANSWER_BYTES, answer_bytes)?;
         // Besides its two lists, `Given` has three other fields.
         let max_entries = 3 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
@@ -94,13 +101,19 @@ impl Outlined for Envelope {
 fn count_given_entries(answer: &[u8]) -> Result<usize, WireError> {
     let mut entries = 0;
     for_each_field(answer, |field| {
-        if field.number != number::RECOVERY_ANSWER_GIVEN {
-            return Ok(());
+        if field.number == number::RECOVERY_ANSWER_GIVEN {
+            entries += count_entries(field.content)?;
         }
-        for_each_field(field.content, |_| {
-            entries += 1;
-            Ok(())
-        })
+        Ok(())
+    })?;
+    Ok(entries)
+}
+
+fn count_entries(message: &[u8]) -> Result<usize, WireError> {
+    let mut entries = 0;
+    for_each_field(message, |_| {
+        entries += 1;
+        Ok(())
     })?;
     Ok(entries)
 }

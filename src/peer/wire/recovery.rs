@@ -10,14 +10,14 @@ use super::fields::{
     encode_incarnation, key,
 };
 use super::{
-    MAX_INCARNATION_SIGNATURE_BYTES, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, WireError, check_limit, pb,
+    MAX_INCARNATION_SIGNATURE_BYTES, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, WireError, check_limit,
+    ledger, pb,
 };
 use crate::protocol::{
-    Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, RecoveryAnswer,
+    Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, Message, RecoveryAnswer,
     RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
-use crate::watermark::ledger::Ledger;
 use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_core::protocol::Predecessor;
 use pb::known_watermark::Mark as WireMark;
@@ -183,12 +183,12 @@ fn reported_incarnations(
 }
 
 pub(super) fn encode_key_states(keys: Vec<KnownWatermark>) -> Result<pb::KeyStates, WireError> {
-    check_limit("key states", MAX_KNOWN_WATERMARKS, keys.len())?;
+    check_limit("key states", Message::MAX_KEY_STATES, keys.len())?;
     Ok(pb::KeyStates { keys: keys.into_iter().map(encode_watermark).collect() })
 }
 
 pub(super) fn decode_key_states(states: pb::KeyStates) -> Result<Vec<KnownWatermark>, WireError> {
-    check_limit("key states", MAX_KNOWN_WATERMARKS, states.keys.len())?;
+    check_limit("key states", Message::MAX_KEY_STATES, states.keys.len())?;
     states.keys.into_iter().map(decode_watermark).collect()
 }
 
@@ -210,7 +210,7 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
             .map(|state| pb::Elsewhere { ceiling, left_out: state == InactiveReason::LeftOut }),
         lowest: known.min_generation,
         idle: known.is_idle,
-        ledger: known.ledger.map(|ledger| ledger.to_bytes()).unwrap_or_default(),
+        ledger: known.ledger.as_deref().map(ledger::encode),
         ceiling_epoch: known.epochs.ceiling.0,
         handover_epoch: known.epochs.handover.0,
         suspended_at: known.suspended_at.map_or(0, Height::get),
@@ -237,10 +237,6 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
 
-    let ledger = match known.ledger.as_slice() {
-        [] => None,
-        bytes => Some(Ledger::from_bytes(bytes).ok_or(WireError::Missing("valid ledger"))?.into()),
-    };
     Ok(KnownWatermark {
         chain,
         key,
@@ -250,7 +246,7 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
         suspended_at: unless_zero(known.suspended_at)?,
         resumed_through: unless_zero(known.resumed_through)?,
         epochs,
-        ledger,
+        ledger: known.ledger.map(ledger::decode).transpose()?.map(Into::into),
         min_generation: known.lowest,
         is_idle: known.idle,
     })

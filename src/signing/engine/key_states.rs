@@ -71,8 +71,10 @@ impl KeyStates {
 
         keys.iter().for_each(|known| drop(self.unsent.take(&known.chain)));
         for peer in cx.peers.values() {
-            cx.effects
-                .push(Effect::Send { link: peer.link, message: Message::KeyStates(keys.clone()) });
+            for chunk in keys.chunks(Message::MAX_KEY_STATES) {
+                let message = Message::KeyStates(chunk.to_vec());
+                cx.effects.push(Effect::Send { link: peer.link, message });
+            }
         }
     }
 

@@ -24,9 +24,12 @@ pub enum Form {
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Occasion {
-    pause: u64,
-    handover: u64,
-    suspension: i64,
+    /// The number of the latest pause.
+    pub pause: u64,
+    /// The number of the latest handover.
+    pub handover: u64,
+    /// The height of the latest suspension.
+    pub suspension: i64,
 }
 
 /// The first use of a [`Form`].

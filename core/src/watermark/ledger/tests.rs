@@ -256,10 +256,12 @@ fn ledger_is_bounded() {
         .with_resumed_through(Some(height(i64::MAX)));
     ledger.first_uses =
         [Some(Binding { occasion: Occasion::from_record(&record), at_unix_ms: u64::MAX }); 3];
-    assert_eq!(Ledger::from_bytes(&ledger.to_bytes()).as_ref(), Some(&ledger));
+    let json = serde_json::to_vec(&ledger).unwrap();
+    assert!(json.len() < Ledger::MAX_BYTES);
+    assert_eq!(Ledger::from_bytes(&json).as_ref(), Some(&ledger));
 
     ledger.pauses.held.push(Stop { number: 1, level: 1 });
-    assert_eq!(Ledger::from_bytes(&ledger.to_bytes()), None);
+    assert_eq!(Ledger::from_bytes(&serde_json::to_vec(&ledger).unwrap()), None);
 }
 
 #[test]

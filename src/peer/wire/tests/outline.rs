@@ -74,6 +74,13 @@ fn recovery_answer_is_limited_in_entries_and_bytes() {
 }
 
 #[test]
+fn key_states_are_limited_in_entries() {
+    let full = nest(&[23], &[0x0a, 0].repeat(Message::MAX_KEY_STATES));
+    assert_eq!(check(&full), Ok(()));
+    assert_too_many(&[full, nest(&[23], &[0x0a, 0])].concat(), "key states");
+}
+
+#[test]
 fn largest_valid_messages_pass_the_size_check() {
     let sets: Vec<SigningSet> = (0..16).map(|number| set(u32::MAX - number, 15)).collect();
     let extension = Some(CarriedExtension::Whole(two_parts(MAX_EXTENSION_BYTES)));

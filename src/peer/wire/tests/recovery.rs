@@ -10,7 +10,8 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::{Epoch, Epochs, Mark};
+use crate::watermark::ledger::{Binding, Ledger, Occasion, Stop, Stops};
+use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 
 /// The identities of the largest possible cluster, and one more that belongs to no member.
 static IDENTITIES: LazyLock<Vec<Identity>> =
@@ -41,6 +42,7 @@ static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
     let mut all = vec![
         Message::AskRecovery(signed_incarnation(1, 7)),
         Message::Superseded(signed_incarnation(15, 8)),
+        Message::KeyStates(vec![longest_watermark(); Message::MAX_KEY_STATES]),
     ];
     all.extend(answers.map(|body| Message::RecoveryAnswer(RecoveryAnswer { asked, body })));
     all.extend([(false, 0), (true, u64::MAX)].map(|(state_current, raft_generation)| {
@@ -130,9 +132,34 @@ fn longest_watermark() -> KnownWatermark {
         elsewhere: None,
         suspended_at: Height::new(i64::MAX).ok(),
         resumed_through: Height::new(i64::MAX).ok(),
-        ledger: Some(Default::default()),
+        ledger: Some(longest_ledger().into()),
         epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
         min_generation: 0,
+    }
+}
+
+/// The numbers differ, so that a round trip detects swapped fields.
+fn longest_ledger() -> Ledger {
+    fn stops<L>(levels: [L; 3], is_legacy: bool) -> Stops<L> {
+        Stops {
+            held: levels.map(|level| Stop { number: u64::MAX, level }).into(),
+            approved: u64::MAX - 1,
+            contested: u64::MAX - 2,
+            lifted: u64::MAX - 3,
+            is_provisional: true,
+            is_withdrawable: !is_legacy,
+            is_legacy,
+            approved_date: u64::MAX - 4,
+        }
+    }
+
+    let reasons = [InactiveReason::HandedOver, InactiveReason::LeftOut, InactiveReason::LeftOut];
+    let occasion = Occasion { pause: u64::MAX, handover: u64::MAX - 1, suspension: i64::MIN };
+    Ledger {
+        pauses: stops([i64::MAX; 3], true),
+        handovers: stops(reasons, false),
+        left_out: Some(u64::MAX),
+        first_uses: [2, 3, 4].map(|n| Some(Binding { occasion, at_unix_ms: u64::MAX - n })),
     }
 }
 
@@ -174,6 +201,24 @@ fn decode_incarnations(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIn
 
 fn on_the_wire(member: u64, number: u64) -> pb::SignedIncarnation {
     super::super::recovery::encode_signed_incarnation(&signed_incarnation(member, number)).unwrap()
+}
+
+#[test]
+fn invalid_ledger_is_refused() {
+    let stops = |levels: &[i64]| {
+        let held = levels.iter().map(|&level| pb::HeldStop { number: 1, level }).collect();
+        Some(pb::Stops { held, ..pb::Stops::default() })
+    };
+    let is_accepted = |pauses, handovers| {
+        let ledger = pb::Ledger { pauses, handovers, ..pb::Ledger::default() };
+        decode_changed_answer(|given| given.watermarks[0].ledger = Some(ledger)).is_ok()
+    };
+
+    assert!(is_accepted(stops(&[7, 8, 9]), stops(&[1, 2])));
+    assert!(!is_accepted(stops(&[6, 7, 8, 9]), stops(&[])));
+    assert!(!is_accepted(stops(&[0]), stops(&[])));
+    assert!(!is_accepted(stops(&[]), stops(&[3])));
+    assert!(!is_accepted(None, stops(&[])));
 }
 
 #[test]

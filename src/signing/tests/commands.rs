@@ -37,6 +37,9 @@ fn a_pause_never_raises_a_ceiling() {
             state_after(&mut cluster, KeyCommand::Pause { ceiling: height(requested), after: 0 });
         assert_eq!(state, KeyState::ActiveUpTo(height(ceiling)));
     }
+
+    let pauses = cluster.cosigners[&id(1)].file.record().ledger().pauses;
+    assert_eq!(pauses.approved, 0, "a pause must not count as an approval to lift another");
 }
 
 #[test]
@@ -56,6 +59,9 @@ fn unpause_does_not_activate_a_handed_over_key() {
     state_after(&mut cluster, KeyCommand::Pause { ceiling: height(6), after: 0 });
     assert_eq!(state_after(&mut cluster, KeyCommand::HandOver { after: 0 }), KeyState::HandedOver);
     assert_eq!(state_after(&mut cluster, unpause(30)), KeyState::HandedOver);
+
+    let handovers = cluster.cosigners[&id(1)].file.record().ledger().handovers;
+    assert_eq!(handovers.approved, 0, "it must not count as an approval of `begin` either");
 }
 
 #[test]

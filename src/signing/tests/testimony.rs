@@ -101,6 +101,7 @@ fn a_late_verdict_does_not_suspend_a_key_that_was_resumed_above_the_vote() {
     assert_eq!(state_after(&mut cluster, resume(20)), KeyState::Active);
 
     assert_eq!(state_after(&mut cluster, foreign_vote(10)), KeyState::Active);
+    assert_eq!(state_after(&mut cluster, foreign_vote(20)), KeyState::Active);
     assert!(!state_after(&mut cluster, foreign_vote(21)).is_active());
 }
 

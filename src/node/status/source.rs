@@ -39,6 +39,7 @@ use crate::types::{
     Algorithm, ChainId, Cluster, Height, Hrs, Member, MemberId, Refusal, UnixMillis,
 };
 use crate::validator::{ConnectionState, Control};
+use crate::watermark::{KeyState, Record};
 
 /// A signing engine that takes longer to answer is shown as not responding.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -362,7 +363,7 @@ impl StatusSource {
                 round: round.get(),
                 step: step.number(),
             }),
-            key_state: record.map(|record| record.state().code().into()),
+            key_state: record.map(|record| shown_state(&record).code().into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
                 cause: fault.reason_code().to_owned(),
@@ -487,5 +488,14 @@ impl Observed {
         derive_findings(&mut view);
         self.timeline.annotate(&mut view);
         view
+    }
+}
+
+/// A key is still shown as staged while it waits for the peers to confirm its activation. Its
+/// watermark has already risen, which would otherwise look like a handover.
+fn shown_state(record: &Record) -> KeyState {
+    match record.state() {
+        KeyState::LeftOut if record.ledger().is_awaiting_activation() => KeyState::Staged,
+        state => state,
     }
 }

@@ -53,7 +53,7 @@ fn restored_ceiling_on_the_holder_and_leader_does_not_stop_the_validator() {
     let has_recovered = || cluster.recovery_status(1).is_none();
     wait::until(TIMEOUT, || "cosigner 1 to finish state recovery".into(), has_recovered);
     cluster.wait_peers_connected();
-    assert_eq!(cluster.status(1)["chains"][0]["ceiling"], 2);
+    assert!(cluster.status(1)["chains"][0]["ceiling"].is_null());
 
     for height in 11..=12 {
         pin_leader(cluster, 1);

@@ -437,8 +437,8 @@ fn height_jump_and_handover_findings_suggest_a_command_with_the_chain_id() {
     scenario.run_on_all_stopped("`cosigner state export`", "state export", scenario.height);
     let finding = wait_finding(&scenario.cluster, 1, "ceiling_reached");
     scenario.height += 1;
+    scenario.cluster.ids().into_iter().for_each(|id| wait_recovered(&scenario.cluster, id));
     for id in scenario.cluster.ids() {
-        wait_recovered(&scenario.cluster, id);
         scenario.run(id, &finding, "begin --chain-id", scenario.height);
     }
     scenario.assert_healthy_except(&["votes_missed"]);

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
+use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::ser::SerializeMap as _;
@@ -36,6 +37,22 @@ macro_rules! call {
     };
 }
 pub(crate) use call;
+
+/// A call that one cosigner makes to another.
+pub trait PeerCall: Call {
+    const TIMEOUT: Duration;
+}
+
+/// Declares a [`PeerCall`]: the arguments of `call!`, then the timeout.
+macro_rules! peer_call {
+    ($call:ty: $tag:literal => $reply:ty $(: $reply_tag:literal)?, $timeout:expr) => {
+        $crate::call::call!($call: $tag => $reply $(: $reply_tag)?);
+        impl $crate::call::PeerCall for $call {
+            const TIMEOUT: std::time::Duration = $timeout;
+        }
+    };
+}
+pub(crate) use peer_call;
 
 /// Why a call has no reply. For a peer, the text completes a sentence that starts with its name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -51,7 +51,7 @@ pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
 pub use rename::{Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage};
-pub use repeat::{FirstUse, Form, RepeatError, Stop, StopProgress, check_repeat, is_spent};
+pub use repeat::{FirstUse, Form, RepeatError, Stop, check_repeat, is_spent};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 

@@ -54,6 +54,8 @@ pub mod history;
 #[doc(hidden)]
 pub mod home;
 #[doc(hidden)]
+pub mod key_state;
+#[doc(hidden)]
 pub mod keystore;
 #[doc(hidden)]
 pub mod localnet;

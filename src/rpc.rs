@@ -11,6 +11,7 @@ mod http;
 #[cfg(test)]
 mod mock;
 mod projection;
+mod quiet;
 mod reader;
 mod route;
 mod standing;

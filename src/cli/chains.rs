@@ -2,5 +2,5 @@
 
 pub(super) mod begin;
 pub(super) mod chain;
-mod repeat;
+pub(super) mod request;
 pub(super) mod resume;

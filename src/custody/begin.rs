@@ -1,6 +1,6 @@
 //! Decides when `cosigner begin` activates a key that another signer has used. If the key started
 //! below that signer's last signature, the validator could double-sign (I2). This module does no
-//! I/O: `node::key_state::activation` polls the peers and notifies the engine.
+//! I/O: `key_state` polls the peers and notifies the engine.
 //!
 //! 1. Each operator approves the old signer's [last signature](LastSigned) on their own cosigner
 //!    ([`ApprovedStates::approve`]). `stale` rejects a state that is known to be outdated.

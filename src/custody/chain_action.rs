@@ -1,6 +1,5 @@
 //! The rules for pausing, resuming, exporting and removing a chain: who must approve, and when
-//! another signer may start. This module does no I/O: `node::key_state::chain_actions` queries the
-//! peers.
+//! another signer may start. This module does no I/O: `key_state` queries the peers.
 //!
 //! A cosigner executes a proposal once it has itself heard from a threshold of holders that their
 //! operators approve it. That many holders could already stop the chain or sign without it.
@@ -19,7 +18,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::FirstUse;
 use crate::types::{ChainId, Hrs, MemberId, name_members};
-use crate::watermark::KeyState;
+use crate::watermark::ledger::Occasion;
+use crate::watermark::{KeyState, Record};
 
 /// How long an approval waits for those of other operators.
 pub const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -58,22 +58,43 @@ impl ChainProposal {
 /// The proposals that the local operator has approved, and those that this process has executed.
 #[derive(Default)]
 pub struct ChainApprovals {
-    /// At most one for each chain, with the time at which it expires.
-    approved: BTreeMap<ChainId, (ChainProposal, Instant)>,
+    /// At most one for each chain.
+    approved: BTreeMap<ChainId, Approval>,
     applied: BTreeMap<ChainId, ChainProposal>,
     /// The chains whose removal was agreed, with the time at which the agreement expires.
     removable: BTreeMap<ChainId, Instant>,
 }
 
+struct Approval {
+    proposal: ChainProposal,
+    /// The stops that the operator has seen.
+    occasion: Occasion,
+    expiry: Instant,
+}
+
 impl ChainApprovals {
-    pub fn approve(&mut self, proposal: ChainProposal, now: Instant) {
+    pub fn approve(&mut self, proposal: ChainProposal, occasion: Occasion, now: Instant) {
         let is_applied = self.applied(&proposal.chain) == Some(&proposal);
         let lifetime = if is_applied { GRACE_PERIOD } else { APPROVAL_TIMEOUT };
-        self.approved.insert(proposal.chain.clone(), (proposal, now + lifetime));
+        self.approved.insert(
+            proposal.chain.clone(),
+            Approval { proposal, occasion, expiry: now + lifetime },
+        );
     }
 
     pub fn approved(&self, chain: &ChainId, now: Instant) -> Option<&ChainProposal> {
-        self.approved.get(chain).filter(|(_, expiry)| now < *expiry).map(|(proposal, _)| proposal)
+        self.approved.get(chain).filter(|own| now < own.expiry).map(|own| &own.proposal)
+    }
+
+    /// Drops an approval to resume a chain if its key has been stopped again since.
+    pub fn drop_if_outdated(&mut self, chain: &ChainId, record: &Record) {
+        let is_outdated = |own: &Approval| {
+            matches!(own.proposal.action, ChainAction::Resume(_))
+                && !own.occasion.permits_resume(record)
+        };
+        if self.approved.get(chain).is_some_and(is_outdated) {
+            self.approved.remove(chain);
+        }
     }
 
     /// The last proposal that was executed for a chain.
@@ -93,7 +114,7 @@ impl ChainApprovals {
     /// Withdraws the open approvals, and returns them.
     pub fn withdraw(&mut self, now: Instant) -> Vec<ChainProposal> {
         let open = self.open(now);
-        self.approved.retain(|_, (proposal, _)| !open.contains(proposal));
+        self.approved.retain(|_, own| !open.contains(&own.proposal));
         open
     }
 
@@ -130,8 +151,11 @@ impl ChainApprovals {
         }
 
         // Drop any approval of another proposal, because it was given for the previous state.
-        if self.approved.remove(&proposal.chain).is_some_and(|(own, _)| own == *proposal) {
-            self.approved.insert(proposal.chain.clone(), (proposal.clone(), now + GRACE_PERIOD));
+        if let Some(own) =
+            self.approved.remove(&proposal.chain).filter(|own| own.proposal == *proposal)
+        {
+            self.approved
+                .insert(proposal.chain.clone(), Approval { expiry: now + GRACE_PERIOD, ..own });
         }
         true
     }

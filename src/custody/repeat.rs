@@ -157,51 +157,6 @@ pub fn check_repeat(
     }
 }
 
-/// What has become of the stop that a waiting command means to lift.
-#[derive(Debug, PartialEq, Eq)]
-pub enum StopProgress {
-    Same,
-    Lifted,
-    /// A threshold of other holders has taken the key back, and has signed up to this height.
-    TakenBack(i64),
-    Replaced(Stop),
-}
-
-impl StopProgress {
-    /// Compares the reports from the start of the command with the current ones.
-    pub fn between(before: &HolderReports, now: &HolderReports, form: Form) -> Self {
-        let is_later = |report: &HolderReport| {
-            let stopped = now.reports().filter(|other| !other.is_active());
-            report.is_active()
-                && stopped.map(|other| other.handover_epoch).max() < Some(report.handover_epoch)
-        };
-        let is_taken_back = now.members(is_later).len() >= now.threshold.into();
-
-        // The command started despite several stops, which an operator has confirmed. There is no
-        // single stop to compare.
-        let Ok(meant) = stop_of(before, form) else { return Self::Same };
-        match (meant, stop_of(now, form)) {
-            (Some(Stop::HandedOver(_)), Ok(Some(Stop::HandedOver(_)))) if is_taken_back => {
-                Self::TakenBack(now.reports().map(height_of).max().unwrap_or(0))
-            }
-            (Some(_), Ok(None)) | (Some(Stop::Suspended(_)), Ok(Some(Stop::Paused(_))))
-                if now.has_active_quorum() =>
-            {
-                Self::Lifted
-            }
-            // These heights only fall while the stop lasts, as holders lift it or go offline.
-            (Some(Stop::Suspended(meant)), Ok(Some(Stop::Suspended(height))))
-            | (Some(Stop::HandedOver(meant)), Ok(Some(Stop::HandedOver(height))))
-                if height <= meant =>
-            {
-                Self::Same
-            }
-            (meant, Ok(Some(stop))) if meant != Some(stop) => Self::Replaced(stop),
-            _ => Self::Same,
-        }
-    }
-}
-
 /// Whether a `resume --height` with this floor may have been applied before the current pause.
 pub fn is_spent(floor: Option<Hrs>, holders: &HolderReports) -> bool {
     floor <= holders.highest()
@@ -249,17 +204,6 @@ mod tests {
         assert_eq!(check(all_paused(9)), Err(RepeatError::OtherStop(Stop::Paused(9))));
         assert_eq!(check(two_of_three([paused(5), None, None])), Err(RepeatError::TooFewAnswers));
         assert_eq!(check(two_of_three([5, 9, 9].map(paused))), Err(RepeatError::SeveralStops));
-    }
-
-    #[test]
-    fn waiting_command_notices_that_its_stop_was_lifted_or_replaced() {
-        let suspended =
-            |height| two_of_three([height; 3].map(|at| Some(report(HolderState::Suspended, at))));
-        let since = |now| StopProgress::between(&suspended(5), &now, Form::Resume);
-
-        assert_eq!(since(suspended(5)), StopProgress::Same);
-        assert_eq!(since(all_paused(900)), StopProgress::Lifted);
-        assert_eq!(since(suspended(9)), StopProgress::Replaced(Stop::Suspended(9)));
     }
 
     #[test]

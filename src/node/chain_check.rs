@@ -23,7 +23,6 @@ mod initial_check;
 mod inquiry;
 mod observations;
 mod progress;
-mod resume;
 mod seen;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,15 +36,20 @@ use tokio::sync::watch;
 use crate::config::{ChainCheck, ChainSettings};
 use crate::history::History;
 use crate::home::{EncodedVote, Home, SeenVotesFile};
+use crate::key_state::VoteEvidence;
+use crate::key_state::calls::KeyReport;
 use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::peer_calls::{self, PeerCaller};
 use crate::privval::{Fields, VoteEncoding};
 use crate::rpc::{ChainReader, UnverifiedVote};
 use crate::signing::{ChainSnapshot, Input, Snapshot};
-use crate::types::{Algorithm, ChainId, Hrs, MemberId, PublicKey, Signature, UnixMillis, Verifier};
+use crate::types::{
+    Algorithm, ChainId, Height, Hrs, MemberId, PublicKey, Signature, UnixMillis, Verifier,
+};
 use crate::watermark::Record;
 use follow::Turn;
-use gate::{Gate, KeyChanges};
+use gate::Gate;
+pub(in crate::node) use gate::KeyChanges;
 use observations::ChainObservations;
 use seen::{PeersAhead, Sightings};
 
@@ -226,15 +230,32 @@ impl ChainChecker {
         tokio::join!(read_chain, self.keep_sightings(chain));
     }
 
-    /// The highest verified vote that is not known to be the cosigners' own.
-    pub(in crate::node) fn highest_seen(&self, chain: &ChainId) -> Option<Hrs> {
-        self.chains.get(chain)?.sightings.borrow().highest()
+    pub(in crate::node) fn evidence(&self, chain: &ChainId) -> VoteEvidence {
+        let Some(chain) = self.chains.get(chain) else { return VoteEvidence::default() };
+        let sightings = chain.sightings.borrow();
+        VoteEvidence {
+            highest: sightings.highest(),
+            double_sign_height: sightings.double_sign_height(),
+        }
+    }
+
+    pub(in crate::node) fn dismiss_foreign_votes(&self, chain: &ChainId, through: Height) {
+        if let Some(chain) = self.chains.get(chain) {
+            chain.observations().foreign.clear_through(through);
+        }
+    }
+
+    /// Reports the state of the key. `None` until the disk is proven to be current.
+    async fn report(&self, chain: &WatchedChain) -> Option<KeyReport> {
+        let (engine, own) = self.snapshot(&chain.id).await?;
+        let record = own.record.filter(|_| engine.recovery.is_none())?;
+        Some(KeyReport::new(&record, &self.evidence(&chain.id)))
     }
 
     /// The height of a vote after `last`. Besides the verified votes, this includes any that a block
     /// merely lists, so it may be the cosigners' own.
     pub(in crate::node) fn vote_after(&self, chain: &ChainId, last: Hrs) -> Option<i64> {
-        let verified = self.highest_seen(chain).filter(|seen| *seen > last);
+        let verified = self.evidence(chain).highest.filter(|seen| *seen > last);
         let listed = self.chains.get(chain)?.history.blocks(chain).vote_after(Some(last));
         listed.max(verified.map(|seen| seen.height.get()))
     }

@@ -3,6 +3,7 @@
 
 mod caller;
 mod client;
+pub mod legacy;
 mod replies;
 mod requests;
 mod socket_path;
@@ -10,7 +11,7 @@ mod socket_path;
 use std::time::Duration;
 
 pub(super) use caller::Caller;
-pub use client::{ControlCall, ask_cosigner};
+pub use client::{ControlCall, REPLY_TIMEOUT, ask_cosigner};
 pub use replies::*;
 pub use requests::*;
 pub(super) use socket_path::ShortSocketPath;

@@ -5,9 +5,7 @@ mod proposals;
 
 use std::sync::Arc;
 
-use crate::node::chain_check::ChainChecker;
-use crate::node::key_state::activation::BeginKeeper;
-use crate::node::key_state::chain_actions::ChainActions;
+use crate::key_state::KeyKeeper;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::membership::changes::ChangeKeeper;
@@ -23,31 +21,13 @@ pub(in crate::node) struct Keepers {
     pub(in crate::node) members: Option<MemberListUpdater>,
     /// Carries out approved membership changes, using the three components above.
     pub(in crate::node) changes: Option<Arc<ChangeKeeper>>,
-    /// Activates imported keys (`cosigner begin`).
-    pub(in crate::node) begins: Arc<BeginKeeper>,
-    /// Suspends a key that another signer is using.
-    pub(in crate::node) checker: Arc<ChainChecker>,
-    /// Pauses, resumes, exports, renames and removes chains.
-    pub(in crate::node) actions: Arc<ChainActions>,
+    /// Activates, pauses, resumes, exports, renames and removes chains.
+    pub(in crate::node) keys: Arc<KeyKeeper>,
     pub(in crate::node) reloader: Reloader,
 }
 
 impl Keepers {
-    pub(in crate::node) const fn standalone(
-        begins: Arc<BeginKeeper>,
-        checker: Arc<ChainChecker>,
-        actions: Arc<ChainActions>,
-        reloader: Reloader,
-    ) -> Self {
-        Self {
-            certificates: None,
-            shares: None,
-            members: None,
-            changes: None,
-            begins,
-            checker,
-            actions,
-            reloader,
-        }
+    pub(in crate::node) const fn standalone(keys: Arc<KeyKeeper>, reloader: Reloader) -> Self {
+        Self { certificates: None, shares: None, members: None, changes: None, keys, reloader }
     }
 }

@@ -185,7 +185,7 @@ impl RunningCosigner {
         }
 
         let explainer = startup.explainer(memory);
-        let keepers = startup.start_keepers(&home, origin, &parts, &events, &control)?;
+        let keepers = startup.start_keepers(&home, origin, &parts, &events, &control, &raft)?;
         let (cluster, network, raft_parts, incarnations) = MemberState::split(startup.member);
 
         for (name, writer) in parts.handles {
@@ -275,7 +275,7 @@ impl RunningCosigner {
         let signer =
             Signer { events: self.events.clone(), chains: Arc::clone(&self.chains), has_peers };
         let control = self.control.clone();
-        let not_dialled = keepers.begins.not_dialled.subscribe();
+        let not_dialled = keepers.keys.not_dialled();
         DialConfig { validators, not_dialled, noise_identity, signer, control }
     }
 

@@ -1,36 +1,20 @@
-//! `begin`: activates a staged or handed-over key. Also implements the activation side of `approve`
-//! and `approve --withdraw`.
-//!
-//! The validator can double-sign if a key is activated from an outdated state. So the old signer's
-//! [state](crate::custody::LastSigned) is checked against the chain, confirmed by the operator, and
-//! only then sent to the running cosigner as an approval. The running cosigner activates the key
-//! once the approvals reach the threshold.
-//!
-//! The chain check needs an RPC, and cannot prove that the old signer has stopped. That remains the
-//! operator's responsibility.
-
-mod cutover;
-mod search;
+//! `begin`: activates a staged or handed-over key. Also words the result of `approve --withdraw`.
 
 use std::path::PathBuf;
 
+use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
-use crate::cli::chains::repeat::RepeatArgs;
-use crate::cli::common::rpc::{ChainRpc, UrlParser};
-use crate::cli::common::script::is_interactive;
-use crate::cli::common::values::{now, parse_height};
+use crate::cli::chains::request::{Client, RepeatArgs};
+use crate::cli::common::rpc::{UrlParser, chosen_rpc};
+use crate::cli::common::values::parse_height;
 use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
-use crate::cli::{Failure, note};
-use crate::custody::Form;
-use crate::custody::{AbortCheck, LastSigned, StaleStateError};
+use crate::custody::{AbortCheck, LastSigned};
 use crate::home::{Home, consensus_keys};
+use crate::key_state::{Command, Request, StartingPoint};
 use crate::rpc::RpcUrl;
-use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb};
-use crate::watermark::{InactiveReason, Mark, Record, highest, is_floor};
-use cutover::Cutover;
-pub(in crate::cli) use cutover::warn_of_ceiling;
-use search::Options;
+use crate::types::{ChainId, Height, PublicKey, members_and_verb};
+use crate::watermark::{Mark, highest};
 
 /// The advice to print if a state file is rejected.
 const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-height H` with a height that \
@@ -117,78 +101,33 @@ fn parse_state_height(text: &str) -> Result<Height, String> {
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
-    let rpc = ChainRpc::find(home, &chain, &key, &args.rpc)?.filter(|_| !args.skip_chain_check);
+    let rpc = chosen_rpc(home, &chain, &args.rpc)?.filter(|_| !args.skip_chain_check);
+    let stopped_at = args.repeat.stopped_at(!args.from_chain)?;
 
-    if args.from_chain && rpc.is_none() {
-        return Err(Failure::usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml"));
-    }
-    let form = args.from_chain.then_some(Form::BeginFromChain);
-    let occasion = args.repeat.check(home, (&chain, &key), form)?;
-    let cutover = Cutover::new(home, (&chain, &key), rpc, args.from_chain)?;
-
-    // A floor is a height that stands in for a state file: nothing at or below it is signed. It
-    // comes from `--state-height` or `--from-chain`.
-    let floor = match cutover.rpc.as_ref().filter(|_| args.from_chain) {
-        Some(_) if cutover.active_record().is_some() => {
-            occasion.record()?;
-            return cutover.report_active(Outcome::Unchanged);
+    let start = match args.state_height {
+        Some(height) => {
+            StartingPoint::Height { height: height.get(), may_be_far_ahead: args.far_ahead }
         }
-        Some(rpc) => match occasion.wait_until_unused(rpc)? {
-            None => return cutover.report_active(Outcome::Changed),
-            floor => floor,
-        },
-        None => args.state_height,
+        None if args.from_chain => StartingPoint::Chain,
+        None => StartingPoint::Files(LastSigned::from_mark(
+            &chain,
+            &args.highest_mark(home, &chain, &key)?,
+        )),
     };
-
-    let last = LastSigned::from_mark(&chain, &args.highest_mark(home, &chain, &key, floor)?);
-    let is_from_height = floor.is_some();
-    // Height 0 says that the key has never signed, so the whole chain is searched for its votes.
-    let options = Options {
-        must_be_unreached: args.state_height.is_some_and(|height| height != Height::GENESIS),
-        allow_far_ahead: args.far_ahead,
-    };
-    let last = cutover.higher_floor(&last).unwrap_or(last);
-    let rpc_to_watch = cutover.check(&last, options)?;
-
-    let handed_over_record = cutover
-        .record()
-        .filter(|record| record.inactive_reason() == Some(InactiveReason::HandedOver));
-    // Refuse a state file that only repeats the floor at which this cosigner was handed over,
-    // because it may be the cosigner's own export. The running cosigner cannot check this: it does
-    // not know whether a floor came from a file or from the operator.
-    let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
-    if !is_from_height && handed_over_record.as_ref().is_some_and(is_own_floor) {
-        return Err(Failure::usage(format!(
-            "state {} was not approved: {}",
-            last.hrs,
-            StaleStateError::OwnExport
-        )));
-    }
-
-    // A script is not prompted: running the command counts as the confirmation.
-    cutover.confirm(&last, !is_interactive())?;
-    occasion.record()?;
-    cutover.approve(last, rpc_to_watch)
+    Client::new(home).run(Request { rpc, stopped_at, ..Request::new(chain, Command::Begin(start)) })
 }
 
 impl Args {
-    /// Returns the highest mark among the state files and `floor`. Refuses a state that says that
-    /// the key has never signed.
-    fn highest_mark(
-        &self,
-        home: &Home,
-        chain: &ChainId,
-        key: &PublicKey,
-        floor: Option<Height>,
-    ) -> Result<Mark, Failure> {
+    /// Returns the highest mark among the state files. Refuses a state that says that the key has
+    /// never signed.
+    fn highest_mark(&self, home: &Home, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
         let read = |path: &PathBuf| {
             read_state_file(home, path, self.from.into(), chain, key, REJECTED_FILE_ADVICE)
         };
         let file_marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        let floor_mark = floor.map(|height| Record::floor(height, now()).mark().cloned());
 
-        highest(file_marks.into_iter().chain(floor_mark)).ok_or_else(|| {
+        highest(file_marks).ok_or_else(|| {
             Failure::refused(format!(
                 "this state says that the key has never signed. It may be the unused file of a \
                  node that has a remote signer. If so, use the remote signer's state file. \
@@ -210,31 +149,6 @@ pub(in crate::cli) fn chosen_key(
     check_unambiguous_chain(home, named, chain, |_| true)?;
     let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
     Ok((chain.clone(), key.clone()))
-}
-
-/// Approves the state that a peer has already approved.
-pub(in crate::cli) fn approve_proposed(
-    home: &Home,
-    chain: &ChainId,
-    last: LastSigned,
-    yes: bool,
-) -> Result<Outcome, Failure> {
-    let (chain, key) = &chosen_key(home, Some(chain))?;
-    let rpc = ChainRpc::find(home, chain, key, &[])?;
-    let cutover = Cutover::new(home, (chain, key), rpc, false)?;
-    let rpc_to_watch = cutover.check(&last, Options::default())?;
-    cutover.confirm(&last, yes)?;
-    cutover.approve(last, rpc_to_watch)
-}
-
-pub(in crate::cli) fn warn_of_unresponsive(unresponsive: &[MemberId]) {
-    if !unresponsive.is_empty() {
-        note(format_args!(
-            "WARNING: {} not responding. If a later state was submitted there, this state is \
-             outdated",
-            members_and_verb(unresponsive, "is", "are")
-        ));
-    }
 }
 
 /// Returns a line that says whether the old signer of a chain may be started again.

@@ -1,13 +1,9 @@
 //! `chain`: the commands for one chain of a running cosigner.
 
-pub(in crate::cli) mod approve;
 mod export;
 mod pause;
-pub(in crate::cli) mod proposal;
 mod remove;
-pub(in crate::cli) mod rename;
-mod search;
-pub(in crate::cli) mod unpause;
+mod rename;
 
 use crate::cli::Outcome;
 use crate::cli::common::chain_table::ChainTable;

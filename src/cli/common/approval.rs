@@ -9,10 +9,6 @@ use crate::home::Home;
 use crate::types::{ChainId, Cluster};
 use crate::watermark::is_floor;
 
-pub(in crate::cli) const OTHER_SIGNERS_STOPPED: &str = "\
-    The validator can double-sign if another signer uses this key.\n\
-    Is every other signer stopped and disabled, including any that has not signed yet?";
-
 /// Shows the effects of an action, and asks the operator to confirm it unless `yes` is set.
 pub(in crate::cli) fn confirm(home: &Home, action: &Action, yes: bool) -> Result<(), Failure> {
     let (effects, question) = match action {

@@ -25,29 +25,45 @@ const RESTART_POLL_INTERVAL: Duration = Duration::from_millis(25);
 pub(in crate::cli) fn across_restarts<T>(
     mut request: impl FnMut() -> Result<T, CallError>,
 ) -> Result<T, CallError> {
-    use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
-
-    let mut restarted_at: Option<Instant> = None;
+    let mut restart = RestartWait::default();
     loop {
-        let result = request();
+        match request() {
+            Err(error) if restart.wait_after(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+/// The wait for a cosigner that is restarting, with the time at which it began.
+#[derive(Default)]
+pub(in crate::cli) struct RestartWait(Option<Instant>);
+
+impl RestartWait {
+    /// Sleeps briefly if the error may be due to a restart. Returns whether to try again.
+    pub(in crate::cli) fn wait_after(&mut self, error: &CallError) -> bool {
+        use io::ErrorKind::{
+            BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof,
+        };
+
         // A restart leaves the socket file in place, whereas a clean stop removes it. So a missing
         // file counts as a restart only once another error has shown that one is under way.
-        let is_restarting = match &result {
-            Err(CallError::NoAnswer(NotFound, _)) => restarted_at.is_some(),
-            Err(CallError::NoAnswer(kind, _)) => {
+        let is_restarting = match error {
+            CallError::NoAnswer(NotFound, _) => self.0.is_some(),
+            CallError::NoAnswer(kind, _) => {
                 [ConnectionRefused, ConnectionReset, BrokenPipe, UnexpectedEof].contains(kind)
             }
             _ => false,
         };
-        if !is_restarting || restarted_at.is_some_and(|at| at.elapsed() > RESTART_TIMEOUT) {
-            return result;
+        if !is_restarting || self.0.is_some_and(|at| at.elapsed() > RESTART_TIMEOUT) {
+            return false;
         }
 
-        if restarted_at.is_none() {
+        if self.0.is_none() {
             note(format_args!("waiting for the cosigner to start"));
-            restarted_at = Some(Instant::now());
+            self.0 = Some(Instant::now());
         }
         std::thread::sleep(RESTART_POLL_INTERVAL);
+        true
     }
 }
 

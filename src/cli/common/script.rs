@@ -167,9 +167,9 @@ pub(in crate::cli) fn keeps_waiting(by_default: bool) -> bool {
     options().deadline.map_or(by_default && !is_json(), |deadline| Instant::now() < deadline)
 }
 
-/// Whether the time of `--wait` has passed.
-pub(in crate::cli) fn is_overdue() -> bool {
-    options().deadline.is_some_and(|deadline| Instant::now() >= deadline)
+/// What is left of `--wait`.
+pub(in crate::cli) fn remaining_wait() -> Option<Duration> {
+    options().deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
 }
 
 /// Polls until `is_done`, for as long as `--wait` allows and at least for `minimum`. A runtime

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::cli::Outcome;
-use crate::cli::chains::chain::proposal::reports;
+use crate::cli::common::running::ask_across_restarts;
 use crate::cli::common::script::wait_for;
 use crate::cli::keys::add_chain::check_unused;
 use crate::cli::membership::reshare::{describe_shares, run_share_request};
@@ -22,7 +22,7 @@ use crate::custody::{ImportExtras, LastSigned, SigningHistory};
 use crate::fs::shell_quote;
 use crate::home::{Home, HomeError, KnownMembers, known_members, settings_with_chain};
 use crate::node::Shard;
-use crate::node::control::{CreatedShares, ImportShards};
+use crate::node::control::{CreatedShares, ImportShards, ReportChain};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
@@ -121,7 +121,8 @@ impl<'h> RunningMember<'h> {
     }
 
     fn is_served_by_all(&self, chain: &ChainId) -> bool {
-        reports(self.home, chain).is_ok_and(|(holders, _)| holders.unreachable().is_empty())
+        let reports = ask_across_restarts(self.home, &ReportChain(chain.clone()));
+        reports.is_ok_and(|reports| reports.holders.unreachable().is_empty())
     }
 
     /// Whether an earlier run may have activated the key by providing its state.

@@ -64,17 +64,17 @@ fn approval_ends_on_expiry_withdrawal_or_another_executed_proposal() {
     let now = Instant::now();
     let chain = &resume.chain;
 
-    approvals.approve(resume.clone(), now);
+    approvals.approve(resume.clone(), Occasion::default(), now);
     assert_eq!(approvals.approved(chain, now), Some(&resume));
     assert_eq!(approvals.approved(chain, now + APPROVAL_TIMEOUT), None);
     assert_eq!(approvals.withdraw(now), std::slice::from_ref(&resume));
     assert_eq!(approvals.approved(chain, now), None);
 
-    approvals.approve(resume.clone(), now);
+    approvals.approve(resume.clone(), Occasion::default(), now);
     assert!(approvals.take(&pause, &approving([None, Some(&pause), Some(&pause)]), now));
     assert_eq!(approvals.approved(chain, now), None);
 
-    approvals.approve(resume.clone(), now);
+    approvals.approve(resume.clone(), Occasion::default(), now);
     assert!(approvals.take(&resume, &approving([Some(&resume), Some(&resume), None]), now));
     assert!(approvals.open(now).is_empty() && approvals.approved(chain, now).is_some());
     assert_eq!(approvals.approved(chain, now + GRACE_PERIOD), None);
@@ -142,7 +142,7 @@ fn approval_is_dropped_once_its_goal_holds() {
     let paused = HolderReport { ceiling: Some(6), ..report(HolderState::Active, 5) };
     let mut approvals = ChainApprovals::default();
     let now = Instant::now();
-    approvals.approve(resume.clone(), now);
+    approvals.approve(resume.clone(), Occasion::default(), now);
 
     approvals.drop_if_reached(&resume.chain, &two_of_three([Some(paused), None, None]), now);
     assert_eq!(approvals.open(now).len(), 1);

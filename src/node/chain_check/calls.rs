@@ -8,11 +8,14 @@ use cosigner_core::provenance::{Claim, Statement};
 use serde::{Deserialize, Serialize};
 
 use super::{ChainChecker, WatchedChain};
-use crate::call::CallError::{self, NotReady};
+use crate::call::{
+    CallError::{self, NotReady},
+    PeerCall, peer_call,
+};
 use crate::config::ChainCheck;
 use crate::home::EncodedVote;
-use crate::node::control::KeyReport;
-use crate::node::runtime::peer_calls::{PeerCall, Replies, peer_call};
+use crate::key_state::calls::KeyReport;
+use crate::node::runtime::peer_calls::Replies;
 use crate::types::{ChainId, Height, Hrs};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,11 +60,6 @@ pub(in crate::node) struct Vouched {
     /// A height that the peer refuses to sign.
     pub(super) held: Option<i64>,
 }
-
-/// Resume above this height, if one is given, and report the state of the key.
-#[derive(Serialize, Deserialize)]
-pub(in crate::node) struct ResumeKey(pub(super) ChainId, pub(super) Option<i64>);
-peer_call!(ResumeKey: "resume" => KeyReport: "key", ANSWER_TIMEOUT);
 
 impl ChainChecker {
     /// Calls the connected peers that hold the chain's key. A call to any other could only time
@@ -135,12 +133,5 @@ impl ChainChecker {
         let hold = chain.hold();
         let can_vouch = is_checked && hold.unexplained.is_none() && hold.in_doubt.is_none();
         can_vouch.then(|| Vouched { held: chain.gate.held().map(Height::get) }).ok_or(NotReady)
-    }
-
-    pub(in crate::node) async fn resume_key(
-        &self,
-        ResumeKey(chain, above): ResumeKey,
-    ) -> Result<KeyReport, CallError> {
-        self.resume(self.chain(&chain)?, above).await
     }
 }

@@ -17,10 +17,10 @@ use tracing::error;
 
 use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
+use crate::call::PeerCall;
 use crate::history::Author;
 use crate::node::runtime::event::EngineEvent;
 use crate::node::runtime::key_commands::queue;
-use crate::node::runtime::peer_calls::PeerCall;
 use crate::signing::KeyCommand;
 use crate::types::{Hrs, MemberId};
 

@@ -14,7 +14,7 @@ use crate::home::Home;
 const MAX_REPLY_BYTES: u64 = 1 << 20;
 
 /// How long a command waits for the reply. It must exceed the cosigner's `REQUEST_TIMEOUT`.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request to the cosigner that is running in a home directory, and its replies.
 #[derive(Debug)]
@@ -33,6 +33,11 @@ impl<C: Call> ControlCall<C> {
             Ok(stream)
         };
         Ok(Self { replies: BufReader::new(connect().map_err(no_answer)?), request: PhantomData })
+    }
+
+    /// Answers a prompt, with one byte.
+    pub fn answer(&mut self, is_yes: bool) -> Result<(), CallError> {
+        self.replies.get_mut().write_all(&[is_yes.into()]).map_err(no_answer)
     }
 
     /// Waits at most `limit` for the next reply.

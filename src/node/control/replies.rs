@@ -1,11 +1,15 @@
 //! The replies on the control socket. Their serde names are part of the protocol.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use serde::{Deserialize, Serialize};
 
-use crate::custody::{AbortCheck, Action, Bytes, HolderReports, LastSigned};
-use crate::types::{ChainId, MemberId};
+use crate::call::{Call, CallError, Channel};
+use crate::custody::{Bytes, HolderReports, SecretJson};
+use crate::key_state::KeyKeeper;
+use crate::types::ChainId;
+
+pub(in crate::node) fn to_line<C: Call>(reply: C::Reply) -> SecretJson {
+    SecretJson::encode(&Channel::ControlSocket.encode::<C>(&Ok(reply)), b"\n")
+}
 
 /// The requested state is now in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,85 +42,22 @@ pub struct LeaderAddress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Activation {
-    #[serde(rename = "beginning")]
-    InProgress(ActivationProgress),
-    /// There is nothing to activate.
-    #[serde(rename = "changed")]
-    Unneeded(Changed),
-}
-
-/// The activation progress of a chain's key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ActivationProgress {
-    pub chain: ChainId,
-    pub last: LastSigned,
-    /// The cosigners that have approved this state, or are already signing.
-    pub by: Vec<MemberId>,
-    /// The threshold.
-    pub needed: u16,
-    /// Whether a threshold of peers are already signing.
-    #[serde(rename = "has_begun")]
-    pub is_threshold_signing: bool,
-    /// The holders that have not answered. They may know of a later state.
-    #[serde(rename = "unheard")]
-    pub unresponsive: Vec<MemberId>,
-    /// The peers that activated the key below this state.
-    pub below: Vec<MemberId>,
-    /// Whether this cosigner also activated the key below this state, and has now raised its
-    /// watermark.
-    pub is_raised: bool,
-}
-
-impl ActivationProgress {
-    /// Whether any cosigner activated the key below this state.
-    pub const fn is_late(&self) -> bool {
-        self.is_raised || !self.below.is_empty()
-    }
-}
-
-/// The result of a withdrawal.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Withdrawal {
-    pub withdrawn: Vec<Action>,
-    /// The chains whose keys are inactive here, or for which the local operator had approved a
-    /// state.
-    pub concerned: BTreeSet<ChainId>,
-    /// For each served chain, whether its old signer may resume.
-    pub abort_checks: BTreeMap<ChainId, AbortCheck>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainReports {
     pub holders: HolderReports,
     /// The sign bytes and signature that Raft replicated last. They are not verified.
     pub last_signed: Option<(Bytes, Bytes)>,
 }
 
-/// The state of a chain's key on one cosigner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReport {
-    pub is_active: bool,
-    pub suspended_at: Option<i64>,
-    /// The height of its watermark.
-    pub height: Option<i64>,
-    /// The height of the highest vote that is not known to be the cosigners' own.
-    #[serde(default)]
-    pub seen_height: Option<i64>,
-    /// The height of a double sign for which a block has evidence.
-    #[serde(default)]
-    pub double_sign_height: Option<i64>,
-}
-
-/// The state of a chain's key on all its holders.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyReports {
-    pub threshold: u16,
-    /// `None` for a holder that has not answered.
-    pub holders: Vec<(MemberId, Option<KeyReport>)>,
+impl ChainReports {
+    pub(in crate::node) async fn collect(
+        keeper: &KeyKeeper,
+        chain: ChainId,
+    ) -> Result<Self, CallError> {
+        Ok(Self {
+            holders: keeper.survey(&chain).await?,
+            last_signed: keeper.last_signature(&chain),
+        })
+    }
 }
 
 /// One of the replies to a request that creates shares.

@@ -6,14 +6,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::replies::{
-    Activation, ChainReports, Changed, DrainProgress, KeyReports, Leadership, ReloadProgress,
-    ShareProgress, Withdrawal,
+    ChainReports, Changed, DrainProgress, Leadership, ReloadProgress, ShareProgress,
 };
 use crate::call::call;
-use crate::custody::{
-    ChainProposal, Change, FirstUse, LastSigned, Pending, Rename, RenameProgress, Shard,
-};
+use crate::custody::{Change, Pending, Shard};
 use crate::home::MemberChange;
+use crate::key_state::Withdrawal;
 use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
 use crate::types::{CertificatePin, ChainId, MemberId};
@@ -103,68 +101,9 @@ call!(Withdraw: "withdraw" => Withdrawal: "withdrawn");
 pub struct ApproveChange(pub Change);
 call!(ApproveChange: "change.approve" => Changed: "changed");
 
-/// Keep checking the approved state against this RPC until the key is activated. `None` ends the
-/// check.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct WatchCutover(pub ChainId, pub Option<CutoverRpc>);
-call!(WatchCutover: "begin.watch" => Changed: "changed");
-
-/// The RPC against which a command has checked a state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct CutoverRpc {
-    pub urls: RpcUrls,
-    /// Whether the operator named this RPC as a node that is still running. If so, it must answer.
-    #[serde(rename = "is_named")]
-    pub must_respond: bool,
-    /// The blocks up to this height have no later vote.
-    pub searched: i64,
-}
-
-/// Approve this state as the last one of the old signer, which has stopped permanently.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ApproveActivation(pub ChainId, pub LastSigned);
-call!(ApproveActivation: "begin.approve" => Activation);
-
-/// Resume a suspended key on all its holders.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Resume {
-    pub chain: ChainId,
-    /// The height above which to resume. `None` only reports the state of the key.
-    pub above: Option<i64>,
-}
-call!(Resume: "resume" => KeyReports: "keys");
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReportChain(pub ChainId);
 call!(ReportChain: "chain.report" => ChainReports: "chain.reports");
-
-/// Store for which pause, suspension or handover a `begin` or `resume` was first used, so that
-/// repeating the command cannot lift a later one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RecordFirstUse(pub ChainId, pub FirstUse);
-call!(RecordFirstUse: "record_first_use" => Changed: "recorded");
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ApproveAction(pub ChainProposal);
-call!(ApproveAction: "chain.approve" => ChainReports: "chain.reports");
-
-/// Remove the chain from the settings of each holder that permits it. The reply has each holder
-/// with the error that prevented this, if any.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct RemoveChain(pub ChainId);
-call!(RemoveChain: "chain.remove" => Vec<(MemberId, Option<String>)>: "chain.removed");
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ApproveRename(pub Rename);
-call!(ApproveRename: "approve_rename" => Changed: "changed");
-
-/// Report on a rename, and carry it out if it has enough approvals. The reply is `None` while this
-/// cosigner is in state recovery or is restarting.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct AdvanceRename(pub Rename);
-call!(AdvanceRename: "advance_rename" => Option<RenameProgress>: "progress");
 
 /// Generate a key with all cosigners (DKG).
 #[derive(Clone, Debug, Serialize, Deserialize)]

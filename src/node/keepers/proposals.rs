@@ -5,7 +5,8 @@
 use crate::call::CallError;
 use crate::custody::{Action, Pending};
 use crate::fs::shell_quote;
-use crate::node::control::{Caller, Withdrawal};
+use crate::key_state::Withdrawal;
+use crate::node::control::Caller;
 use crate::node::keepers::Keepers;
 use crate::ops::PendingAction;
 
@@ -18,22 +19,22 @@ impl Keepers {
                 None => Vec::new(),
             }
         };
-        let all = tokio::join!(self.begins.proposals(), changes, self.actions.proposals());
-        Ok([all.0, all.1, all.2].concat())
+        let (keys, changes) = tokio::join!(self.keys.proposed(), changes);
+        Ok([keys, changes].concat())
     }
 
-    /// What this cosigner's operator has approved, and is still unfinished.
-    fn approvals(&self) -> Vec<Action> {
+    /// The unfinished membership change and reshares that this cosigner's operator has approved.
+    fn cluster_approvals(&self) -> Vec<Action> {
         let change = self.changes.as_ref().and_then(|changes| changes.change());
         // A membership change includes its reshares.
         let shares = self.shares.iter().filter(|_| change.is_none());
         let reshares: Vec<_> = shares.flat_map(|shares| shares.maker.approved_reshares()).collect();
 
-        let mut all = self.begins.approvals();
-        all.extend(change.map(Action::Membership));
-        all.extend(self.actions.open());
-        all.extend(reshares.into_iter().map(Action::Reshare));
-        all
+        change
+            .map(Action::Membership)
+            .into_iter()
+            .chain(reshares.into_iter().map(Action::Reshare))
+            .collect()
     }
 
     /// Withdraws all of this cosigner's approvals.
@@ -41,17 +42,13 @@ impl Keepers {
         &self,
         caller: &Caller<'_>,
     ) -> Result<Withdrawal, CallError> {
-        let mut withdrawn = self.approvals();
-        self.actions.withdraw();
-        let mut withdrawal = self.begins.withdraw(caller).await;
+        let withdrawn = self.cluster_approvals();
+        let mut withdrawal = self.keys.withdraw(caller).await;
         if let Some(changes) = &self.changes {
             changes.withdraw().await?;
         }
         self.shares.iter().for_each(|shares| shares.maker.clear_approvals());
 
-        // A key may have been activated since `approvals` was read. Only `begins` knows which
-        // activations it has really withdrawn, so its list replaces those entries.
-        withdrawn.retain(|action| !matches!(action, Action::Activate(..)));
         withdrawal.withdrawn.extend(withdrawn);
         Ok(withdrawal)
     }
@@ -76,6 +73,11 @@ impl Keepers {
                 ),
             })
         };
-        self.approvals().into_iter().filter_map(entry).collect()
+        self.keys
+            .open_approvals()
+            .into_iter()
+            .chain(self.cluster_approvals())
+            .filter_map(entry)
+            .collect()
     }
 }

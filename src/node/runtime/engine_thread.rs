@@ -12,11 +12,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use tracing::{debug, warn};
 
+use crate::key_state::ProvenKey;
 use crate::node::clock::wall;
 use crate::node::runtime::compute::Compute;
 use crate::node::runtime::deferred_work::{DeferredWork, IDLE_DELAY};
 use crate::node::runtime::event::{
-    EngineEvent, EngineStatus, KnownIncarnations, ProvenKey, Requester, StopReason,
+    EngineEvent, EngineStatus, KnownIncarnations, Requester, StopReason,
 };
 use crate::node::runtime::incarnation_keeper::{IncarnationKeeper, Task};
 use crate::node::runtime::key_threads::{KeyThread, thread_exited_fault};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cosigner_core::provenance::{Claim, Statement};
 use tokio::sync::oneshot;
 
+use crate::key_state::ProvenKey;
 use crate::ops::RequestStats;
 use crate::peer::Permit;
 use crate::privval::{RawMessage, SignRequest};
@@ -14,7 +15,6 @@ use crate::signing::{
 };
 use crate::types::{ChainId, Incarnation, MemberId};
 use crate::validator::Relayed;
-use crate::watermark::Record;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
 pub(in crate::node) enum EngineEvent {
@@ -64,12 +64,6 @@ pub(in crate::node) struct EngineStatus {
 pub(in crate::node) struct KnownIncarnations {
     pub(in crate::node) own: Incarnation,
     pub(in crate::node) peer: Option<Incarnation>,
-}
-
-/// The state of a key on a disk that is proven to be current.
-pub(in crate::node) struct ProvenKey {
-    pub(in crate::node) record: Record,
-    pub(in crate::node) is_signing: bool,
 }
 
 /// Why the engine stopped on its own.

@@ -15,32 +15,15 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-use crate::call::{self, Call, CallError};
+use crate::call::{self, Call, CallError, PeerCall};
 use crate::custody::{self, CallReply, Peers};
 use crate::node::runtime::event::{EngineEvent, EngineStatus, KnownIncarnations};
 use crate::peer::{RaftCallError, RaftChannels};
-use crate::signing::ChainSnapshot;
-use crate::types::{ChainId, Incarnation, MemberId};
+use crate::types::{Incarnation, MemberId};
 
 /// How long a peer may take for one step of creating shares, in which it writes to its disk and
 /// calls all other cosigners.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A call that one cosigner makes to another.
-pub(in crate::node) trait PeerCall: Call {
-    const TIMEOUT: Duration;
-}
-
-/// Declares a [`PeerCall`]: the arguments of `call!`, then the timeout.
-macro_rules! peer_call {
-    ($call:ty: $tag:literal => $reply:ty $(: $reply_tag:literal)?, $timeout:expr) => {
-        $crate::call::call!($call: $tag => $reply $(: $reply_tag)?);
-        impl $crate::node::runtime::peer_calls::PeerCall for $call {
-            const TIMEOUT: std::time::Duration = $timeout;
-        }
-    };
-}
-pub(in crate::node) use peer_call;
 
 /// The peers' replies to one call, in the order in which they arrive.
 pub(in crate::node) type Replies<'c, C> =
@@ -148,7 +131,7 @@ impl PeerCaller {
         query(&self.events, |reply| EngineEvent::Incarnations(peer, reply)).await
     }
 
-    async fn send(
+    pub(in crate::node) async fn send(
         &self,
         to: MemberId,
         call: &(impl Serialize + Sync),
@@ -197,32 +180,6 @@ pub(in crate::node) async fn status(
     events: &UnboundedSender<EngineEvent>,
 ) -> Result<EngineStatus, CallError> {
     query(events, EngineEvent::EngineStatus).await
-}
-
-/// Returns the served chains. Fails unless the disk is proven to be current (I8).
-pub(in crate::node) async fn proven_chains(
-    events: &UnboundedSender<EngineEvent>,
-) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
-    let snapshot = status(events).await?.snapshot;
-    if snapshot.recovery.is_some() {
-        return Err(CallError::rejected(
-            "this cosigner is still in state recovery. Run `cosigner status` to see which \
-             cosigners it is waiting for",
-        ));
-    }
-    Ok(snapshot.chains)
-}
-
-/// Like [`proven_chains`], for one chain.
-pub(in crate::node) async fn proven_chain(
-    events: &UnboundedSender<EngineEvent>,
-    chain: &ChainId,
-) -> Result<ChainSnapshot, CallError> {
-    proven_chains(events).await?.remove(chain).ok_or_else(|| not_served(chain))
-}
-
-pub(in crate::node) fn not_served(chain: &ChainId) -> CallError {
-    CallError::Rejected(format!("this cosigner does not serve chain {chain}"))
 }
 
 #[cfg(test)]

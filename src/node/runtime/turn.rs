@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::StreamExt as _;
 
-use super::peer_calls::{PeerCall, PeerCaller};
-use crate::call::CallError;
+use super::peer_calls::PeerCaller;
+use crate::call::{CallError, PeerCall};
 use crate::types::MemberId;
 
 /// This cosigner's claim to go next.

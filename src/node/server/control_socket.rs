@@ -1,6 +1,7 @@
 //! The Unix socket in the home directory, through which commands reach the running cosigner. Only
 //! the directory's owner may open it, and no command can request a signature.
 
+mod key_command;
 #[cfg(test)]
 mod tests;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -25,12 +27,12 @@ use zeroize::Zeroizing;
 use crate::call::{Call, CallError, Channel, Incoming};
 use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
+use crate::key_state::Request;
 use crate::node::control::{
-    AdvanceRename, AnnounceAddress, ApproveAction, ApproveActivation, ApproveChange, ApproveRename,
-    Caller, CertificateChange, Drain, DrainProgress, GenerateKey, ImportShards, LeaderAddress,
-    Leadership, ListProposals, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, RecordFirstUse, Reload,
-    RemoveChain, ReportChain, Reshare, Resume, ShareProgress, ShortSocketPath, ShowReload,
-    TAG_GROUPS, TransferLeadership, WatchCutover, Withdraw,
+    AnnounceAddress, ApproveChange, Caller, CertificateChange, ChainReports, Drain, DrainProgress,
+    GenerateKey, ImportShards, LeaderAddress, Leadership, ListProposals, MAX_REQUEST_BYTES,
+    REQUEST_TIMEOUT, Reload, ReportChain, Reshare, ShareProgress, ShortSocketPath, ShowReload,
+    TAG_GROUPS, TransferLeadership, Withdraw, legacy, to_line,
 };
 use crate::node::keepers::Keepers;
 use crate::node::lifecycle::drain::{give_up_leadership, lasting_obstacle};
@@ -44,6 +46,8 @@ use crate::validator::{Connection, ConnectionState};
 
 /// Further connections wait until one of these ends.
 const MAX_CONNECTIONS: usize = 4;
+/// Commands for a key can wait for hours, so they have their own limit. Further ones are refused.
+const MAX_KEY_COMMANDS: usize = 128;
 /// How long a client may take to send its request, and to read the reply.
 const CLIENT_IO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reason for refusing to drain a standalone signer.
@@ -139,31 +143,50 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn serve(listener: UnixListener, handler: ControlHandler) {
-    let mut callers = JoinSet::new();
-    let mut number = 0;
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if callers.len() < MAX_CONNECTIONS => match accepted {
-                Ok((stream, _)) => {
-                    number += 1;
-                    callers.spawn(serve_one(stream, number, handler.clone()));
-                }
-                Err(error) => {
-                    warn!(why = %error, "cannot accept a connection on the control socket");
-                    sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            },
-            Some(_) = callers.join_next() => {}
-        }
+/// A connection's share of the limits.
+struct Slot {
+    /// Higher for later connections, so that a delayed approval cannot undo a later withdrawal.
+    number: u64,
+    permit: OwnedSemaphorePermit,
+    key_commands: Arc<Semaphore>,
+}
+
+impl Slot {
+    /// Counts the connection as a key command from now on.
+    fn move_to_key_commands(&mut self) -> Result<(), CallError> {
+        self.permit = Arc::clone(&self.key_commands).try_acquire_owned().map_err(|_| {
+            CallError::Failed(format!("{MAX_KEY_COMMANDS} commands are already running"))
+        })?;
+        Ok(())
     }
 }
 
-/// Reads one request and answers it. `number` is higher for later connections, so that a delayed
-/// approval cannot undo a later withdrawal.
-async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler) {
+async fn serve(listener: UnixListener, handler: ControlHandler) {
+    let connections = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let key_commands = Arc::new(Semaphore::new(MAX_KEY_COMMANDS));
+    let mut callers = JoinSet::new();
+    let mut number = 0;
+
+    while let Ok(permit) = Arc::clone(&connections).acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                number += 1;
+                let slot = Slot { number, permit, key_commands: Arc::clone(&key_commands) };
+                callers.spawn(serve_one(stream, slot, handler.clone()));
+            }
+            Err(error) => {
+                warn!(why = %error, "cannot accept a connection on the control socket");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+        while callers.try_join_next().is_some() {}
+    }
+}
+
+/// Reads one request and answers it.
+async fn serve_one(mut stream: UnixStream, mut slot: Slot, handler: ControlHandler) {
     let reply = match timeout(CLIENT_IO_TIMEOUT, read_line(&mut stream)).await {
-        Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,
+        Ok(Ok(line)) => handler.answer(&line, &mut stream, &mut slot).await,
         Ok(Err(error)) => Err(CallError::rejected(error)),
         Err(_) => {
             Err(CallError::Rejected(format!("no request received within {CLIENT_IO_TIMEOUT:?}")))
@@ -177,10 +200,6 @@ async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler)
         Err(error) => SecretJson::encode(&Channel::ControlSocket.encode_error(error), b"\n"),
     };
     send(&mut stream, &reply).await;
-}
-
-fn to_line<C: Call>(reply: C::Reply) -> SecretJson {
-    SecretJson::encode(&Channel::ControlSocket.encode::<C>(&Ok(reply)), b"\n")
 }
 
 async fn send(stream: &mut UnixStream, line: &SecretJson) {
@@ -224,13 +243,12 @@ impl ControlHandler {
         &self,
         line: &[u8],
         stream: &mut UnixStream,
-        number: u64,
+        slot: &mut Slot,
     ) -> Result<SecretJson, CallError> {
         let call = Incoming(serde_json::from_slice(line).map_err(|_| CallError::Unsupported)?);
-        let Keepers { begins, actions, checker, reloader, .. } = &self.keepers;
-        let StatusSource { raft, chains, .. } = &self.node;
+        let Keepers { keys, reloader, .. } = &self.keepers;
         let changes = || in_cluster(self.keepers.changes.as_ref());
-        let caller = &Caller { number, stream };
+        let caller = &Caller { number: slot.number, stream };
 
         match call.tag(&TAG_GROUPS).as_str() {
             GenerateKey::TAG => self.make_shares::<GenerateKey>(call.parse()?, stream).await,
@@ -254,23 +272,13 @@ impl ControlHandler {
             ListProposals::TAG => reply(call, |ListProposals| self.keepers.proposals()).await,
             Withdraw::TAG => reply(call, |Withdraw| self.keepers.withdraw(caller)).await,
 
-            WatchCutover::TAG => reply(call, |call: WatchCutover| begins.watch(call)).await,
-            ApproveActivation::TAG => reply(call, |call| begins.approve(call, caller)).await,
-            Resume::TAG => reply(call, |call| checker.resume_on_all(call)).await,
-
+            Request::TAG => {
+                slot.move_to_key_commands()?;
+                key_command::run(&self.keepers, call.parse()?, caller).await
+            }
             ReportChain::TAG => {
-                reply(call, |ReportChain(chain)| actions.full_reports(chain, raft, chains)).await
+                reply(call, |ReportChain(chain)| ChainReports::collect(keys, chain)).await
             }
-            ApproveAction::TAG => {
-                let ApproveAction(proposal) = call.parse()?;
-                actions.approve(&proposal).await?;
-                let reports = actions.full_reports(proposal.chain, raft, chains).await?;
-                Ok(to_line::<ApproveAction>(reports))
-            }
-            RecordFirstUse::TAG => reply(call, |call| actions.record_first_use(call)).await,
-            RemoveChain::TAG => reply(call, |call| actions.remove_on_all(call)).await,
-            ApproveRename::TAG => reply(call, |call| actions.approve_rename(call)).await,
-            AdvanceRename::TAG => reply(call, |call| actions.advance_rename(call)).await,
 
             CertificateChange::TAG => {
                 let keeper = in_cluster(self.keepers.certificates.as_ref())?;
@@ -288,7 +296,7 @@ impl ControlHandler {
                 let keeper = changes()?;
                 reply(call, |call| keeper.announce_address(call)).await
             }
-            _ => Err(CallError::Unsupported),
+            tag => legacy::answer(keys, tag, call, caller).await,
         }
     }
 

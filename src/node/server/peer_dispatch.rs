@@ -7,15 +7,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::call::{Call, CallError, Channel, Incoming};
 use crate::custody::SecretJson;
+use crate::key_state::KeyKeeper;
 use crate::node::chain_check::ChainChecker;
-use crate::node::chain_check::calls::{
-    Examine, ResumeKey, ShowSightings, Testify, TestifyStep, Vouch,
-};
-use crate::node::key_state::activation::{BeginKeeper, HasBegunSince};
-use crate::node::key_state::chain_actions::{
-    ApplyProposal, ApplyRename, ChainActions, OpenProposals, OpenRenames, RemoveHere, ReportKey,
-    ReportRename, StoreFirstUse,
-};
+use crate::node::chain_check::calls::{Examine, ShowSightings, Testify, TestifyStep, Vouch};
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
 use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
 use crate::node::runtime::peer_calls::Envelope;
@@ -35,9 +29,8 @@ pub(in crate::node) struct CallDispatcher {
     pub(in crate::node) shares: Arc<ShareRequests>,
     pub(in crate::node) reloader: Reloader,
     pub(in crate::node) changes: Arc<ChangeKeeper>,
-    pub(in crate::node) begins: Arc<BeginKeeper>,
+    pub(in crate::node) keys: Arc<KeyKeeper>,
     pub(in crate::node) checker: Arc<ChainChecker>,
-    pub(in crate::node) actions: Arc<ChainActions>,
 }
 
 /// Leaves room for nested calls: each of up to 14 peers may be waiting for a call that itself calls
@@ -79,31 +72,22 @@ impl CallDispatcher {
     }
 
     async fn dispatch(&self, from: MemberId, call: &[u8]) -> Result<SecretJson, CallError> {
-        let Self { shares, reloader, changes, begins, checker, actions } = self;
+        let Self { shares, reloader, changes, keys, checker } = self;
         let maker = &shares.maker;
         let envelope: Envelope<&RawValue> =
             serde_json::from_slice(call).map_err(|_| CallError::Unsupported)?;
         // Opening fails if either process has been superseded by a newer one.
         let call = Incoming(envelope.open(shares.peers.incarnations(from).await?)?);
 
+        if let Some(reply) = keys.answer(call).await {
+            return Ok(SecretJson::encode(&reply?, b""));
+        }
         match call.tag(&[]).as_str() {
-            HasBegunSince::TAG => reply(call, |call| begins.has_begun_since(call)).await,
-
-            ReportKey::TAG => reply(call, |call| actions.report_key(call)).await,
-            StoreFirstUse::TAG => reply(call, |call| actions.store_first_use(call)).await,
-            OpenProposals::TAG => reply(call, |call| actions.open_proposals(call)).await,
-            ApplyProposal::TAG => reply(call, |call| actions.apply_proposal(call)).await,
-            RemoveHere::TAG => reply(call, |call| actions.remove_here(call)).await,
-            ReportRename::TAG => reply(call, |call| actions.report_rename(call)).await,
-            OpenRenames::TAG => reply(call, |call| actions.open_renames(call)).await,
-            ApplyRename::TAG => reply(call, |call| actions.apply_rename(call)).await,
-
             Testify::TAG => reply(call, |call| checker.testify_to_vote(call)).await,
             TestifyStep::TAG => reply(call, |call| checker.testify_to_step(call)).await,
             Examine::TAG => reply(call, |call| checker.examine_for_peer(call)).await,
             ShowSightings::TAG => reply(call, |call| checker.show_sightings(call)).await,
             Vouch::TAG => reply(call, |call| checker.vouch(call)).await,
-            ResumeKey::TAG => reply(call, |call| checker.resume_key(call)).await,
 
             ShowProgress::TAG => reply(call, |call| changes.show_progress(call)).await,
             Moved::TAG => reply(call, |call| changes.store_address(from, call)).await,

@@ -8,10 +8,10 @@ use serde_json::value::to_raw_value;
 use crate::call::{self, Call, CallError, Channel, Incoming};
 use crate::custody::{self, CallReply, Shard};
 use crate::home::MemberChange;
+use crate::key_state::calls::*;
 use crate::node::chain_check::calls::*;
+use crate::node::control::legacy::*;
 use crate::node::control::*;
-use crate::node::key_state::activation::HasBegunSince;
-use crate::node::key_state::chain_actions::{ApplyProposal, OpenProposals, RemoveHere, ReportKey};
 use crate::node::lifecycle::reload::{Serve, WantsTurn};
 use crate::node::membership::changes::{Leave, Moved, ShowProgress};
 

@@ -10,11 +10,11 @@ use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::maker::HomeVault;
-use crate::call::CallError;
+use crate::call::{CallError, peer_call};
 use crate::config::{NewChain, Overrides, Settings};
 use crate::home::{Home, read_noise_identity, settings_with_chain};
 use crate::node::control::GenerateKey;
-use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
+use crate::node::runtime::peer_calls::PeerCaller;
 use crate::types::MemberId;
 use crate::validator::Address;
 

@@ -11,14 +11,14 @@ use tracing::info;
 
 use super::announcement::AnnounceKey;
 use super::maker::ShareMaker;
-use crate::call::{Call, CallError};
+use crate::call::{Call, CallError, peer_call};
 use crate::config::rpc_line;
 use crate::custody::Vault as _;
 use crate::custody::{Adoption, CustodyError, ReshareRequest, Shard};
 use crate::fs::shell_quote;
 use crate::node::control::{CreatedShares, GenerateKey, ImportShards, Reshare, ShareProgress};
 use crate::node::lifecycle::reload::Reloader;
-use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
+use crate::node::runtime::peer_calls::PeerCaller;
 use crate::node::runtime::turn::Turn;
 use crate::types::{Algorithm, ClusterKey, name_members};
 use crate::types::{ChainId, Threshold};

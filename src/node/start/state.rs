@@ -5,12 +5,12 @@
 use crate::config::NodeSettings;
 use crate::frost::HedgeSecret;
 use crate::home::{Home, IncarnationStore, LoadedChain, Membership, StoredShares};
+use crate::key_state::KeyKeeper;
 use crate::node::chain_check::ChainChecker;
 use crate::node::chains::ChainParts;
 use crate::node::error::NodeError;
 use crate::node::keepers::Keepers;
-use crate::node::key_state::activation::BeginKeeper;
-use crate::node::key_state::chain_actions::ChainActions;
+use crate::node::key_state::RunningHost;
 use crate::node::lifecycle::reload::{Origin, ReloadPeers, Reloader};
 use crate::node::listen;
 use crate::node::membership::certificates::CertificateKeeper;
@@ -107,6 +107,7 @@ impl StartupState {
         parts: &ChainParts,
         events: &UnboundedSender<EngineEvent>,
         control: &Control,
+        raft: &watch::Receiver<Option<Raft>>,
     ) -> Result<Keepers, NodeError> {
         let me = self.options.me;
         let chains = parts.starting.iter().map(|(chain, _)| chain);
@@ -120,7 +121,6 @@ impl StartupState {
         };
         let reloader = Reloader::new(origin, self.member.as_ref().map(reload_peers));
         let checker = ChainChecker::start(watched, &peers);
-        let begins = BeginKeeper::start(chains, &checker, &peers);
         let maker = self.member.as_ref().map(|member| {
             let running_home = RunningHome {
                 home: home.clone(),
@@ -130,19 +130,28 @@ impl StartupState {
             let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
             Arc::new(ShareMaker::new(me, peers.clone(), vault))
         });
-        let actions = Arc::new(ChainActions::new(
-            home,
-            &self.watermarks,
-            &peers,
-            &reloader,
-            &begins,
-            &checker,
-            maker.clone(),
-        ));
-        tokio::spawn(Arc::clone(&actions).import_at_start());
+
+        let host = RunningHost {
+            home: home.clone(),
+            watermarks: self.watermarks.clone(),
+            keys: parts
+                .facts
+                .iter()
+                .map(|(id, key)| (id.clone(), key.public_key.clone()))
+                .collect(),
+            peers: peers.clone(),
+            raft: raft.clone(),
+            reloader: reloader.clone(),
+            checker: Arc::clone(&checker),
+            key_changes: checker.key_changes().into(),
+            shares: maker.clone(),
+        };
+        let chains = chains.map(|own| (&own.key.chain, &own.key.public_key, own.record.as_ref()));
+        let keys = Arc::new(KeyKeeper::new(me, Box::new(host), chains));
+        tokio::spawn(Arc::clone(&keys).run());
 
         let Some((member, maker)) = self.member.as_mut().zip(maker) else {
-            return Ok(Keepers::standalone(begins, checker, actions, reloader));
+            return Ok(Keepers::standalone(keys, reloader));
         };
 
         let setup = &member.network.setup;
@@ -181,23 +190,14 @@ impl StartupState {
         };
         let changes = ChangeKeeper::start(context, &self.options.start);
 
-        let dispatcher = CallDispatcher { shares, reloader, changes, begins, checker, actions };
+        let dispatcher = CallDispatcher { shares, reloader, changes, keys, checker };
         member.peer_calls.set_dispatcher(dispatcher.clone());
-        let CallDispatcher { shares, reloader, changes, begins, checker, actions } = dispatcher;
+        let CallDispatcher { shares, reloader, changes, keys, .. } = dispatcher;
 
         let certificates = Some(certificates);
         let members = Some(members);
         let changes = Some(changes);
-        Ok(Keepers {
-            certificates,
-            shares: Some(shares),
-            members,
-            changes,
-            begins,
-            checker,
-            actions,
-            reloader,
-        })
+        Ok(Keepers { certificates, shares: Some(shares), members, changes, keys, reloader })
     }
 
     pub(super) fn explainer(&self, memory: HistoryResponder) -> Explainer {

@@ -4,6 +4,7 @@
 //! A key that was handed over to another signer is reactivated in the same way.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +12,9 @@ use std::time::Duration;
 use cosigner::call::{Call, CallError};
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
-use cosigner::node::control::{Activation, ApproveActivation, ControlCall, Withdraw};
+use cosigner::key_state::Activation;
+use cosigner::node::control::legacy::ApproveActivation;
+use cosigner::node::control::{ControlCall, Withdraw};
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
@@ -121,10 +124,14 @@ fn begin_without_a_reply_warns_against_restarting_the_old_signer() {
     let mut migration = Migration::new(ClusterSpec::file(1));
     migration.cluster.terminate(1);
 
-    // A mock cosigner that dies after it has accepted the request.
+    // A mock cosigner that dies in the middle of its reply.
     let socket = Home::new(migration.cluster.home(1)).control_socket();
     let listener = UnixListener::bind(socket).unwrap();
-    let closing_server = std::thread::spawn(move || drop(listener.accept()));
+    let closing_server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        BufReader::new(&stream).read_line(&mut String::new()).unwrap();
+        stream.write_all(b"{").unwrap();
+    });
 
     let (code, output) = run(migration.cluster.home(1), &["begin", "--state-height", "7"], "");
     assert!(

@@ -7,7 +7,8 @@ use std::fs;
 use std::thread;
 
 use cosigner::home::Home;
-use cosigner::node::control::{RemoveChain, ask_cosigner};
+use cosigner::node::control::ask_cosigner;
+use cosigner::node::control::legacy::RemoveChain;
 use cosigner::types::ChainId;
 use serde_json::Value;
 

@@ -13,16 +13,18 @@ use std::time::Duration;
 use super::members;
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::chains::chain;
+use crate::cli::chains::request::Client;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::prompt::prompt;
+use crate::cli::common::rpc::chosen_rpc;
 use crate::cli::common::running::ask;
 use crate::cli::common::script::wait_for;
 use crate::cli::print;
 use crate::cli::{Failure, chains::begin, note};
 use crate::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
 use crate::home::{Home, KnownMembers, read_approval};
-use crate::node::control::{ApproveChange, ListProposals, Withdraw, Withdrawal};
+use crate::key_state::{Command, Request, StartingPoint, Withdrawal, unresponsive_warning};
+use crate::node::control::{ApproveChange, ListProposals, Withdraw};
 use crate::node::roster_of;
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
@@ -92,11 +94,21 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         choose(&pending, selection).map_err(Failure::usage)?;
 
     note(format_args!("{} approved {action}:", members_and_verb(by, "has", "have")));
-    begin::warn_of_unresponsive(unresponsive);
+    if let Some(warning) = unresponsive_warning(unresponsive) {
+        note(format_args!("{warning}"));
+    }
+
+    let run = |chain: &ChainId, command| {
+        let request =
+            Request { rpc: chosen_rpc(home, chain, &[])?, ..Request::new(chain.clone(), command) };
+        Client { yes: *yes, ..Client::new(home) }.run(request)
+    };
     match action {
-        Action::Activate(chain, last) => begin::approve_proposed(home, chain, last.clone(), *yes),
-        Action::Chain(proposal) => chain::approve::approve_proposed(home, proposal, *yes),
-        Action::Rename(rename) => chain::rename::approve(home, rename, *yes),
+        Action::Activate(chain, last) => {
+            run(chain, Command::Begin(StartingPoint::Proposed(last.clone())))
+        }
+        Action::Chain(proposal) => run(&proposal.chain, Command::Approve(proposal.action)),
+        Action::Rename(rename) => run(&rename.from, Command::Rename(rename.to.clone())),
         Action::Membership(change) => approve(home, &known, change.clone(), &args.answers),
         Action::Reshare(_) => Err(Failure::usage("run the same `cosigner reshare` command here")),
     }

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::{POLL_INTERVAL, Reload, Reloader};
-use crate::call::CallError;
+use crate::call::{CallError, peer_call};
 use crate::node::control::ReloadProgress;
-use crate::node::runtime::peer_calls::{PeerCaller, peer_call};
+use crate::node::runtime::peer_calls::PeerCaller;
 use crate::ops::Source;
 use crate::types::{ChainId, Cluster, MemberId};
 

@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::{ChangeKeeper, roster_of};
-use crate::call::CallError;
+use crate::call::{CallError, peer_call};
 use crate::custody::{Change, Vault as _};
 use crate::home::MemberChange;
 use crate::node::control::{AnnounceAddress, Changed};
-use crate::node::runtime::peer_calls::peer_call;
 use crate::types::{HostPort, MemberId};
 
 /// How long a peer may take to answer.

@@ -7,10 +7,10 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::history::History;
+use crate::key_state::KeyKeeper;
 use crate::node::chain_check::ChainChecker;
 use crate::node::control::ask_cosigner;
-use crate::node::key_state::activation::BeginKeeper;
-use crate::node::key_state::chain_actions::ChainActions;
+use crate::node::key_state::RunningHost;
 use crate::node::lifecycle::reload::Reloader;
 use crate::node::membership::certificates::CertificateKeeper;
 use crate::node::runtime::peer_calls::PeerCaller;
@@ -45,14 +45,20 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
 
     let peers = PeerCaller { me, channels: None, events: events.clone() };
     let checker = ChainChecker::start(std::iter::empty(), &peers);
-    let begins = BeginKeeper::start([].iter(), &checker, &peers);
-    let watermarks = Watermarks::unchecked(home);
-    let actions =
-        Arc::new(ChainActions::new(home, &watermarks, &peers, &reloader, &begins, &checker, None));
-    let keepers = Keepers {
-        certificates: Some(certificates),
-        ..Keepers::standalone(begins, checker, actions, reloader)
+    let host = RunningHost {
+        home: home.clone(),
+        watermarks: Watermarks::unchecked(home),
+        keys: BTreeMap::new(),
+        peers,
+        raft: watch::channel(None).1,
+        reloader: reloader.clone(),
+        key_changes: checker.key_changes().into(),
+        checker,
+        shares: None,
     };
+    let keys = Arc::new(KeyKeeper::new(me, Box::new(host), []));
+    let keepers =
+        Keepers { certificates: Some(certificates), ..Keepers::standalone(keys, reloader) };
 
     let node = StatusSource {
         nodes: Arc::default(),

@@ -1,0 +1,86 @@
+//! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept. If
+//! the chain was renamed, its nodes pass to the new ID.
+//!
+//! Each cosigner that holds the key decides for itself. It requires either the operators'
+//! approvals, or that the key is handed over. The last cosigner that has a chain needs only its own
+//! operator's command.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{KeyKeeper, lock};
+use crate::call::CallError;
+use crate::key_state::calls::{APPLY_TIMEOUT, RemoveHere};
+use crate::types::{ChainId, MemberId};
+use crate::watermark::KeyState;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+impl KeyKeeper {
+    /// Returns each holder with the error that kept it from removing the chain, if any.
+    pub async fn remove_on_all(
+        &self,
+        chain: ChainId,
+    ) -> Result<Vec<(MemberId, Option<String>)>, CallError> {
+        let call = RemoveHere(chain);
+        // A peer may be restarting, because the same command on another cosigner was faster.
+        let started = self.host.now();
+        let ask = async |member| loop {
+            match self.ask(member, &call).await {
+                Err(CallError::NoAnswer(..) | CallError::NotReady)
+                    if self.elapsed(started) < APPLY_TIMEOUT =>
+                {
+                    self.host.sleep(RETRY_INTERVAL).await;
+                }
+                result => break (member, result),
+            }
+        };
+        let mut results = join_all(self.host.peers().into_iter().map(ask)).await;
+
+        // Remove the chain here last, because the reload ends this process.
+        let is_last = results.iter().all(|(_, result)| *result == Ok(Ok(())));
+        results.push((self.me, self.try_to_remove(&call.0, is_last).await));
+        if self.host.is_restarting() && !results.iter().all(|(_, result)| *result == Ok(Ok(()))) {
+            return Err(CallError::failed("this cosigner is stopping"));
+        }
+        results.sort_by_key(|(member, _)| *member);
+        let error = |result: Result<Result<(), String>, CallError>| {
+            result.map_or_else(|error| Some(error.to_string()), Result::err)
+        };
+        Ok(results.into_iter().map(|(member, result)| (member, error(result))).collect())
+    }
+
+    pub(super) async fn try_to_remove(
+        &self,
+        chain: &ChainId,
+        is_last: bool,
+    ) -> Result<Result<(), String>, CallError> {
+        match self.remove(chain, is_last).await {
+            Err(_) if self.host.is_restarting() => Err(CallError::NotReady),
+            result => Ok(result.map_err(|error| error.to_string())),
+        }
+    }
+
+    /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain
+    /// needs no approvals. Neither does a chain that no peer has any more (`is_last`).
+    async fn remove(&self, chain: &ChainId, is_last: bool) -> Result<(), CallError> {
+        let _applying = self.applying.lock().await;
+        let is_configured = self.host.is_configured(chain).await;
+        let is_served = self.host.snapshot().await?.chains.contains_key(chain);
+        if !is_configured && (!is_served || self.host.is_reload_pending()) {
+            return Ok(());
+        }
+
+        let record = self.chain(chain).await?.record;
+        let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
+        let is_approved = lock(&self.proposals).take_removal(chain, self.host.now());
+        if !is_handed_over && !is_approved && !is_last {
+            return Err(CallError::rejected(
+                "its key is not handed over, and the removal is not approved",
+            ));
+        }
+
+        self.host.remove_chain(chain).await
+    }
+}

@@ -55,7 +55,14 @@ impl<'a> Round<'a> {
         let blank = Record::never_signed(now);
         let record = own.unwrap_or(&blank);
         let ledger = self.merge_ledgers(own, record);
-        let (suspended_at, resumed_through) = self.suspension(own);
+        let (suspended_at, mut resumed_through) = self.suspension(own);
+
+        // A peer's approval of `begin` also counts as a resume. Adopting its floor before the lifting
+        // would make the same approval look like a repeat here.
+        let stays_inactive = record.suspended_at().is_none() && ledger.inactive_since().is_some();
+        if self.source == Source::Connection && stays_inactive {
+            resumed_through = record.resumed_through();
+        }
         let merged = ledger.applied_to(
             record.clone().with_suspension(suspended_at).with_resumed_through(resumed_through),
         );

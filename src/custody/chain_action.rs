@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::FirstUse;
+use super::{FirstUse, HandoverPosition};
 use crate::types::{ChainId, Hrs, MemberId, name_members};
 use crate::watermark::ledger::Occasion;
 use crate::watermark::{KeyState, Record};
@@ -217,6 +217,9 @@ pub struct HolderReport {
     /// When its key was last handed over or activated.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub handover_epoch: u64,
+    /// See [`HandoverPosition::rank`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover_rank: Option<u64>,
     /// The commands that were first used before one of its current stops.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_uses: Vec<FirstUse>,
@@ -233,6 +236,10 @@ const fn is_zero(number: &u64) -> bool {
 }
 
 impl HolderReport {
+    pub const fn handover(&self) -> HandoverPosition {
+        HandoverPosition { rank: self.handover_rank, epoch: self.handover_epoch }
+    }
+
     pub fn is_active(&self) -> bool {
         self.state == HolderState::Active
     }

@@ -84,10 +84,11 @@ fn handover(holders: &HolderReports) -> Option<(i64, bool)> {
         matches!(report.state, HolderState::HandedOver | HolderState::LeftOut)
             && !report.is_activating
     };
-    let epoch =
-        holders.reports().filter(is_handed_over).map(|report| report.handover_epoch).max()?;
+    let handed_over = || holders.reports().filter(is_handed_over);
+    handed_over().next()?;
     let is_taken_back = |report: &&HolderReport| {
-        report.is_activating || (report.is_active() && report.handover_epoch > epoch)
+        let is_later = handed_over().all(|other| report.handover().is_after(other.handover()));
+        report.is_activating || (report.is_active() && is_later)
     };
 
     // A holder that missed an earlier activation still has the height of that occasion.

@@ -21,6 +21,11 @@ const ADD_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Asks a peer how far it has come with activating a chain's key.
 #[derive(Serialize, Deserialize)]
+pub struct ReportActivation(pub(super) ChainId);
+peer_call!(ReportActivation: "report_activation" => BeginReply, PEER_TIMEOUT);
+
+/// The same for version 0.3.0.
+#[derive(Serialize, Deserialize)]
 pub struct HasBegunSince(pub(super) ChainId);
 peer_call!(HasBegunSince: "has_begun_since" => BeginReply, PEER_TIMEOUT);
 

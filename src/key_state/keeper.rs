@@ -18,6 +18,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt as _;
 use futures_util::future::{join, join_all};
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell, Semaphore, watch};
@@ -25,11 +26,13 @@ use tracing::info;
 
 use super::Host;
 use super::calls::{
-    ApplyProposal, ApplyRename, HasBegunSince, OpenProposals, OpenRenames, RemoveHere, ReportKey,
-    ReportRename, ResumeKey, StoreFirstUse,
+    ApplyProposal, ApplyRename, HasBegunSince, OpenProposals, OpenRenames, RemoveHere,
+    ReportActivation, ReportKey, ReportRename, ResumeKey, StoreFirstUse,
 };
 use crate::call::{self, Call, CallError, Channel, Incoming, PeerCall};
-use crate::custody::{Action, ApprovedStates, ChainApprovals, Pending, RenameApprovals};
+use crate::custody::{
+    Action, ApprovedStates, BeginReply, ChainApprovals, Pending, RenameApprovals,
+};
 use crate::signing::{ChainSnapshot, Snapshot};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record};
@@ -133,9 +136,12 @@ impl KeyKeeper {
     pub async fn answer(&self, call: Incoming<'_>) -> Option<Result<Value, CallError>> {
         let now = self.host.now();
         Some(match call.tag(&[]).as_str() {
+            ReportActivation::TAG => {
+                reply(call, |ReportActivation(chain)| self.own_reply(chain)).await
+            }
             HasBegunSince::TAG => {
-                reply(call, |HasBegunSince(chain)| async move {
-                    self.own_reply(&chain).await.ok_or(CallError::NotReady)
+                reply(call, |HasBegunSince(chain)| {
+                    self.own_reply(chain).map_ok(BeginReply::without_rank)
                 })
                 .await
             }

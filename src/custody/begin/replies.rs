@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::late_state::covers;
-use crate::custody::{Bytes, LastSigned};
+use crate::custody::{Bytes, HandoverPosition, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use crate::watermark::{KeyState, Mark, PeerReport, Record, Stored, is_floor};
 
@@ -31,6 +31,9 @@ pub struct BeginReply {
     /// When it last handed the key over or activated it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) handover_epoch: Option<u64>,
+    /// See [`HandoverPosition::rank`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) handover_rank: Option<u64>,
 }
 
 impl BeginReply {
@@ -41,9 +44,8 @@ impl BeginReply {
         approved: Option<LastSigned>,
         is_signing: bool,
     ) -> Self {
-        // The activation that it has approved will be later than every handover so far.
         let has_begun = has_stored_approval(&record);
-        let epoch = if has_begun { u64::MAX } else { record.epochs().handover.0 };
+        let HandoverPosition { rank, epoch } = HandoverPosition::from_record(&record);
 
         let stored = Stored { chain: chain.clone(), key, seq: 0, record };
         Self {
@@ -51,8 +53,16 @@ impl BeginReply {
             signing_record: stored.to_bytes().ok().filter(|_| is_signing).map(Bytes),
             is_active: has_begun || stored.record.state().is_active(),
             last_signature: last_signature(&stored.record),
-            handover_epoch: Some(epoch),
+            // The activation that it has approved will be later than every handover so far.
+            handover_epoch: Some(if has_begun { u64::MAX } else { epoch }),
+            handover_rank: rank,
         }
+    }
+
+    /// The reply for version 0.3.0, which rejects unknown fields.
+    #[must_use]
+    pub fn without_rank(self) -> Self {
+        Self { handover_rank: None, ..self }
     }
 
     const fn is_signing(&self) -> bool {
@@ -65,7 +75,9 @@ impl BeginReply {
 
     /// Whether the peer is signing, and activated the key after the handover in `own`.
     fn is_signing_since_handover(&self, own: &Record) -> bool {
-        self.is_signing() && self.handover_epoch > Some(own.epochs().handover.0)
+        let position =
+            HandoverPosition { rank: self.handover_rank, epoch: self.handover_epoch.unwrap_or(0) };
+        self.is_signing() && position.is_after(HandoverPosition::from_record(own))
     }
 
     fn supports(&self, last: &LastSigned) -> bool {

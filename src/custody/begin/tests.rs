@@ -34,6 +34,7 @@ fn replies<const N: usize>(approved: [LastSigned; N]) -> BeginReplies {
     let reply = |(id, last)| {
         let response = BeginReply {
             handover_epoch: None,
+            handover_rank: None,
             approved: Some(last),
             signing_record: None,
             is_active: false,
@@ -162,7 +163,7 @@ fn activated<const N: usize>(height: i64, times: [u64; N]) -> BeginReplies {
         let own = transition(Some(&Record::staged(NOW)), event, UnixMillis(at)).unwrap();
         let key = KeyId::from_bytes([7; 32]);
         let reply = ApprovedStates::default().reply(&chain(), key, own.record().clone(), true);
-        (MemberId::new(id).unwrap(), reply)
+        (MemberId::new(id).unwrap(), reply.without_rank())
     };
     BeginReplies((2..).zip(times).map(reply).collect())
 }
@@ -205,4 +206,17 @@ fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
 
     assert_eq!(states.agreed(&chain(), Some(&own), &activated(7, [40]), 2), None);
     assert!(states.agreed(&chain(), Some(&own), &activated(7, [60]), 2).is_some());
+}
+
+#[test]
+fn activation_counts_by_its_number_whatever_the_clocks_say() {
+    let own = after(7, KeyEvent::HandOver, 50);
+    let is_approved = |time, rank| {
+        let mut peers = activated(7, [time, time]);
+        peers.0.values_mut().for_each(|peer| peer.handover_rank = Some(rank));
+        ApprovedStates::default().approve(&chain(), up_to(7), Some(&own), &peers, 2).is_ok()
+    };
+
+    assert!(is_approved(40, 2));
+    assert!(!is_approved(60, 0));
 }

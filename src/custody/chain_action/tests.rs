@@ -25,6 +25,7 @@ pub(in crate::custody) fn report(state: HolderState, height: i64) -> HolderRepor
         applied: None,
         suspended_at: None,
         handover_epoch: 0,
+        handover_rank: None,
         first_uses: Vec::new(),
         is_resuming: false,
         is_activating: false,

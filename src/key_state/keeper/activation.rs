@@ -19,7 +19,7 @@ use super::{KeyKeeper, is_inactive, lock, required_approvals};
 use crate::call::CallError;
 use crate::custody::{Action, BeginReplies, BeginReply, LastSigned, LateState, Pending};
 use crate::key_state::Requester;
-use crate::key_state::calls::HasBegunSince;
+use crate::key_state::calls::{HasBegunSince, ReportActivation};
 use crate::signing::{ChainSnapshot, CommandError, KeyCommand};
 use crate::types::{ChainId, MemberId};
 use crate::watermark::ledger::Occasion;
@@ -175,12 +175,13 @@ impl KeyKeeper {
         }
     }
 
-    pub(super) async fn own_reply(&self, chain: &ChainId) -> Option<BeginReply> {
+    pub(super) async fn own_reply(&self, chain: ChainId) -> Result<BeginReply, CallError> {
         // Lock before reading the record. During an activation, the reply then shows either the
         // approval or the active key.
         let approved = self.activations.lock().await;
-        let own = self.host.proven_key(chain).await?;
-        Some(approved.reply(chain, self.key_id(chain)?, own.record, own.is_signing))
+        let own = self.host.proven_key(&chain).await;
+        let (own, key) = own.zip(self.key_id(&chain)).ok_or(CallError::NotReady)?;
+        Ok(approved.reply(&chain, key, own.record, own.is_signing))
     }
 
     /// Records the local operator's approval of `last` as the old signer's final state. If
@@ -328,7 +329,16 @@ impl KeyKeeper {
     /// Asks the other holders of the chain's key for their progress. Omits holders that do not
     /// answer.
     pub(super) async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
-        let holders = own.holders.clone();
-        BeginReplies(self.ask_all(holders, &HasBegunSince(chain.clone())).await)
+        let ask = |member| async move {
+            let reply = match self.ask(member, &ReportActivation(chain.clone())).await {
+                Err(CallError::Unsupported) => {
+                    self.ask(member, &HasBegunSince(chain.clone())).await
+                }
+                reply => reply,
+            };
+            Some((member, reply.ok()?))
+        };
+        let others = own.holders.iter().copied().filter(|member| *member != self.me);
+        BeginReplies(join_all(others.map(ask)).await.into_iter().flatten().collect())
     }
 }

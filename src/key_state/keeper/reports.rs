@@ -6,7 +6,7 @@ use futures_util::future::join;
 
 use super::{KeyKeeper, first_uses, lock, within};
 use crate::call::CallError;
-use crate::custody::{Bytes, HolderReport, HolderReports};
+use crate::custody::{Bytes, HandoverPosition, HolderReport, HolderReports};
 use crate::key_state::ExportedKey;
 use crate::key_state::calls::{REPORT_TIMEOUT, ReportKey};
 use crate::signing::{ChainSnapshot, KeyCommand};
@@ -15,7 +15,7 @@ use crate::watermark::Record;
 
 /// The part of a report that the record supplies.
 fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
-    let ledger = record.ledger();
+    let (ledger, handover) = (record.ledger(), HandoverPosition::from_record(record));
     HolderReport {
         state: record.state().into(),
         ceiling: record.configured_ceiling().map(Height::get),
@@ -26,7 +26,8 @@ fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
         approved: None,
         applied: None,
         suspended_at: record.suspended_at().map(Height::get),
-        handover_epoch: record.epochs().handover.0,
+        handover_epoch: handover.epoch,
+        handover_rank: handover.rank,
         first_uses: first_uses::spent(record),
         is_resuming: ledger.pauses.is_lifting(),
         is_activating: ledger.is_awaiting_activation(),

@@ -62,7 +62,7 @@ impl KeyKeeper {
             Some(own) => self.ask_holders(chain, own).await,
             None => BeginReplies(BTreeMap::new()),
         };
-        let own_reply = self.own_reply(chain).await;
+        let own_reply = self.own_reply(chain.clone()).await.ok();
         replies.0.extend(own_reply.map(|reply| (self.me, reply)));
         let holders = own.into_iter().flat_map(|own| own.holders.iter().copied());
         replies.abort_check(&holders.chain([self.me]).collect())

@@ -53,8 +53,8 @@ fn binding(first: FirstUse, record: &Record) -> Binding {
         None => false,
     };
 
-    let occasion = if is_current { Occasion::from_record(record) } else { Occasion::default() };
-    Binding { occasion, at_unix_ms: first.at_unix_ms }
+    let current = Binding::new(record, first.at_unix_ms);
+    if is_current { current } else { Binding { occasion: Occasion::default(), ..current } }
 }
 
 /// Does nothing if the form has been used before.

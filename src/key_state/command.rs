@@ -97,6 +97,8 @@ pub struct RpcChoice {
 pub struct Checkpoint {
     /// The stops that the command may lift.
     pub(super) occasion: Option<Occasion>,
+    /// Whether the key was suspended. `resume` then leaves a pause in place.
+    pub(super) was_suspended: bool,
     /// Whether the command may have taken effect.
     pub(super) has_acted: bool,
 }

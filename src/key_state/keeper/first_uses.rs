@@ -8,7 +8,7 @@ use crate::key_state::calls::StoreFirstUse;
 use crate::signing::KeyCommand;
 use crate::types::ChainId;
 use crate::watermark::Record;
-use crate::watermark::ledger::{Binding, Occasion};
+use crate::watermark::ledger::Binding;
 
 /// The commands that were first used before one of the record's stops.
 pub(super) fn spent(record: &Record) -> Vec<FirstUse> {
@@ -38,8 +38,7 @@ impl KeyKeeper {
     ) -> Result<bool, CallError> {
         self.import_first_uses().await?;
         let record = self.host.queue(&chain, KeyCommand::Read).await?;
-        let binding =
-            Binding { occasion: Occasion::from_record(&record), at_unix_ms: first.at_unix_ms };
+        let binding = Binding::new(&record, first.at_unix_ms);
         self.host.queue(&chain, KeyCommand::Bind(first.form, binding)).await?;
 
         self.host.store_legacy_first_use(&chain, first).await?;

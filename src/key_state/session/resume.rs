@@ -19,6 +19,11 @@ impl Session<'_> {
         let before = self.keeper.lift_suspension_on_all(chain, None).await?;
         let reports = || before.holders.iter().filter_map(|(_, report)| *report);
         let Some(suspended_at) = reports().filter_map(|report| report.suspended_at).max() else {
+            if scope.was_suspended && since != SignedSince::Nothing {
+                // The same command on another cosigner was faster.
+                scope.commit().await?;
+                return self.conclude_resume(active_quorum_height(&before).unwrap_or(0), &before);
+            }
             return self.unpause(since, &scope).await;
         };
 

@@ -10,7 +10,7 @@ use super::chain_checks::Rpc;
 use super::{Result, Session};
 use crate::custody::{FirstUse, Form, HolderReports, RepeatError, check_repeat};
 use crate::key_state::CommandFailure::{Failed, Refused};
-use crate::key_state::Prompt;
+use crate::key_state::{Checkpoint, Prompt};
 use crate::watermark::ledger::Occasion;
 
 /// How often a command that is waiting for blocks looks at the other cosigners.
@@ -21,6 +21,7 @@ pub(super) struct Scope<'s> {
     session: &'s Session<'s>,
     form: Form,
     pub(super) occasion: Occasion,
+    pub(super) was_suspended: bool,
     first_use: Option<FirstUse>,
 }
 
@@ -55,12 +56,14 @@ impl Session<'_> {
         // Read the record first, so that the reports show every stop in the scope.
         let mut current = Occasion::from_record(&self.keeper.record(self.chain).await?);
         let holders = self.holders().await?;
-        let suspensions = holders.reports().filter_map(|report| report.suspended_at);
-        current.suspension = suspensions.fold(current.suspension, i64::max);
+        let suspension = holders.reports().filter_map(|report| report.suspended_at).max();
+        current.suspension = current.suspension.max(suspension.unwrap_or(0));
 
-        let occasion = self.request.checkpoint.and_then(|first| first.occasion).unwrap_or(current);
-        self.save(|checkpoint| checkpoint.occasion = Some(occasion));
-        Ok((Scope { session: self, form, occasion, first_use: None }, holders))
+        let first = self.request.checkpoint.unwrap_or_default();
+        let occasion = first.occasion.unwrap_or(current);
+        let was_suspended = first.was_suspended || suspension.is_some();
+        self.save(|next| *next = Checkpoint { occasion: Some(occasion), was_suspended, ..*next });
+        Ok((Scope { session: self, form, occasion, was_suspended, first_use: None }, holders))
     }
 }
 

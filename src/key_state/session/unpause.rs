@@ -196,6 +196,12 @@ impl Session<'_> {
             )));
         }
 
+        if !holders.has_active_quorum() {
+            return Err(Failed(format!(
+                "chain {chain} is active on too few cosigners. See `cosigner status`"
+            )));
+        }
+
         let unreachable = holders.unreachable();
         if !unreachable.is_empty() {
             self.note(format!(

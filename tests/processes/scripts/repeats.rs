@@ -278,3 +278,32 @@ fn last_cosigner_has_nothing_to_do_once_the_others_have_taken_a_chain_back() {
     rig.cluster.kill(1);
     rig.sign(8);
 }
+
+#[test]
+fn resume_on_all_cosigners_lifts_a_suspension_and_leaves_the_pause_beneath_it() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    changes_all(&rig.cluster, "chain pause --at-height 900");
+    suspend(&rig);
+
+    // No run can finish before the chain grows, so all of them start during the suspension.
+    let start = |id| {
+        let mut resume = command();
+        resume.args(["resume", "--home"]).arg(rig.cluster.home(id));
+        let mut child = resume
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut lines = BufReader::new(child.stderr.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains("new blocks")));
+        child
+    };
+    let runs = [1, 2, 3].map(start);
+    let outputs = rig.while_chain_grows(|| runs.map(|run| run.wait_with_output().unwrap()));
+    assert!(outputs.iter().all(|output| output.status.success()), "{outputs:#?}");
+
+    assert_all_exit(&at_once(&rig.cluster, "resume"), 3);
+    rig.sign_and_commit(next_height(&rig));
+    rig.refuses(901);
+}

@@ -64,7 +64,8 @@ impl Occasion {
 
     /// Whether this names every stop of the record that `resume` would lift.
     pub fn permits_resume(self, record: &Record) -> bool {
-        record.ledger().pauses.latest() <= Some(self.pause) && self.names_suspension(record)
+        let names_pause = record.ledger().pauses.latest() <= Some(self.pause);
+        (names_pause || record.suspended_at().is_some()) && self.names_suspension(record)
     }
 
     /// Whether this names every stop of the record that `form` would lift.
@@ -81,6 +82,15 @@ impl Occasion {
 }
 
 impl Binding {
+    /// A first use for the record's stops. A use for a suspension is none for the pause beneath it.
+    pub fn new(record: &Record, at_unix_ms: u64) -> Self {
+        let mut occasion = Occasion::from_record(record);
+        if record.suspended_at().is_some() {
+            occasion.pause = record.ledger().pauses.lifted;
+        }
+        Self { occasion, at_unix_ms }
+    }
+
     /// The earlier of two first uses. It permits only what both do, so any peer may report one.
     fn earliest(self, other: Self) -> Self {
         let occasion = Occasion {

@@ -45,6 +45,17 @@ impl Session<'_> {
             let error = StaleStateError::OwnExport;
             return Err(Usage(format!("state {} was not approved: {error}", last.hrs)));
         }
+        let is_scripted =
+            matches!(start, StartingPoint::Height { .. }) && !self.request.is_interactive;
+        if is_scripted && may_repeat_first_activation(&last, &own) {
+            return Err(Refused(format!(
+                "chain {} was removed after it had been activated from this height, so this command \
+                 may be a repeat. If no other signer has used the key, run it in a terminal. Nothing \
+                 was changed",
+                self.chain
+            )));
+        }
+
         self.confirm_activation(&last).await?;
         match self.approve_state(&last, watch, None).await? {
             Activation::InProgress(progress) => self.await_activation(progress, None).await,
@@ -263,6 +274,15 @@ impl Session<'_> {
         ));
         }
     }
+}
+
+/// A key that is removed before its first vote looks staged again, so its watermark cannot show that
+/// a height was used before.
+fn may_repeat_first_activation(last: &LastSigned, own: &Record) -> bool {
+    let handovers = own.ledger().handovers;
+    let is_removed =
+        handovers.lifted > 0 && own.ledger().inactive_since() > Some(handovers.approved);
+    own.is_staged() && is_removed && own.hrs() >= Some(last.hrs)
 }
 
 /// Whether a state file only repeats the floor at which this cosigner was handed over.

@@ -20,7 +20,8 @@ use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
 use crate::support::script::{
-    assert_idempotent_on_all, changes_all, changes_none, script, script_typing, write_private,
+    assert_idempotent_on_all, at_once, changes_all, changes_none, script, script_typing,
+    write_private,
 };
 use crate::support::second_chain::{SECOND, add_chains};
 use crate::support::votes::{signs, started, while_voting};
@@ -414,4 +415,19 @@ fn height_0_is_refused_for_an_imported_key_and_after_a_vote_on_the_new_chain() {
     // The other validators may have started the chain without this one.
     chain.lock().unwrap().letters = "aaaa".to_owned();
     assert!(begin_with_rpc().is(0, "done", Some(true)));
+}
+
+#[test]
+fn repeated_height_0_does_not_lift_a_removal_before_the_first_vote() {
+    let (cluster, _node) = started(ClusterSpec::new(2, 3));
+    changes_all(&cluster, &rename(CHAIN, NEW));
+    changes_all(&cluster, &begin(NEW, 0));
+    wait_key_state(&cluster, NEW, Some("active"));
+    remove_on_all(&cluster, NEW);
+    changes_all(&cluster, &rename(CHAIN, NEW));
+
+    for repeated in at_once(&cluster, &begin(NEW, 0)) {
+        assert!(repeated.code == 3 && repeated.message.contains("a repeat"), "{repeated:?}");
+    }
+    changes_all(&cluster, &begin(NEW, 1));
 }

@@ -9,7 +9,7 @@
 //! approvals need no ID.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,21 @@ impl RenameApprovals {
     pub fn open(&self, now: Instant) -> Vec<Rename> {
         let open = self.0.values().filter(|(_, expiry)| now < *expiry);
         open.map(|(rename, _)| rename.clone()).collect()
+    }
+
+    /// The open approvals, each with the time that it has left.
+    pub fn remaining(&self, now: Instant) -> Vec<(Rename, Duration)> {
+        let left = |(rename, expiry): &(Rename, Instant)| {
+            Some((rename.clone(), expiry.checked_duration_since(now)?))
+        };
+        self.0.values().filter_map(left).collect()
+    }
+
+    pub fn from_remaining(approvals: Vec<(Rename, Duration)>, now: Instant) -> Self {
+        let entry = |(rename, left): (Rename, Duration)| {
+            (rename.from.clone(), (rename, now + left.min(APPROVAL_TIMEOUT)))
+        };
+        Self(approvals.into_iter().map(entry).collect())
     }
 
     pub fn remove(&mut self, done: &Rename) {
@@ -176,6 +191,10 @@ mod tests {
         let mut approvals = RenameApprovals::default();
         approvals.approve(rename("b"), now);
         approvals.approve(rename("c"), now);
+
+        let reloaded_at = now + APPROVAL_TIMEOUT / 2;
+        let approvals =
+            RenameApprovals::from_remaining(approvals.remaining(reloaded_at), reloaded_at);
 
         assert_eq!(approvals.open(now), [rename("c")]);
         assert_eq!(approvals.open(now + APPROVAL_TIMEOUT), []);

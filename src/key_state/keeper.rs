@@ -69,6 +69,7 @@ pub struct KeyKeeper {
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one. Edits of `cosigner.toml` hold it too.
     applying: AsyncMutex<()>,
+    catching_up: AsyncMutex<()>,
     nested_calls: Semaphore,
     imported_first_uses: OnceCell<()>,
 }
@@ -105,6 +106,7 @@ impl KeyKeeper {
             renames: Mutex::default(),
             withdrawn_by: AtomicU64::new(0),
             applying: AsyncMutex::default(),
+            catching_up: AsyncMutex::default(),
             nested_calls: Semaphore::new(MAX_NESTED_CALLS),
             imported_first_uses: OnceCell::new(),
         }

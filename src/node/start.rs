@@ -253,7 +253,8 @@ impl RunningCosigner {
         if let Ok(Some(next)) = &outcome
             && !signals.is_stop_requested(&mut drain_calls).await
         {
-            return Err(NodeError::ReexecFailed(origin.restart_with(next)));
+            let renames = handler.keepers.keys.rename_approvals();
+            return Err(NodeError::ReexecFailed(origin.restart_with(next, &renames)));
         }
 
         // Remove the socket while the home directory is still locked, because the next process

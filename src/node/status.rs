@@ -2,6 +2,7 @@
 
 pub(super) mod backups;
 pub(super) mod explainer;
+mod missed_renames;
 pub(super) mod observer;
 pub(super) mod own_report;
 pub(super) mod peer_status;

@@ -92,8 +92,8 @@ impl InventoryChanges {
             };
             let commands: Vec<String> = self.renamed.iter().map(command).collect();
             return format!(
-                "run {} while cosigner {member} is running. If the others have removed the old ID, \
-                 then remove it there too",
+                "cosigner {member} catches up by itself once it reaches a threshold of the others. If \
+                 it does not, {} shows why",
                 commands.join(" and ")
             );
         }

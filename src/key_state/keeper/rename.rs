@@ -1,12 +1,16 @@
 //! Adds a chain's key under a new chain ID, as a staged key. The old ID is removed separately.
 //! `custody::rename` has the rules.
 
-use futures_util::future::join;
-use tracing::info;
+use std::time::Duration;
 
-use super::{KeyKeeper, lock};
+use futures_util::future::join;
+use tracing::{debug, info};
+
+use super::{KeyKeeper, lock, required_approvals};
 use crate::call::CallError;
-use crate::custody::{Rename, RenameProgress, RenameReply, RenameReport, RenameStage};
+use crate::custody::{
+    Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage,
+};
 use crate::key_state::RenamePlan;
 use crate::key_state::calls::{ApplyRename, ReportRename};
 use crate::types::Threshold;
@@ -20,6 +24,54 @@ impl KeyKeeper {
             lock(&self.renames).approve(rename, self.host.now());
         }
         Ok(is_needed)
+    }
+
+    /// The approvals to pass to the next process, because each rename reloads the cosigners.
+    pub fn rename_approvals(&self) -> Vec<(Rename, Duration)> {
+        lock(&self.renames).remaining(self.host.now())
+    }
+
+    pub fn restore_rename_approvals(&self, approvals: Vec<(Rename, Duration)>) {
+        *lock(&self.renames) = RenameApprovals::from_remaining(approvals, self.host.now());
+    }
+
+    /// Takes the next step of renames that this cosigner has missed. The list is only a hint: each step
+    /// needs the reports of a threshold of peers.
+    pub async fn catch_up(&self, missed: Vec<Rename>) {
+        let Ok(_running) = self.catching_up.try_lock() else { return };
+        for rename in missed {
+            let result = if self.keys.contains_key(&rename.to) {
+                self.follow_removal(&rename).await
+            } else {
+                self.follow_rename(&rename).await
+            };
+            if let Err(error) = result {
+                debug!(chain = %rename.from, %error, "cannot catch up on a rename yet");
+            }
+        }
+    }
+
+    async fn follow_rename(&self, rename: &Rename) -> Result<(), CallError> {
+        if self.apply_rename(ApplyRename(rename.clone())).await? {
+            self.host.serve_new_chains().await;
+        }
+        Ok(())
+    }
+
+    /// Removes the old ID once a threshold of peers serve only the new one. The old ID cannot sign
+    /// without them, and would keep the nodes from the new one.
+    async fn follow_removal(&self, Rename { from, to }: &Rename) -> Result<(), CallError> {
+        let _applying = self.applying.lock().await;
+        let needed = required_approvals(&self.chain(from).await?);
+        let peers = self.host.snapshot().await?.reachable.into_values();
+        let moved = peers.filter(|peer| {
+            peer.state_current && peer.unserved.contains(from) && !peer.unserved.contains(to)
+        });
+
+        if moved.count() >= needed.into() && self.host.successor(from).await.as_ref() == Some(to) {
+            self.host.remove_chain(from).await?;
+        }
+        Ok(())
     }
 
     /// Once the rename is agreed, has all cosigners add the new ID and reload. Returns the progress

@@ -29,13 +29,8 @@ impl Session<'_> {
             return Ok(None);
         }
 
-        // A cosigner that has removed the chain does not report on it, so it looks unreachable. If it
-        // got its old settings back afterwards, for example from a backup, it reports the key as
-        // inactive.
-        let is_leftover = |report: &HolderReport| {
-            matches!(report.state, HolderState::LeftOut | HolderState::HandedOver)
-        };
-        let unreachable = before.unreachable();
+        // A cosigner that has removed the chain does not report on it, so it looks unreachable.
+
         let answers = before.reports().count();
         // Too few cosigners report on the chain to approve its removal. If only one reports, or
         // none signs with it, try without approvals. Each cosigner checks whether it may comply.
@@ -44,11 +39,11 @@ impl Session<'_> {
         {
             return self.confirm_action(ChainAction::Remove).await.map(|()| None);
         }
-        if !unreachable.is_empty() && !before.reports().all(is_leftover) {
+        if answers < before.threshold.into() {
             return Err(Failed(format!(
-                "{} not responding for chain {chain}, and all cosigners must be online. Nothing was \
+                "{} not responding for chain {chain}, so too few cosigners can approve. Nothing was \
              changed. To remove the chain manually on each cosigner, {MANUAL_REMOVAL}",
-                members_and_verb(&unreachable, "is", "are")
+                members_and_verb(&before.unreachable(), "is", "are")
             )));
         }
 

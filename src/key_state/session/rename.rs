@@ -122,8 +122,8 @@ impl Session<'_> {
                 }
                 Some(progress) if is_late => {
                     return Err(Failed(format!(
-                        "some cosigners do not serve chain {} yet:{}\nRun this command again when all \
-                     cosigners are online",
+                        "some cosigners do not serve chain {} yet:{}\nA cosigner that is offline \
+                         catches up when it is back",
                         rename.to,
                         describe_problems(&progress)
                     )));

@@ -2,13 +2,13 @@
 
 use tokio::task::spawn_blocking;
 use tracing::info;
+use zeroize::Zeroizing;
 
 use super::RunningHost;
 use crate::call::CallError;
 use crate::config::{
     ConfigError, Overrides, Settings, validator_table, with_tables, without_chain,
 };
-use crate::fs::replace;
 use crate::home::Home;
 use crate::node::control::Reload;
 use crate::types::ChainId;
@@ -25,8 +25,8 @@ impl RunningHost {
         let node_tables = self.settings().await.and_then(|own| self.nodes_for_new_id(&own, chain));
         let home = self.home.clone();
         let removed_chain = chain.clone();
-        let edit = spawn_blocking(move || remove_from_settings(&home, &removed_chain, node_tables));
-        edit.await??;
+        let edit = spawn_blocking(move || settings_without(&home, &removed_chain, node_tables));
+        self.reloader.write_settings(edit.await??).await?;
         info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {
@@ -61,12 +61,11 @@ impl RunningHost {
     }
 }
 
-fn remove_from_settings(
+fn settings_without(
     home: &Home,
     chain: &ChainId,
     node_tables: Option<String>,
-) -> Result<(), CallError> {
-    let path = home.cosigner_toml();
+) -> Result<Zeroizing<String>, CallError> {
     let current = home.settings_text()?;
     let next = without_chain(&current, chain)
         .ok_or_else(|| CallError::failed("cannot identify the chain's tables in cosigner.toml"))?;
@@ -78,7 +77,6 @@ fn remove_from_settings(
              have not done so yet, then `systemctl disable --now cosigner`",
         )),
         Err(error) => Err(error.into()),
-        Ok(_) => replace(&path, next.as_bytes())
-            .map_err(|error| CallError::Failed(format!("{}: {error}", path.display()))),
+        Ok(_) => Ok(next),
     }
 }

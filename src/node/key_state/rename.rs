@@ -11,7 +11,6 @@ use super::RunningHost;
 use crate::call::CallError;
 use crate::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
 use crate::custody::{Rename, Vault as _};
-use crate::fs::replace;
 use crate::home::Home;
 use crate::key_state::{RenamePlan, not_served};
 use crate::node::clock::wall;
@@ -46,12 +45,7 @@ impl RunningHost {
 
         // Read the file again, because an import may have added a chain during the writes.
         if let Some(settings) = self.settings_after(rename).await? {
-            let path = self.home.cosigner_toml();
-            let write = move || {
-                replace(&path, settings.as_bytes())
-                    .map_err(|error| CallError::Failed(format!("{}: {error}", path.display())))
-            };
-            spawn_blocking(write).await??;
+            self.reloader.write_settings(settings).await?;
         }
         Ok(())
     }

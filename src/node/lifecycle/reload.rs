@@ -21,12 +21,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use crate::call::CallError;
 use crate::config::Overrides;
+use crate::fs::replace;
 use crate::node::control::{Changed, Reload, ReloadProgress};
 use crate::node::runtime::turn::Turn;
 use crate::ops::{PendingAction, Source, Status};
@@ -71,6 +72,8 @@ pub(in crate::node) struct Reloader {
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
     is_restarting: watch::Sender<bool>,
+    /// The last `cosigner.toml` that a command has written. Locked during the write.
+    own_edit: Arc<Mutex<Option<SettingsText>>>,
 }
 
 impl Reloader {
@@ -85,6 +88,7 @@ impl Reloader {
             turn: Arc::default(),
             failing_keys: watch::Sender::default(),
             is_restarting: watch::Sender::default(),
+            own_edit: Arc::default(),
         }
     }
 
@@ -95,11 +99,27 @@ impl Reloader {
     /// Whether `cosigner.toml` has changes for which no reload was requested, apart from the
     /// tables of this chain.
     pub(in crate::node) async fn has_unrequested_edits(&self, chain: &ChainId) -> bool {
-        let is_requested = self.is_pending();
-        let active_config = Arc::clone(&self.active_config);
-        let chain = chain.clone();
-        !is_requested
-            && spawn_blocking(move || active_config.is_edited_except(&chain)).await.unwrap_or(true)
+        let own_edit = Arc::clone(&self.own_edit).lock_owned().await;
+        let (active_config, chain) = (Arc::clone(&self.active_config), chain.clone());
+        let is_edited = move || {
+            active_config.is_edited_except(&chain)
+                && active_config.home.settings_text().ok() != *own_edit
+        };
+        !self.is_pending() && spawn_blocking(is_edited).await.unwrap_or(true)
+    }
+
+    /// Replaces `cosigner.toml` for a command that is going to request a reload.
+    pub(in crate::node) async fn write_settings(
+        &self,
+        text: SettingsText,
+    ) -> Result<(), CallError> {
+        let mut own_edit = Arc::clone(&self.own_edit).lock_owned().await;
+        let path = self.active_config.home.cosigner_toml();
+        let write = move || {
+            replace(&path, own_edit.insert(text).as_bytes())
+                .map_err(|error| CallError::Failed(format!("{}: {error}", path.display())))
+        };
+        spawn_blocking(write).await?
     }
 
     /// The flags and variables that the next process will also have.

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
+use super::missed_renames::missed_renames;
 use crate::history::LiveReport;
 use crate::node::runtime::event::EngineStatus;
 use crate::node::status::explainer::Explainer;
@@ -86,6 +87,11 @@ impl Observer {
             observed.timeline.update(&view);
             chains.values().for_each(|facts| facts.watched.observe(&view));
             standings.observe(&view);
+            let missed = missed_renames(&view);
+            if !missed.is_empty() {
+                let keys = Arc::clone(&self.source.keepers.keys);
+                tokio::spawn(async move { keys.catch_up(missed).await });
+            }
 
             view.members.remove(me);
             observed.others = view.members;

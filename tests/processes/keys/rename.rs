@@ -8,14 +8,13 @@ use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use cosigner::config::without_chain;
-use cosigner::types::{Algorithm, ChainId, PublicKey};
+use cosigner::types::{Algorithm, PublicKey};
 
 use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::disk::{copy, snapshot};
 use crate::support::findings::wait_finding;
-use crate::support::holders::{join, leave, reload, reshare};
+use crate::support::holders::{join, leave, reshare};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
@@ -192,7 +191,7 @@ fn renaming_back_keeps_each_ids_watermark() {
 }
 
 #[test]
-fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
+fn cosigner_that_was_offline_catches_up_by_itself() {
     let (mut cluster, mut node) = started(ClusterSpec::new(3, 5));
     cluster.terminate(5);
     for id in [1, 2] {
@@ -202,22 +201,18 @@ fn cosigner_that_was_offline_catches_up_when_the_rename_is_repeated() {
     assert!(partial.code == 1 && partial.message.contains("cosigner 5: is offline"), "{partial:?}");
     wait_key_state(&cluster, NEW, Some("staged"));
     changes_all(&cluster, &begin(NEW, 0));
-    for id in cluster.running() {
-        let (old, new) = (format!("chain_id = \"{CHAIN}\""), format!("chain_id = \"{NEW}\""));
-        let chain = ChainId::new(CHAIN).unwrap();
-        edit(&cluster, id, |text| {
-            without_chain(&text.replace(&old, &new), &chain).unwrap().to_string()
-        });
-        reload(&cluster, id);
+    for id in [1, 2] {
+        assert!(script(cluster.home(id), &remove(CHAIN)).is(0, "pending", Some(true)));
     }
+    let partial = script(cluster.home(3), &remove(CHAIN));
+    assert!(partial.code == 1 && partial.message.contains("cosigner 5"), "{partial:?}");
+    wait_key_state(&cluster, CHAIN, None);
 
     cluster.start(5);
-    assert!(wait_finding(&cluster, 5, "home_obsolete").contains(&rename(CHAIN, NEW)));
-    let repeated = script(cluster.home(4), &rename(CHAIN, NEW));
-    assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
     wait_key_state(&cluster, NEW, Some("active"));
-    assert!(script(cluster.home(5), &remove(CHAIN)).is(0, "done", Some(true)));
     wait_key_state(&cluster, CHAIN, None);
+    assert!(settings(cluster.home(5)).contains(&format!("chain_id = \"{NEW}\"")));
+    cluster.wait_all_ready();
 
     // Its share is now needed, and its member list allows a reshare.
     let output = run_ok(cluster.home(5), &["reshare", "--chain-id", NEW], "");
@@ -249,9 +244,8 @@ fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {
     assert!(!settings(cluster.home(2)).contains(NEW));
 
     cluster.start(3);
-    wait_proven(&cluster, 2);
-    let repeated = script(cluster.home(2), &rename(CHAIN, NEW));
-    assert!(repeated.is(0, "done", Some(true)), "{repeated:?}");
+    wait_key_state(&cluster, NEW, Some("active"));
+    wait_key_state(&cluster, CHAIN, None);
 
     // Cosigners 2 and 3 would be enough, if they both took the key for unused.
     cluster.terminate(1);
@@ -336,10 +330,16 @@ fn several_chains_are_renamed_while_the_others_sign() {
     signs(&mut node, 1);
     cluster.wait_all_ready();
 
+    let [first, second, last] = names.map(|name| rename(name, &name.replace('1', "2")));
     while_voting(&mut node, || {
-        for name in names {
-            changes_all(&cluster, &rename(name, &name.replace('1', "2")));
-        }
+        // This approval must outlast the reloads of the other renames.
+        assert!(script(cluster.home(1), &last).is(0, "pending", Some(true)));
+        std::thread::scope(|scope| {
+            scope.spawn(|| changes_all(&cluster, &first));
+            changes_all(&cluster, &second);
+        });
+        let completed = script(cluster.home(2), &last);
+        assert!(completed.is(0, "done", Some(true)), "{completed:?}");
     });
     let list = |id| fs::read_to_string(cluster.home(id).join("cluster.toml")).unwrap();
     assert!(list(1) == list(2) && list(1) == list(3));

@@ -14,8 +14,7 @@ use crate::types::ChainId;
 /// The old ID keeps signing. A split key is never reassembled.
 ///
 /// After the halt, `cosigner chain remove` for the old ID passes its nodes to the new one, and
-/// `cosigner begin` activates the new one. If a cosigner was offline, repeat the rename when it is
-/// back.
+/// `cosigner begin` activates the new one. A cosigner that was offline catches up by itself.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:

@@ -17,7 +17,7 @@ use crate::types::{ChainId, Cluster};
 
 /// The configuration that this process started with.
 pub(super) struct ActiveConfig {
-    home: Home,
+    pub(super) home: Home,
     pub(super) overrides: Overrides,
     text: SettingsText,
     files: FileStamps,

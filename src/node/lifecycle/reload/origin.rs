@@ -17,12 +17,13 @@ use zeroize::Zeroizing;
 
 use super::stamps::{FileStamps, stamps};
 use crate::config::{ConfigError, Overrides, Settings};
+use crate::custody::Rename;
 use crate::home::Home;
 use crate::ops::write_exit_message;
 
-/// The name of the in-memory file that the next process gets as its standard input. It holds four
+/// The name of the in-memory file that the next process gets as its standard input. It holds five
 /// texts, separated by zero bytes: the process name, the settings, the settings to fall back to,
-/// and the reason for a fallback that has happened.
+/// the reason for a fallback that has happened, and the approved renames as JSON.
 const HANDOFF_FILE_NAME: &str = "cosigner-settings";
 
 /// The running binary, even if an upgrade has replaced its file. A reload thus never changes the
@@ -48,6 +49,8 @@ pub struct Origin {
     previous: Option<SettingsText>,
     /// Why the reload failed, if this process has fallen back to the previous settings.
     refusal: Option<String>,
+    /// The renames that the previous process had approved, with the time that each had left.
+    pub(in crate::node) renames: Vec<(Rename, Duration)>,
 }
 
 impl Origin {
@@ -55,8 +58,9 @@ impl Origin {
     pub fn read(home: &Home, overrides: Overrides) -> Result<Self, ConfigError> {
         let handoff = read_handoff().unwrap_or_default();
         let mut parts =
-            handoff.splitn(4, '\0').map(|part| Some(part).filter(|text| !text.is_empty()));
-        let [name, text, previous, refusal] = std::array::from_fn(|_| parts.next().flatten());
+            handoff.splitn(5, '\0').map(|part| Some(part).filter(|text| !text.is_empty()));
+        let [name, text, previous, refusal, renames] =
+            std::array::from_fn(|_| parts.next().flatten());
 
         if let Some(name) = name {
             // The name is cosmetic, so a failure is ignored.
@@ -74,6 +78,7 @@ impl Origin {
             files: FileStamps::new(),
             previous,
             refusal,
+            renames: renames.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
         })
     }
 
@@ -89,7 +94,7 @@ impl Origin {
     /// previous settings, and this function does not return.
     pub fn fall_back(&self, reason: &str) {
         if let Some(previous) = &self.previous {
-            let error = reexec(previous, "", reason);
+            let error = reexec(previous, "", reason, &self.renames);
             warn!(why = %error,
                 "cannot return to the previous configuration after the failed reload");
         }
@@ -114,16 +119,21 @@ impl Origin {
     }
 
     /// Re-executes the process with the `next` settings. Returns only if that fails.
-    pub(in crate::node) fn restart_with(&self, next: &str) -> io::Error {
-        reexec(next, &self.text, "")
+    pub(in crate::node) fn restart_with(
+        &self,
+        next: &str,
+        renames: &[(Rename, Duration)],
+    ) -> io::Error {
+        reexec(next, &self.text, "", renames)
     }
 }
 
 /// Replaces this process. Its threads end as if it were killed, and its files, locks and sockets
 /// are closed.
-fn reexec(text: &str, previous: &str, refusal: &str) -> io::Error {
+fn reexec(text: &str, previous: &str, refusal: &str, renames: &[(Rename, Duration)]) -> io::Error {
+    let renames = serde_json::to_string(renames).unwrap_or_default();
     let name = fs::read_to_string(PROCESS_NAME_PATH).unwrap_or_default();
-    let input = match write_handoff([&name, text, previous, refusal]) {
+    let input = match write_handoff([&name, text, previous, refusal, &renames]) {
         Ok(input) => input,
         Err(error) => return error,
     };
@@ -140,7 +150,10 @@ fn reexec(text: &str, previous: &str, refusal: &str) -> io::Error {
 /// A `cosigner start` as a child process, which gets these settings in place of the file's.
 pub(super) fn child_with_settings(home: &Home, text: &str) -> io::Result<Command> {
     let mut command = Command::new(BINARY_PATH);
-    command.args(["start", "--home"]).arg(home.root()).stdin(write_handoff(["", text, "", ""])?);
+    command
+        .args(["start", "--home"])
+        .arg(home.root())
+        .stdin(write_handoff(["", text, "", "", ""])?);
     Ok(command)
 }
 
@@ -155,7 +168,7 @@ pub(super) fn check_binary() -> Result<(), String> {
     })
 }
 
-fn write_handoff(parts: [&str; 4]) -> io::Result<File> {
+fn write_handoff(parts: [&str; 5]) -> io::Result<File> {
     let mut file = File::from(memfd_create(HANDOFF_FILE_NAME, MemfdFlags::CLOEXEC)?);
     file.write_all(Zeroizing::new(parts.join("\0")).as_bytes())?;
     file.rewind()?;

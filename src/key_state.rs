@@ -1,5 +1,5 @@
-//! Runs the commands that change the state of a key: `begin`, `resume`, and `chain pause`, `export`,
-//! `remove` and `rename`.
+//! Runs the commands that change the state of a key: `begin`, `resume`, and `chain pause`,
+//! `export`, `remove` and `rename`.
 //!
 //! This module does no I/O and reads no clock. It reaches the engine, the peers, the chain and the
 //! home directory through the traits in `host`, so the simulation runs the same code.

@@ -160,6 +160,10 @@ impl ChainApprovals {
         true
     }
 
+    pub fn is_removal_agreed(&self, chain: &ChainId, now: Instant) -> bool {
+        self.removable.get(chain).is_some_and(|expiry| now < *expiry)
+    }
+
     /// Whether the removal of a chain has just been agreed. The agreement is valid for one attempt.
     pub fn take_removal(&mut self, chain: &ChainId, now: Instant) -> bool {
         self.removable.remove(chain).is_some_and(|expiry| now < expiry)

@@ -88,7 +88,8 @@ pub enum SignedSince {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RpcChoice {
     pub urls: RpcUrls,
-    /// Nodes from `--rpc` must answer. Those from the settings may have stopped with another signer.
+    /// Nodes from `--rpc` must answer. Those from the settings may have stopped with another
+    /// signer.
     pub is_from_flag: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Everything that the commands need from outside. `node::key_state` and the simulation implement it.
+//! Everything that the commands need from outside. `node::key_state` and the simulation implement
+//! it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -79,7 +80,8 @@ pub trait ChainRpc: Send + Sync {
     async fn status(&self) -> Result<NodeStatus, RpcError>;
     /// Searches the open height, and the blocks above `searched`.
     async fn vote_after(&self, last: Hrs, searched: i64) -> Result<Search, RpcError>;
-    /// Waits until several new blocks in a row lack the validator's vote. Returns the latest height.
+    /// Waits until several new blocks in a row lack the validator's vote. Returns the latest
+    /// height.
     async fn quiet_height(&self, note: &(dyn Fn(String) + Sync)) -> Result<i64, RpcError>;
 }
 
@@ -97,7 +99,8 @@ pub trait HomeFiles {
 
     /// Runs every check for a rename, and writes nothing.
     async fn plan_rename(&self, rename: &Rename) -> Result<RenamePlan, CallError>;
-    /// Adds the new ID, unless it exists or would not get the shares `setup`. Returns whether it did.
+    /// Adds the new ID, unless it exists or would not get the shares `setup`. Returns whether it
+    /// did.
     async fn add_renamed(&self, rename: &Rename, setup: [u8; 32]) -> Result<bool, CallError>;
     /// Has every cosigner reload that has a new chain.
     async fn serve_new_chains(&self);

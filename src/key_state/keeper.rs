@@ -75,7 +75,8 @@ pub struct KeyKeeper {
 }
 
 impl KeyKeeper {
-    /// `chains` has the key and the record of each served chain. The caller must spawn [`Self::run`].
+    /// `chains` has the key and the record of each served chain. The caller must spawn
+    /// [`Self::run`].
     pub fn new<'c>(
         me: MemberId,
         host: Box<dyn Host>,
@@ -87,8 +88,8 @@ impl KeyKeeper {
             keys.insert(chain.clone(), key.clone());
             if record.is_some_and(|record| !record.state().permits(KeyUse::Dial)) {
                 info!(%chain,
-                    "the key is staged: not connecting to the chain's nodes until `cosigner begin` \
-                     activates it");
+                    "the key is staged: not connecting to the chain's nodes until `cosigner \
+                     begin` activates it");
                 not_dialled.insert(chain.clone());
             }
         }

@@ -29,8 +29,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command that has read a height from the chain waits for other operators' commands,
 /// which may have read a higher one at the same moment.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a command waits for state recovery after its cosigner has restarted.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a command waits for a quorum after its cosigner has restarted.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Result<T> = std::result::Result<T, CommandFailure>;
 
@@ -44,7 +44,8 @@ struct Session<'s> {
 }
 
 impl KeyKeeper {
-    /// Runs a command. Do not cancel the future: it ends by itself soon after the command line does.
+    /// Runs a command. Do not cancel the future: it ends by itself soon after the command line
+    /// does.
     pub async fn execute(&self, request: Request, operator: &dyn Operator) -> Result<Conclusion> {
         let session = Session {
             keeper: self,
@@ -54,11 +55,8 @@ impl KeyKeeper {
             started: self.host.now(),
             checkpoint: request.checkpoint.unwrap_or_default().into(),
         };
-        while request.checkpoint.is_some()
-            && self.chains().await.is_err()
-            && self.elapsed(session.started) < RECOVERY_TIMEOUT
-        {
-            session.sleep(POLL_INTERVAL).await?;
+        if request.checkpoint.is_some() {
+            session.wait_for_cluster().await?;
         }
 
         match session.run().await? {
@@ -84,6 +82,21 @@ impl Session<'_> {
             Command::Approve(ChainAction::Resume(above)) => self.approve_unpause(*above).await,
             Command::Approve(ChainAction::Export) => self.approve_export().await,
         }
+    }
+
+    /// A cosigner that has just restarted may not have reached its peers yet.
+    async fn wait_for_cluster(&self) -> Result<()> {
+        while self.keeper.elapsed(self.started) < RECONNECT_TIMEOUT {
+            let is_ready = match self.holders().await {
+                Ok(holders) => holders.reports().count() >= holders.threshold.into(),
+                Err(_) => self.keeper.chains().await.is_ok(),
+            };
+            if is_ready {
+                break;
+            }
+            self.sleep(POLL_INTERVAL).await?;
+        }
+        Ok(())
     }
 
     async fn holders(&self) -> Result<HolderReports> {

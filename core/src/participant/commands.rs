@@ -188,7 +188,10 @@ impl Participant {
             KeyCommand::Unpause { above, .. } => {
                 // Only the last record is written, so no crash can separate the two changes (I2).
                 let raise = above.map(|above| KeyEvent::Raise(above, FileCondition::Current));
-                let raised = raise.and_then(|event| state.apply(event, &[], now).ok()?);
+                let raised = match raise.map(|event| state.apply(event, &[], now)) {
+                    None | Some(Err(Refusal::NotHigher(_))) => None,
+                    Some(raised) => raised?,
+                };
                 state.apply(KeyEvent::SetCeiling(None), peers, now)?.or(raised)
             }
             KeyCommand::HandOver { .. } => state.apply(KeyEvent::HandOver, peers, now)?,

@@ -257,24 +257,21 @@ impl KeyKeeper {
         own: &ChainSnapshot,
         replies: &BeginReplies,
     ) -> Result<Activation, CallError> {
-        let (command, is_raised) = match own
-            .record
-            .as_ref()
-            .map(|own| LateState::classify(&chain, &last, own))
-        {
-            // The watermark already protects this state.
-            Some(LateState::Covered) => (KeyCommand::Read, false),
-            Some(LateState::Raises(mark)) => (KeyCommand::Raise(mark), true),
-            Some(LateState::Doubtful) | None => {
-                return Err(CallError::Rejected(format!(
-                    "the key of chain {chain} is already active on this cosigner, with a watermark \
-                     below {}. If the old signer has signed since the activation, stop it and all \
-                     cosigners. Then run `cosigner state import` or `cosigner state raise` on each \
-                     cosigner",
-                    last.hrs
-                )));
-            }
-        };
+        let (command, is_raised) =
+            match own.record.as_ref().map(|own| LateState::classify(&chain, &last, own)) {
+                // The watermark already protects this state.
+                Some(LateState::Covered) => (KeyCommand::Read, false),
+                Some(LateState::Raises(mark)) => (KeyCommand::Raise(mark), true),
+                Some(LateState::Doubtful) | None => {
+                    return Err(CallError::Rejected(format!(
+                        "the key of chain {chain} is already active on this cosigner, with a \
+                         watermark below {}. If the old signer has signed since the activation, \
+                         stop it and all cosigners. Then run `cosigner state import` or `cosigner \
+                         state raise` on each cosigner",
+                        last.hrs
+                    )));
+                }
+            };
 
         // A raise that exists only in the engine's memory would be lost with this process (I2).
         let written = self.host.queue(&chain, command).await;

@@ -116,8 +116,8 @@ impl KeyKeeper {
             SearchOutcome::NoNode(reason) => {
                 if is_agreed {
                     warn!(%chain, why = reason,
-                        "activating the key without checking the chain for later votes: no node in \
-                         `rpc` is running");
+                        "activating the key without checking the chain for later votes: no node \
+                         in `rpc` is running");
                 }
                 return true;
             }

@@ -38,9 +38,8 @@ impl KeyKeeper {
         }
 
         let call = ApplyProposal(proposal.clone(), holders.default_ceiling());
-        let members: Vec<_> = holders.holders.iter().map(|(member, _)| *member).collect();
-
-        let others = self.ask_all(members, &call);
+        // A holder that has not answered would only hold up the command.
+        let others = self.ask_all(holders.members(|_| true), &call);
         join(self.apply(&call), others).await.0
     }
 

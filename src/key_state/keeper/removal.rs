@@ -23,9 +23,12 @@ impl KeyKeeper {
         &self,
         chain: ChainId,
     ) -> Result<Vec<(MemberId, Option<String>)>, CallError> {
-        let call = RemoveHere(chain);
-        // A peer may be restarting, because the same command on another cosigner was faster.
         let started = self.host.now();
+        // The agreement may expire during the wait for an offline peer.
+        let is_agreed = lock(&self.proposals).is_removal_agreed(&chain, started);
+        let call = RemoveHere(chain);
+
+        // A peer may be restarting, because the same command on another cosigner was faster.
         let ask = async |member| loop {
             match self.ask(member, &call).await {
                 Err(CallError::NoAnswer(..) | CallError::NotReady)
@@ -40,7 +43,7 @@ impl KeyKeeper {
 
         // Remove the chain here last, because the reload ends this process.
         let is_last = results.iter().all(|(_, result)| *result == Ok(Ok(())));
-        results.push((self.me, self.try_to_remove(&call.0, is_last).await));
+        results.push((self.me, self.try_to_remove(&call.0, is_agreed || is_last).await));
         if self.host.is_restarting() && !results.iter().all(|(_, result)| *result == Ok(Ok(()))) {
             return Err(CallError::failed("this cosigner is stopping"));
         }
@@ -54,17 +57,18 @@ impl KeyKeeper {
     pub(super) async fn try_to_remove(
         &self,
         chain: &ChainId,
-        is_last: bool,
+        is_permitted: bool,
     ) -> Result<Result<(), String>, CallError> {
-        match self.remove(chain, is_last).await {
+        match self.remove(chain, is_permitted).await {
             Err(_) if self.host.is_restarting() => Err(CallError::NotReady),
             result => Ok(result.map_err(|error| error.to_string())),
         }
     }
 
     /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain
-    /// needs no approvals. Neither does a chain that no peer has any more (`is_last`).
-    async fn remove(&self, chain: &ChainId, is_last: bool) -> Result<(), CallError> {
+    /// needs no approvals. `is_permitted` says that the caller has checked them, or that no peer
+    /// has the chain.
+    async fn remove(&self, chain: &ChainId, is_permitted: bool) -> Result<(), CallError> {
         let _applying = self.applying.lock().await;
         let is_configured = self.host.is_configured(chain).await;
         let is_served = self.host.snapshot().await?.chains.contains_key(chain);
@@ -75,7 +79,7 @@ impl KeyKeeper {
         let record = self.chain(chain).await?.record;
         let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
         let is_approved = lock(&self.proposals).take_removal(chain, self.host.now());
-        if !is_handed_over && !is_approved && !is_last {
+        if !is_handed_over && !is_approved && !is_permitted {
             return Err(CallError::rejected(
                 "its key is not handed over, and the removal is not approved",
             ));

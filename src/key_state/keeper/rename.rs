@@ -35,8 +35,8 @@ impl KeyKeeper {
         *lock(&self.renames) = RenameApprovals::from_remaining(approvals, self.host.now());
     }
 
-    /// Takes the next step of renames that this cosigner has missed. The list is only a hint: each step
-    /// needs the reports of a threshold of peers.
+    /// Takes the next step of renames that this cosigner has missed. The list is only a hint: each
+    /// step needs the reports of a threshold of peers.
     pub async fn catch_up(&self, missed: Vec<Rename>) {
         let Ok(_running) = self.catching_up.try_lock() else { return };
         for rename in missed {

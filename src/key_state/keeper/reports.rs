@@ -35,8 +35,8 @@ fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
 }
 
 impl KeyKeeper {
-    /// Collects the reports for a command. An approval that would change nothing is dropped, so that
-    /// it cannot count later.
+    /// Collects the reports for a command. An approval that would change nothing is dropped, so
+    /// that it cannot count later.
     pub async fn survey(&self, chain: &ChainId) -> Result<HolderReports, CallError> {
         let holders = self.reports(chain).await?;
         lock(&self.proposals).drop_if_reached(chain, &holders, self.host.now());

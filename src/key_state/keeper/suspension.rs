@@ -1,5 +1,5 @@
-//! Resumes a suspended key on all cosigners that hold it. The chain check suspends a key when a block
-//! has a vote from it that the cosigners did not sign.
+//! Resumes a suspended key on all cosigners that hold it. The chain check suspends a key when a
+//! block has a vote from it that the cosigners did not sign.
 //!
 //! One operator's request is enough, because it lifts only a suspension by the chain check. It
 //! activates no key that is staged or handed over, and the check continues above the new watermark.

@@ -30,8 +30,8 @@ impl KeyKeeper {
         requester.has_ended() || requester.number() < self.withdrawn_by.load(Ordering::Relaxed)
     }
 
-    /// Withdraws the approvals that have not taken effect here. Only then does it check whether each
-    /// old signer may resume.
+    /// Withdraws the approvals that have not taken effect here. Only then does it check whether
+    /// each old signer may resume.
     pub async fn withdraw(&self, requester: &dyn Requester) -> Withdrawal {
         let mut approved = self.activations.lock().await;
         self.withdrawn_by.fetch_max(requester.number(), Ordering::Relaxed);

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use super::chain_checks::{Options, to_height};
-use super::scope::Scope;
 use super::{AGREEMENT_TIMEOUT, POLL_INTERVAL, Result, Session};
 use crate::custody::{Action, Form, HolderReport, HolderReports, LastSigned, StaleStateError};
 use crate::fs::shell_quote;
@@ -15,12 +14,14 @@ use crate::key_state::CommandFailure::{Refused, Usage};
 use crate::key_state::Conclusion::{self, Changed, Pending, Unchanged};
 use crate::key_state::{Activation, ActivationProgress, CutoverRpc, Prompt, StartingPoint};
 use crate::types::{Height, MemberId, members_and_verb, name_members};
+use crate::watermark::ledger::Occasion;
 use crate::watermark::{InactiveReason, Record, is_floor};
 
 impl Session<'_> {
     pub(super) async fn begin(&self, start: &StartingPoint) -> Result<Conclusion> {
-        // The restart has dropped the approval, so an operator may have been told that the old signer
-        // can start again (I2). Continue only with an active key, which may still be below the state.
+        // The restart has dropped the approval, so an operator may have been told that the old
+        // signer can start again (I2). Continue only with an active key, which may still be below
+        // the state.
         if self.acted_before_restart()
             && let pending @ Pending(_) = self.wait_until_active(Changed).await?
         {
@@ -39,6 +40,7 @@ impl Session<'_> {
                 Options { must_be_unreached: height != 0, allow_far_ahead: may_be_far_ahead },
             ),
         };
+        let (occasion, _) = self.bind(Occasion::from_record(&own), false);
         let watch = self.check_unless_over(&last, options).await?;
 
         if matches!(start, StartingPoint::Files(_)) && may_be_own_export(&last, &own) {
@@ -49,22 +51,22 @@ impl Session<'_> {
             matches!(start, StartingPoint::Height { .. }) && !self.request.is_interactive;
         if is_scripted && may_repeat_first_activation(&last, &own) {
             return Err(Refused(format!(
-                "chain {} was removed after it had been activated from this height, so this command \
-                 may be a repeat. If no other signer has used the key, run it in a terminal. Nothing \
-                 was changed",
+                "chain {} was removed after it had been activated from this height, so this \
+                 command may be a repeat. If no other signer has used the key, run it in a \
+                 terminal. Nothing was changed",
                 self.chain
             )));
         }
 
         self.confirm_activation(&last).await?;
-        match self.approve_state(&last, watch, None).await? {
+        match self.approve_state(&last, watch, occasion).await? {
             Activation::InProgress(progress) => self.await_activation(progress, None).await,
             Activation::Unneeded { .. } => self.wait_until_active(Unchanged).await,
         }
     }
 
-    /// Each operator's command reads its own height from the chain. All of them switch to the highest,
-    /// so that their approvals match.
+    /// Each operator's command reads its own height from the chain. All of them switch to the
+    /// highest, so that their approvals match.
     async fn begin_from_chain(&self) -> Result<Conclusion> {
         let no_rpc = || Usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml".into());
         let rpc = self.rpc()?.ok_or_else(no_rpc)?;
@@ -85,17 +87,17 @@ impl Session<'_> {
         scope.commit().await?;
 
         loop {
-            let failure = match self.approve_state(&last, watch, Some(&scope)).await {
+            let failure = match self.approve_state(&last, watch, scope.occasion).await {
                 Ok(Activation::InProgress(progress)) => {
-                    return self.await_activation(progress, Some(&scope)).await;
+                    return self.await_activation(progress, Some(scope.occasion)).await;
                 }
                 Ok(Activation::Unneeded { .. }) => return self.wait_until_active(Unchanged).await,
                 Err(failure) => failure,
             };
             last = match self.higher_floor(&last).await {
                 Some(higher) => higher,
-                // The peers have activated the key at a lower height. That counts as success, because
-                // a height from the chain is not a signature that the watermark must cover.
+                // The peers have activated the key at a lower height. That counts as success,
+                // because a height from the chain is not a signature that the watermark must cover.
                 None if self.active_record().await.is_some() => {
                     return self.wait_until_active(Changed).await;
                 }
@@ -151,21 +153,22 @@ impl Session<'_> {
         &self,
         last: &LastSigned,
         watch: Option<CutoverRpc>,
-        scope: Option<&Scope<'_>>,
+        occasion: Occasion,
     ) -> Result<Activation> {
         // The keeper decides whether an abandoned command still counts.
         self.save(|checkpoint| checkpoint.has_acted = true);
         self.keeper.watch_cutover(self.chain, watch)?;
 
-        let (chain, occasion) = (self.chain.clone(), scope.map(|scope| scope.occasion));
+        let (chain, occasion) = (self.chain.clone(), Some(occasion));
         Ok(self.keeper.approve_activation(chain, last.clone(), occasion, self.operator).await?)
     }
 
-    /// Reports whether the key is active or needs more approvals.
+    /// Reports whether the key is active or needs more approvals. `from_chain` has the stops that
+    /// `--from-chain` may lift.
     async fn await_activation(
         &self,
         progress: ActivationProgress,
-        from_chain: Option<&Scope<'_>>,
+        from_chain: Option<Occasion>,
     ) -> Result<Conclusion> {
         if progress.is_late() {
             return conclude_late_state(progress);
@@ -183,12 +186,12 @@ impl Session<'_> {
             if is_active {
                 break;
             }
-            if from_chain.is_some()
+            if let Some(occasion) = from_chain
                 && let Some(higher) = self.higher_floor(&last).await
             {
                 let watch = self.check_unless_over(&higher, Options::default()).await?;
                 // If a still higher height arrives meanwhile, the next round approves that one.
-                if self.approve_state(&higher, watch, from_chain).await.is_ok() {
+                if self.approve_state(&higher, watch, occasion).await.is_ok() {
                     last = higher;
                 }
             }
@@ -210,7 +213,8 @@ impl Session<'_> {
                 "approved. To activate {subject}, run `cosigner approve` on one more cosigner\n"
             ),
             more => format!(
-                "approved. To activate {subject}, run `cosigner approve` on {more} more cosigners\n"
+                "approved. To activate {subject}, run `cosigner approve` on {more} more \
+                 cosigners\n"
             ),
         };
         Ok(if is_active { Changed(text) } else { Pending(text) })
@@ -267,17 +271,17 @@ impl Session<'_> {
         let own = self.keeper.record(chain).await.ok();
         if let Some(ceiling) = own.and_then(|own| own.configured_ceiling()) {
             self.note(format!(
-            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
-             denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the key \
-             is active",
+            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will \
+             be denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the \
+             key is active",
             quoted_chain = shell_quote(&chain)
         ));
         }
     }
 }
 
-/// A key that is removed before its first vote looks staged again, so its watermark cannot show that
-/// a height was used before.
+/// A key that is removed before its first vote looks staged again, so its watermark cannot show
+/// that a height was used before.
 fn may_repeat_first_activation(last: &LastSigned, own: &Record) -> bool {
     let handovers = own.ledger().handovers;
     let is_removed =
@@ -310,8 +314,8 @@ fn conclude_late_state(progress: ActivationProgress) -> Result<Conclusion> {
         return Ok(if is_raised { Changed(text) } else { Unchanged(text) });
     }
     Err(Refused(format!(
-        "{text}{} can still double-sign at heights that the old signer has signed. Stop the node, then \
-         run `cosigner begin` with this state there too",
+        "{text}{} can still double-sign at heights that the old signer has signed. Stop the node, \
+         then run `cosigner begin` with this state there too",
         name_members(&below)
     )))
 }

@@ -1,7 +1,8 @@
 //! Checks a state or a height against the chain before it is approved.
 //!
-//! A later vote from the validator, in a block or at the open height, shows that a state is outdated
-//! or that another signer is still running. No check can prove that such a signer has stopped.
+//! A later vote from the validator, in a block or at the open height, shows that a state is
+//! outdated or that another signer is still running. No check can prove that such a signer has
+//! stopped.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -82,8 +83,8 @@ impl Session<'_> {
         }
 
         let found = match found {
-            // The configured node may be the validator's own, which is busy while it waits for the old
-            // signer. Treat that as an open height that could not be checked.
+            // The configured node may be the validator's own, which is busy while it waits for the
+            // old signer. Treat that as an open height that could not be checked.
             Err(RpcError::Busy) if !rpc.is_from_flag => LaterVote::NoneInBlocks(RpcError::Busy),
             found => found.map_err(|error| rpc_failure(rpc, error))?,
         };
@@ -105,9 +106,9 @@ impl Session<'_> {
     fn refuse_later_vote(&self, found: &LaterVote, last: Hrs) -> Result<()> {
         let refuse = |evidence: String| {
             Err(Refused(format!(
-                "{evidence}, but the state ends at {last}. Either the state is outdated or the old signer \
-             is still running. Stop and disable the old signer, then copy its state again. Nothing \
-             was approved"
+                "{evidence}, but the state ends at {last}. Either the state is outdated or the \
+                 old signer is still running. Stop and disable the old signer, then copy its \
+                 state again. Nothing was approved"
             )))
         };
 
@@ -122,9 +123,9 @@ impl Session<'_> {
             }
             LaterVote::NotSearched(height) => {
                 return Err(Refused(format!(
-                    "the state ends at {last} and may be outdated. The blocks from there to height \
-                 {height} are too old to search for a later vote. Stop and disable the old signer, \
-                 then run `cosigner begin --from-chain`. Nothing was approved"
+                    "the state ends at {last} and may be outdated. The blocks from there to \
+                     height {height} are too old to search for a later vote. Stop and disable the \
+                     old signer, then run `cosigner begin --from-chain`. Nothing was approved"
                 )));
             }
             LaterVote::NoneInBlocks(reason) => {
@@ -138,8 +139,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Checks `--height` against the chain. If the configured RPC does not respond, this only warns,
-    /// because nodes are often offline during a halt.
+    /// Checks `--height` against the chain. If the configured RPC does not respond, this only
+    /// warns, because nodes are often offline during a halt.
     pub(super) async fn check_height(&self, height: i64) -> Result<()> {
         let Some(rpc) = self.rpc()? else { return Ok(()) };
         let height = to_height(height)?;
@@ -167,8 +168,8 @@ impl Session<'_> {
 
     /// Returns a vote after `last`, if the chain shows one.
     ///
-    /// An RPC failure is only a warning, because safety rests on the operator's confirmation and nodes
-    /// are often offline at such a time.
+    /// An RPC failure is only a warning, because safety rests on the operator's confirmation and
+    /// nodes are often offline at such a time.
     pub(super) async fn vote_after(&self, last: Option<Hrs>) -> Result<Option<Hrs>> {
         let Some((rpc, last)) = self.rpc()?.zip(last) else { return Ok(None) };
         let search = rpc.reader.vote_after(last, 0).await;
@@ -210,8 +211,8 @@ fn check_unreached(flag: &str, height: Height, status: &NodeStatus) -> Result<()
         return Ok(());
     }
     Err(Refused(format!(
-        "the chain has reached height {}, and the other signer may have signed at that height. Set \
-         {flag} a few blocks higher than that. Nothing was changed",
+        "the chain has reached height {}, and the other signer may have signed at that height. \
+         Set {flag} a few blocks higher than that. Nothing was changed",
         status.latest.saturating_add(1)
     )))
 }

@@ -77,14 +77,14 @@ impl Session<'_> {
             return Ok(());
         }
         Err(Refused(format!(
-            "chain {chain} was already exported, so its state here may be outdated. Use the \
-         state of the signer that ran last. If none has run, use the first export, or run `cosigner \
-         state export` on the stopped cosigners"
+            "chain {chain} was already exported, so its state here may be outdated. Use the state \
+             of the signer that ran last. If none has run, use the first export, or run `cosigner \
+             state export` on the stopped cosigners"
         )))
     }
 
-    /// Refuses the export if the chain shows a later vote. Another signer may have used the key since
-    /// it was paused or handed over, and that signer's state is then the final one.
+    /// Refuses the export if the chain shows a later vote. Another signer may have used the key
+    /// since it was paused or handed over, and that signer's state is then the final one.
     async fn check_no_later_vote(&self, exported: Option<Hrs>, is_removed: bool) -> Result<()> {
         if !is_removed && let Some(vote) = self.vote_after(exported).await? {
             return Err(later_vote_failure(self.chain, vote));
@@ -95,8 +95,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Fetches the reports. After a handover, it waits for cosigners that are restarting, because the same
-    /// command on another cosigner may have removed the chain already.
+    /// Fetches the reports. After a handover or a restart, it waits for cosigners that are
+    /// restarting, because the same command on another cosigner may have removed the chain already.
     async fn complete_reports(&self) -> Result<HolderReports> {
         let started = self.now();
         loop {
@@ -105,7 +105,8 @@ impl Session<'_> {
                 holders.reports().all(|report| report.state == HolderState::HandedOver);
             match holders.check_complete() {
                 Err(ExportError::Unreachable(_))
-                    if is_handed_over && self.keeper.elapsed(started) < APPLY_TIMEOUT =>
+                    if (is_handed_over || self.request.checkpoint.is_some())
+                        && self.keeper.elapsed(started) < APPLY_TIMEOUT =>
                 {
                     self.sleep(POLL_INTERVAL).await?;
                 }

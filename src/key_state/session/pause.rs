@@ -46,8 +46,8 @@ fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result
 
     match signed_above(height, holders) {
         Some(signed) => Err(Refused(format!(
-            "the cosigners have already signed up to height {signed} on chain {chain}. Nothing was \
-             changed"
+            "the cosigners have already signed up to height {signed} on chain {chain}. Nothing \
+             was changed"
         ))),
         None => Ok(()),
     }
@@ -67,8 +67,8 @@ fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<String> {
     if let Some(signed) = signed_above(ceiling, holders) {
         return Err(Refused(format!(
             "chain {chain} is paused, but the cosigners have signed up to height {signed}, above \
-             the ceiling of {ceiling}. Do not start another signer from the ceiling. Get the final \
-             state with `cosigner chain export --chain-id {quoted_chain}`",
+             the ceiling of {ceiling}. Do not start another signer from the ceiling. Get the \
+             final state with `cosigner chain export --chain-id {quoted_chain}`",
             quoted_chain = shell_quote(&chain)
         )));
     }

@@ -119,8 +119,8 @@ impl Approved<'_> {
         )
     }
 
-    /// Waits, and returns the outcome. If approvals are missing, that is how to give them. Otherwise
-    /// it is the text that `result` builds from the holders' reports.
+    /// Waits, and returns the outcome. If approvals are missing, that is how to give them.
+    /// Otherwise it is the text that `result` builds from the holders' reports.
     pub(super) async fn conclude(
         mut self,
         result: impl FnOnce(&HolderReports) -> Result<String>,
@@ -139,8 +139,8 @@ pub(super) fn check_quorum(holders: &HolderReports) -> Result<()> {
         return Ok(());
     }
     Err(Failed(format!(
-        "{} not responding, recovering or on an earlier release, and this command needs \
-         approvals from {} cosigners. Nothing was changed",
+        "{} not responding, recovering or on an earlier release, and this command needs approvals \
+         from {} cosigners. Nothing was changed",
         members_and_verb(&holders.unreachable(), "is", "are"),
         holders.threshold
     )))

@@ -30,7 +30,6 @@ impl Session<'_> {
         }
 
         // A cosigner that has removed the chain does not report on it, so it looks unreachable.
-
         let answers = before.reports().count();
         // Too few cosigners report on the chain to approve its removal. If only one reports, or
         // none signs with it, try without approvals. Each cosigner checks whether it may comply.
@@ -41,8 +40,8 @@ impl Session<'_> {
         }
         if answers < before.threshold.into() {
             return Err(Failed(format!(
-                "{} not responding for chain {chain}, so too few cosigners can approve. Nothing was \
-             changed. To remove the chain manually on each cosigner, {MANUAL_REMOVAL}",
+                "{} not responding for chain {chain}, so too few cosigners can approve. Nothing \
+                 was changed. To remove the chain manually on each cosigner, {MANUAL_REMOVAL}",
                 members_and_verb(&before.unreachable(), "is", "are")
             )));
         }
@@ -62,9 +61,9 @@ impl Session<'_> {
         let errors: String = errors.collect();
         if !errors.is_empty() {
             return Err(Failed(format!(
-                "some cosigners may still be serving chain {chain}:{errors}\n\
-             On each cosigner where `cosigner chain list` still shows the chain, run this command \
-             again, or {MANUAL_REMOVAL}"
+                "some cosigners may still be serving chain {chain}:{errors}\nOn each cosigner \
+                 where `cosigner chain list` still shows the chain, run this command again, or \
+                 {MANUAL_REMOVAL}"
             )));
         }
 

@@ -28,16 +28,19 @@ impl Session<'_> {
         let from = self.chain;
         let rename = &Rename { from: from.clone(), to: to.clone() };
         let before = self.check_cosigners(rename).await?;
-        if before.is_finished() {
+        if before.is_finished() && !self.acted_before_restart() {
             return Ok(Unchanged(format!(
-                "all cosigners already have the key of {from} as {to}. `cosigner chain list` shows \
-             whether it is staged or active\n"
+                "all cosigners already have the key of {from} as {to}. `cosigner chain list` \
+                 shows whether it is staged or active\n"
             )));
         }
 
-        self.start_acting()?;
-        if !before.is_agreed() && before.own.stage < RenameStage::Added {
+        let needs_approval = !before.is_agreed() && before.own.stage < RenameStage::Added;
+        if needs_approval {
             self.confirm(Prompt::Approve(Action::Rename(rename.clone()))).await?;
+        }
+        self.start_acting()?;
+        if needs_approval {
             self.keeper.approve_rename(rename.clone()).await?;
         }
         if let Some(waiting) = self.wait_until_served(rename).await? {
@@ -52,8 +55,8 @@ impl Session<'_> {
         let next = if holders.is_ok_and(|holders| holders.reports().all(is_unused)) {
             format!(
                 "  2. When {from} has halted: cosigner chain remove --chain-id {quoted_from}\n  \
-             3. Before you start the node, and only if no other signer has used the key on {to}:\n     \
-             cosigner begin --chain-id {quoted_to} --state-height 0\n",
+                 3. Before you start the node, and only if no other signer has used the key on {to}:\n     \
+                 cosigner begin --chain-id {quoted_to} --state-height 0\n",
                 quoted_from = shell_quote(&from),
                 quoted_to = shell_quote(&to)
             )
@@ -64,12 +67,12 @@ impl Session<'_> {
         };
         Ok(Changed(format!(
             "all cosigners have the key of {from} as {to}\n\nNext:\n  \
-         1. Run `cosigner backup` on each cosigner.\n{next}"
+             1. Run `cosigner backup` on each cosigner.\n{next}"
         )))
     }
 
-    /// Refuses to start a rename that too few cosigners can approve, or that would leave out one that is
-    /// online.
+    /// Refuses to start a rename that too few cosigners can approve, or that would leave out one
+    /// that is online.
     async fn check_cosigners(&self, rename: &Rename) -> Result<RenameProgress> {
         let started = self.now();
         loop {
@@ -81,8 +84,8 @@ impl Session<'_> {
                     return Ok(progress);
                 }
                 Some(progress) => format!(
-                    "nothing was changed. A rename needs {} cosigners, and all that are online must be \
-                 able to take part:{}",
+                    "nothing was changed. A rename needs {} cosigners, and all that are online \
+                     must be able to take part:{}",
                     progress.threshold,
                     describe_problems(&progress)
                 ),
@@ -95,7 +98,8 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until all cosigners serve the new ID. Returns a message if approvals are still missing.
+    /// Waits until all cosigners serve the new ID. Returns a message if approvals are still
+    /// missing.
     async fn wait_until_served(&self, rename: &Rename) -> Result<Option<String>> {
         let mut waiting_since = self.now();
         let mut is_announced = false;

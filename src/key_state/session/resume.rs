@@ -16,6 +16,10 @@ impl Session<'_> {
             SignedSince::Unknown => self.first_use_scope(Form::Resume).await?,
             SignedSince::UpTo(_) => self.current_scope().await?,
         };
+        if scope.was_suspended {
+            self.warn_of_ceiling().await;
+        }
+
         let before = self.keeper.lift_suspension_on_all(chain, None).await?;
         let reports = || before.holders.iter().filter_map(|(_, report)| *report);
         let Some(suspended_at) = reports().filter_map(|report| report.suspended_at).max() else {
@@ -29,9 +33,9 @@ impl Session<'_> {
 
         if since == SignedSince::Nothing {
             return Err(Refused(format!(
-                "chain {chain} is suspended because block {suspended_at} has a vote that the cosigners \
-             have no record of, so --no-other-signer does not apply. Stop the other signer \
-             permanently, then run this command without that flag"
+                "chain {chain} is suspended because block {suspended_at} has a vote that the \
+                 cosigners have no record of, so --no-other-signer does not apply. Stop the other \
+                 signer permanently, then run this command without that flag"
             )));
         }
         if let Some(height) = reports().filter_map(|report| report.double_sign_height).max() {
@@ -48,9 +52,9 @@ impl Session<'_> {
                 return Ok(height);
             }
             Err(Refused(format!(
-                "cannot resume above height {height}: block {seen} already exists and contains a vote \
-             that the cosigners have no record of. Use a height that has no block yet, or a node \
-             that is not lagging. Nothing was changed"
+                "cannot resume above height {height}: block {seen} already exists and contains a \
+                 vote that the cosigners have no record of. Use a height that has no block yet, \
+                 or a node that is not lagging. Nothing was changed"
             )))
         };
 
@@ -74,7 +78,6 @@ impl Session<'_> {
         };
 
         scope.commit().await?;
-        self.warn_of_ceiling().await;
         self.start_acting()?;
         self.conclude_resume(above, &self.keeper.lift_suspension_on_all(chain, Some(above)).await?)
     }
@@ -100,8 +103,8 @@ impl Session<'_> {
                     report.is_some_and(|report| !report.is_active && report.suspended_at.is_none())
                 }),
                 "not active yet on",
-                "a cosigner activates automatically once the threshold number of cosigners are active. \
-             If too few are active, run `cosigner begin --from-chain`",
+                "a cosigner activates automatically once the threshold number of cosigners are \
+                 active. If too few are active, run `cosigner begin --from-chain`",
             ),
         ];
         for (members, problem, remedy) in

@@ -1,8 +1,8 @@
 //! Keeps a repeated or delayed `begin` or `resume` from lifting a later stop than it was meant for.
 //!
-//! A command may lift only the stops that were in the ledger when it started. A command line without
-//! a state or height looks the same for every stop, so it is also bound to its first use. For another
-//! stop, it needs `--stopped-at` or the operator's confirmation (`custody::repeat`).
+//! A command may lift only the stops that were in the ledger when it started. A command line
+//! without a state or height looks the same for every stop, so it is also bound to its first use.
+//! For another stop, it needs `--stopped-at` or the operator's confirmation (`custody::repeat`).
 
 use std::time::Duration;
 
@@ -52,6 +52,15 @@ impl Session<'_> {
         Ok(scope)
     }
 
+    /// Ties the command to the current stops, unless an attempt before a restart has seen others.
+    pub(super) fn bind(&self, current: Occasion, is_suspended: bool) -> (Occasion, bool) {
+        let first = self.request.checkpoint.unwrap_or_default();
+        let occasion = first.occasion.unwrap_or(current);
+        let was_suspended = first.was_suspended || is_suspended;
+        self.save(|next| *next = Checkpoint { occasion: Some(occasion), was_suspended, ..*next });
+        (occasion, was_suspended)
+    }
+
     async fn scope(&self, form: Form) -> Result<(Scope<'_>, HolderReports)> {
         // Read the record first, so that the reports show every stop in the scope.
         let mut current = Occasion::from_record(&self.keeper.record(self.chain).await?);
@@ -59,17 +68,14 @@ impl Session<'_> {
         let suspension = holders.reports().filter_map(|report| report.suspended_at).max();
         current.suspension = current.suspension.max(suspension.unwrap_or(0));
 
-        let first = self.request.checkpoint.unwrap_or_default();
-        let occasion = first.occasion.unwrap_or(current);
-        let was_suspended = first.was_suspended || suspension.is_some();
-        self.save(|next| *next = Checkpoint { occasion: Some(occasion), was_suspended, ..*next });
+        let (occasion, was_suspended) = self.bind(current, suspension.is_some());
         Ok((Scope { session: self, form, occasion, was_suspended, first_use: None }, holders))
     }
 }
 
 impl Scope<'_> {
-    /// Records the first use of the command line. Call this before the command takes effect, and also
-    /// if there is nothing left to lift. Fails if the key was stopped again.
+    /// Records the first use of the command line. Call this before the command takes effect, and
+    /// also if there is nothing left to lift. Fails if the key was stopped again.
     pub(super) async fn commit(&self) -> Result<()> {
         let Session { keeper, chain, .. } = *self.session;
         self.check().await?;
@@ -109,8 +115,9 @@ impl Scope<'_> {
                 session.sleep(WATCH_INTERVAL).await?;
             }
             Err(Failed(
-                "--wait expired before the chain showed that no other signer is voting. Nothing was \
-                 changed".into(),
+                "--wait expired before the chain showed that no other signer is voting. Nothing \
+                 was changed"
+                    .into(),
             ))
         };
 
@@ -121,7 +128,8 @@ impl Scope<'_> {
             overtaken = until_overtaken => overtaken.map(|()| None)?,
         };
         match latest {
-            // Add one for the height that is being decided, and one in case the node is a block behind.
+            // Add one for the height that is being decided, and one in case the node is a block
+            // behind.
             Some(latest) if !is_overtaken().await? => Ok(Some(latest.saturating_add(2))),
             _ => self.commit().await.map(|()| None),
         }

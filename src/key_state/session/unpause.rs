@@ -37,10 +37,10 @@ impl Session<'_> {
             }
             if !before.has_active_quorum() {
                 return Err(Usage(format!(
-                    "chain {chain} is not suspended or paused on any reachable cosigner, but too few \
-                 cosigners have an active key. Check `cosigner status`. If the chain was handed over, \
-                 stop the other signer permanently and take the chain back with \
-                 `cosigner begin --from-chain`"
+                    "chain {chain} is not suspended or paused on any reachable cosigner, but too \
+                     few cosigners have an active key. Check `cosigner status`. If the chain was \
+                     handed over, stop the other signer permanently and take the chain back with \
+                     `cosigner begin --from-chain`"
                 )));
             }
             scope.commit().await?;
@@ -77,9 +77,9 @@ impl Session<'_> {
             (SignedSince::Unknown, None, None) => {
                 return Err(Usage(format!(
                     "chain {chain} has a ceiling of {ceiling}, and another signer may have signed \
-                 above it. Use `--rpc URL` to check the chain, or `--height H` with a height that \
-                 has no block yet. If no other signer has used the key since the pause, use \
-                 --no-other-signer"
+                     above it. Use `--rpc URL` to check the chain, or `--height H` with a height \
+                     that has no block yet. If no other signer has used the key since the pause, \
+                     use --no-other-signer"
                 )));
             }
         };
@@ -88,7 +88,8 @@ impl Session<'_> {
         scope.commit().await?;
         let mut approved = self.approve(ChainAction::Resume(above), Some(scope)).await?;
 
-        // Operators who read different heights from the chain at the same moment agree on the highest.
+        // Operators who read different heights from the chain at the same moment agree on the
+        // highest.
         let started = self.now();
         let is_from_chain = matches!(since, SignedSince::Unknown) && above.is_some();
         while is_from_chain
@@ -115,16 +116,18 @@ impl Session<'_> {
         approved.conclude(|holders| self.conclude_unpause(above, holders)).await
     }
 
-    /// Checks that waiting for blocks can show whether another signer is voting, and asks the operator.
+    /// Checks that waiting for blocks can show whether another signer is voting, and asks the
+    /// operator.
     async fn confirm_wait(&self, rpc: &Rpc, ceiling: i64) -> Result<()> {
         let latest = rpc.reader.status().await.map_err(|error| rpc.failure(error))?.latest;
 
-        // Below the ceiling, the blocks still contain the cosigners' own votes. A lagging node looks
-        // the same, so the operator must decide.
+        // Below the ceiling, the blocks still contain the cosigners' own votes. A lagging node
+        // looks the same, so the operator must decide.
         if latest.saturating_add(1) < ceiling {
             return Err(Usage(format!(
-                "the node is at height {latest}, below the ceiling of {ceiling}. If the node is not \
-             lagging, cancel the pause with `cosigner resume --chain-id {chain} --no-other-signer`",
+                "the node is at height {latest}, below the ceiling of {ceiling}. If the node is \
+                 not lagging, cancel the pause with `cosigner resume --chain-id {chain} \
+                 --no-other-signer`",
                 chain = shell_quote(self.chain)
             )));
         }
@@ -132,7 +135,7 @@ impl Session<'_> {
         self.confirm(Prompt::Confirm(OTHER_SIGNERS_STOPPED.into())).await?;
         self.note(
             "if the chain has halted and no other signer has used the key since the pause, use \
-         --no-other-signer instead",
+             --no-other-signer instead",
         );
         Ok(())
     }
@@ -146,8 +149,8 @@ impl Session<'_> {
             |height| to_height(height).map(|at| Record::floor(at, self.keeper.host.wall()).hrs());
         let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
         // A height that the watermarks already cover may be left over from an earlier pause, and is
-        // refused. The exception is a resume at this height or a later one that some peers have just
-        // applied, because that is what raised their watermarks.
+        // refused. The exception is a resume at this height or a later one that some peers have
+        // just applied, because that is what raised their watermarks.
         let is_being_applied =
             holders.reports().filter_map(|report| report.approved.as_ref()).any(|known| {
                 matches!(known.action, ChainAction::Resume(other) if other >= above)
@@ -157,9 +160,9 @@ impl Session<'_> {
             && is_spent(floor(above)?, &holders)
         {
             return Err(Refused(format!(
-                "chain {chain} has a ceiling of {ceiling}, and the cosigners are already past height \
-             {above}. This command may be meant for an earlier pause, so nothing was approved. Use \
-             a height that has no block yet"
+                "chain {chain} has a ceiling of {ceiling}, and the cosigners are already past \
+                 height {above}. This command may be meant for an earlier pause, so nothing was \
+                 approved. Use a height that has no block yet"
             )));
         }
         if is_signing(&holders) {
@@ -175,10 +178,10 @@ impl Session<'_> {
         match later {
             None => Ok(()),
             Some(vote) => Err(Refused(format!(
-                "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \
-             approved. Stop and disable that signer. Run `cosigner approve --withdraw` on each \
-             cosigner that has approved the resume, then run `cosigner resume --chain-id \
-             {quoted_chain}`",
+                "another signer has voted for this validator on chain {chain} at {vote}. Nothing \
+                 was approved. Stop and disable that signer. Run `cosigner approve --withdraw` on \
+                 each cosigner that has approved the resume, then run `cosigner resume --chain-id \
+                 {quoted_chain}`",
                 quoted_chain = shell_quote(&chain)
             ))),
         }
@@ -189,9 +192,9 @@ impl Session<'_> {
         let paused = holders.members(HolderReport::is_paused);
         if !paused.is_empty() {
             return Err(Failed(format!(
-                "chain {chain} still has a ceiling on {}. Run this command again. If the height is \
-             further ahead than `height_jump` allows, stop the cosigners and use `cosigner state \
-             raise` and `cosigner state ceiling --clear`",
+                "chain {chain} still has a ceiling on {}. Run this command again. If the height \
+                 is further ahead than `height_jump` allows, stop the cosigners and use `cosigner \
+                 state raise` and `cosigner state ceiling --clear`",
                 name_members(&paused)
             )));
         }

@@ -1,5 +1,5 @@
-//! The requests with which the commands of version 0.3.0 take each step themselves. This module only
-//! passes them to the [`KeyKeeper`].
+//! The requests with which the commands of version 0.3.0 take each step themselves. This module
+//! only passes them to the [`KeyKeeper`].
 
 use serde::{Deserialize, Serialize};
 

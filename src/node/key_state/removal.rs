@@ -1,4 +1,5 @@
-//! Comments out a chain's tables in `cosigner.toml`. If it was renamed, its nodes pass to the new ID.
+//! Comments out a chain's tables in `cosigner.toml`. If it was renamed, its nodes pass to the new
+//! ID.
 
 use tokio::task::spawn_blocking;
 use tracing::info;
@@ -37,7 +38,8 @@ impl RunningHost {
         }
     }
 
-    /// The new ID of a renamed chain: the next chain in the settings with the same key and no nodes.
+    /// The new ID of a renamed chain: the next chain in the settings with the same key and no
+    /// nodes.
     pub(super) fn successor_in<'s>(
         &self,
         settings: &'s Settings,
@@ -51,8 +53,8 @@ impl RunningHost {
         later.find(|chain| self.keys.get(chain) == Some(key) && !has_nodes(chain))
     }
 
-    /// The `[[validator]]` tables that pass the nodes of `removed` to its new ID. The nodes move only
-    /// now, because a node accepts only one signer.
+    /// The `[[validator]]` tables that pass the nodes of `removed` to its new ID. The nodes move
+    /// only now, because a node accepts only one signer.
     fn nodes_for_new_id(&self, settings: &Settings, removed: &ChainId) -> Option<String> {
         let new_id = self.successor_in(settings, removed)?;
         let nodes = settings.validators.iter().filter(|node| node.chain == *removed);

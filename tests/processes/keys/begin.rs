@@ -706,3 +706,18 @@ fn staged_key_cannot_be_exported_or_reset() {
         "{output}"
     );
 }
+
+#[test]
+fn waiting_begin_does_not_approve_again_after_a_restart() {
+    let Migration { mut cluster, .. } = Migration::new(ClusterSpec::new(2, 3));
+    let home = cluster.home(1).to_owned();
+    let waiting = std::thread::spawn(move || {
+        run(&home, &["begin", "--state-height", "7", "--wait", "40"], "")
+    });
+    wait_finding(&cluster, 1, "action_pending");
+
+    cluster.kill(1);
+    cluster.start(1);
+    let (code, output) = waiting.join().unwrap();
+    assert!(code == 3 && output.contains("withdrawn or lost"), "{output}");
+}

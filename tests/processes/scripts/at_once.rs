@@ -216,3 +216,25 @@ fn export_and_removal_never_report_success_while_the_chain_is_served() {
     assert!(report.is(1, "failed", None), "{report:#?}");
     signs(&mut node, 2);
 }
+
+#[test]
+fn waiting_commands_block_no_others_and_approve_again_after_a_restart() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    let (home, pause) = (cluster.home(1).to_owned(), "chain pause --at-height 9 --wait 60");
+
+    std::thread::scope(|scope| {
+        let runs = [(); 6].map(|()| scope.spawn(|| script(&home, pause)));
+        let have_approved =
+            || cluster.log(1).matches("approved a chain action").count() == runs.len();
+        wait::until(TIMEOUT, || cluster.log(1), have_approved);
+
+        cluster.kill(1);
+        cluster.start(1);
+        wait_finding(&cluster, 1, "action_pending");
+        cluster.wait_peers_connected();
+        let second = script(cluster.home(2), pause);
+        for report in runs.map(|run| run.join().unwrap()).into_iter().chain([second]) {
+            assert!(report.is(0, "done", Some(true)), "{report:?}");
+        }
+    });
+}

@@ -74,6 +74,7 @@ fn every_test_listed_for_a_guard_exists() {
     let mut text_of = |file: &str| {
         let read_sources = || match file {
             "lib" => rust_code(&["src", "core/src"]).into_values().collect(),
+            "simulation" => read("tests/simulation/main.rs"),
             name => {
                 let mut files = rust_code(&["tests/processes"]);
                 files.retain(|path, _| path.ends_with(&format!("/{name}.rs")));

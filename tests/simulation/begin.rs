@@ -1,20 +1,16 @@
 //! Migration from an old signer: the key is staged until the operators activate it.
 //!
-//! This runs the real `custody::ApprovedStates` inside a model of `node::key_state::activation`.
-//!
 //! Each operator approves the old signer's last height (`cosigner begin`), and a cosigner activates
 //! the key once a threshold agrees. The other cosigners adopt the activation from their peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use cosigner::custody::{BeginReplies, BeginReply, LastSigned, StaleStateError};
-use cosigner::signing::{ChainSnapshot, KeyCommand};
-use cosigner::types::{Height, MemberId, UnixMillis};
-use cosigner::watermark::Record;
+use cosigner::key_state::{Command, CommandFailure, Request, StartingPoint};
+use cosigner::types::{Height, MemberId};
 
+use super::command_line::CommandLine;
 use super::keys::chain;
 use super::plan::{FaultKind, MS};
-use super::tasks::WorldHandle;
 use super::validators::{Purpose, prevote};
 use super::world::{Pid, World};
 
@@ -34,15 +30,9 @@ pub struct OldSigner {
     /// Whether the operators are aborting the migration, and so only withdraw approvals.
     is_aborting: bool,
     is_key_activated: bool,
-}
-
-fn last_signed_at(height: i64) -> LastSigned {
-    let floor = Record::floor(Height::new(height).unwrap(), UnixMillis(0));
-    LastSigned::from_mark(chain(), floor.mark().unwrap())
-}
-
-fn is_staged(own: &ChainSnapshot) -> bool {
-    own.record.as_ref().is_some_and(|record| record.inactive_reason().is_some())
+    /// The process of each `begin` that has not finished.
+    beginning: Vec<Pid>,
+    withdrawing: Option<Pid>,
 }
 
 impl World {
@@ -94,140 +84,65 @@ impl World {
         self.run_after(delay, Self::migration_step);
     }
 
-    /// Models `begin`, `approve` or `approve --withdraw`.
+    /// Whether an operator is waiting to hear if the old signer may start again. The others then
+    /// activate nothing.
+    pub fn is_withdrawing(&self) -> bool {
+        self.old_signer.withdrawing.is_some_and(|pid| self.processes.contains_key(&pid))
+    }
+
+    /// Runs `begin` or `approve --withdraw`.
     fn approve(&mut self, pid: Pid) {
-        let Some(own) = self.current_chain(pid).filter(is_staged) else { return };
+        let process = &self.processes[&pid];
+        let Some(own) = process.engine.proven_record(chain()) else { return };
+        if own.state().is_active() {
+            let is_first = !std::mem::replace(&mut self.old_signer.is_key_activated, true);
+            self.stats.activated_keys += u64::from(is_first);
+            return;
+        }
+        if self.is_withdrawing() {
+            return;
+        }
         if self.old_signer.is_aborting {
-            return self.withdraw(pid, &own);
+            return self.abort(pid);
         }
 
-        let above_chain = self.highest_height() + 1;
-        let me = self.processes[&pid].member;
-        let others = own.holders.iter().filter(|member| **member != me);
-        let replies = others.filter_map(|peer| Some((*peer, self.begin_reply(pid, *peer)?)));
-        let replies = BeginReplies(replies.collect());
+        let OldSigner { last_height, raised_height, ref careless, .. } = self.old_signer;
+        let is_careless = !self.faults_ended && careless.contains(&process.member);
+        let agreed = last_height.map(|last| raised_height.unwrap_or(last).max(last));
+        let Some(height) = is_careless.then_some(STALE_HEIGHT).or(agreed) else { return };
 
-        let process = self.processes.get_mut(&pid).unwrap();
-        let is_careless = !self.faults_ended && self.old_signer.careless.contains(&process.member);
-        let agreed = self
-            .old_signer
-            .last_height
-            .map(|last| self.old_signer.raised_height.unwrap_or(last).max(last));
-        let Some(mut height) = is_careless.then_some(STALE_HEIGHT).or(agreed) else { return };
+        let start = StartingPoint::Height { height, may_be_far_ahead: false };
+        let request = Request::new(chain().clone(), Command::Begin(start));
+        self.old_signer.beginning.push(pid);
+        self.execute(pid, CommandLine::default(), request, move |world, outcome| {
+            let beginning = &mut world.old_signer.beginning;
+            beginning.swap_remove(beginning.iter().position(|other| *other == pid).unwrap());
 
-        let mut approve = |height| {
-            process.approved.approve(
-                chain(),
-                last_signed_at(height),
-                own.record.as_ref(),
-                &replies,
-                own.threshold.unwrap().t(),
-            )
-        };
-        let mut approved = approve(height);
-        // The refusal asks for a height that the chain has not reached. The manual allows that only
-        // after the old signer has stopped.
-        if matches!(approved, Err(StaleStateError::Signed(_) | StaleStateError::OwnExport))
-            && self.old_signer.last_height.is_some()
-        {
-            (height, self.old_signer.raised_height) = (above_chain, Some(above_chain));
-            approved = approve(height);
-        }
-
-        let refusal = approved.err();
-        self.trace.log(self.now, pid, || format!("its operator approves {height}: {refusal:?}"));
+            // The manual allows such a height only after the old signer has stopped.
+            if let Err(CommandFailure::Usage(advice)) = outcome
+                && advice.contains("a height that the chain has not reached")
+                && Some(height) == agreed
+            {
+                world.old_signer.raised_height = Some(world.highest_height() + 1);
+            }
+        });
     }
 
     /// Withdraws the approval, and restarts the old signer if the result says that this is safe.
-    fn withdraw(&mut self, pid: Pid, own: &ChainSnapshot) {
-        let process = self.processes.get_mut(&pid).unwrap();
-        process.approved.withdraw(|_| false);
-        let me = process.member;
+    fn abort(&mut self, pid: Pid) {
+        if self.old_signer.beginning.iter().any(|pid| self.processes.contains_key(pid)) {
+            return;
+        }
 
-        let reply = |member: &MemberId| {
-            if *member == me {
-                Some((me, self.own_reply(pid)?))
-            } else {
-                Some((*member, self.begin_reply(pid, *member)?))
+        self.old_signer.withdrawing = Some(pid);
+        self.withdraw(pid, move |world, withdrawal| {
+            world.trace.log(world.now, pid, || format!("withdraws: {withdrawal:?}"));
+            world.old_signer.withdrawing = None;
+            if withdrawal.abort_checks[chain()].is_safe() {
+                (world.old_signer.last_height, world.old_signer.is_aborting) = (None, false);
+                world.oracle.old_signer_up_to = Some(i64::MAX);
+                world.stats.aborted_migrations += 1;
             }
-        };
-        let abort_check =
-            BeginReplies(own.holders.iter().filter_map(reply).collect()).abort_check(&own.holders);
-        self.trace.log(self.now, pid, || format!("withdraws: {abort_check:?}"));
-
-        if abort_check.is_safe() {
-            (self.old_signer.last_height, self.old_signer.is_aborting) = (None, false);
-            self.oracle.old_signer_up_to = Some(i64::MAX);
-            self.stats.aborted_migrations += 1;
-        }
-    }
-
-    /// The chain's snapshot, or `None` during state recovery. Mirrors `BeginKeeper::chains`.
-    fn current_chain(&self, pid: Pid) -> Option<ChainSnapshot> {
-        let mut snapshot = self.processes.get(&pid)?.engine.snapshot();
-        snapshot.chains.remove(chain()).filter(|_| snapshot.recovery.is_none())
-    }
-
-    /// The peer's reply, if it is reachable and neither process is superseded.
-    fn begin_reply(&self, requester: Pid, member: MemberId) -> Option<BeginReply> {
-        let (conn, side) = self.link_to(requester, member)?;
-        let pid = self.conns[conn].ends[side].pid;
-        let requester = &self.processes[&requester];
-        let reply = self.own_reply(pid)?;
-        (!self.is_superseded(pid, (requester.member, &requester.engine.snapshot())))
-            .then_some(reply)
-    }
-
-    /// Mirrors `BeginKeeper::own_reply`.
-    fn own_reply(&self, pid: Pid) -> Option<BeginReply> {
-        let own = self.current_chain(pid)?;
-        let approved = &self.processes[&pid].approved;
-        Some(approved.reply(chain(), self.initial_key.key.id, own.record?, own.unable.is_none()))
-    }
-
-    /// Mirrors `BeginKeeper::try_activate`, from the point where the peers have replied.
-    fn begin(&mut self, pid: Pid, own: &ChainSnapshot, replies: &BeginReplies) {
-        let active = replies.records(chain(), &self.initial_key.key.id);
-        let approved = &self.processes[&pid].approved;
-        let occasion = approved.occasion(chain());
-        if let Some(last) =
-            approved.agreed(chain(), own.record.as_ref(), replies, own.threshold.unwrap().t())
-        {
-            self.command(pid, KeyCommand::Begin { last, active, occasion });
-        }
-    }
-
-    fn note_activated(&mut self, pid: Pid) {
-        if let Some(last) = self.processes.get_mut(&pid).unwrap().approved.note_activated(chain()) {
-            self.command(pid, KeyCommand::Raise(last));
-        }
-        let is_first = !std::mem::replace(&mut self.old_signer.is_key_activated, true);
-        self.stats.activated_keys += u64::from(is_first && self.has_fault(FaultKind::OldSigner));
-    }
-}
-
-/// The background task that polls the peers until it can activate the staged key. Mirrors
-/// `BeginKeeper::run`. The replies are collected at different times, and may be out of date when
-/// they are used.
-pub async fn begin_keeper(pid: Pid, me: MemberId, handle: WorldHandle) {
-    loop {
-        let poll = move |world: &mut World| (world.current_chain(pid), world.rng.below(100 * MS));
-        let (own, delay) = handle.with(poll).await;
-        let Some(own) = own else {
-            handle.sleep(100 * MS).await;
-            continue;
-        };
-        if !is_staged(&own) {
-            return handle.with(move |world| world.note_activated(pid)).await;
-        }
-
-        let mut replies = BeginReplies(BTreeMap::new());
-        for member in own.holders.iter().copied().filter(|member| *member != me) {
-            let reply = handle.with(move |world| world.begin_reply(pid, member)).await;
-            replies.0.extend(reply.map(|reply| (member, reply)));
-        }
-
-        handle.sleep(delay).await;
-        handle.with(move |world| world.begin(pid, &own, &replies)).await;
+        });
     }
 }

@@ -33,6 +33,7 @@ impl World {
         // the other signer has stopped. The command warns about this.
         let is_exported = self.hand_over.has_started && self.hand_over.ceiling.is_none();
         if is_exported
+            || self.is_withdrawing()
             || (self.has_fault(FaultKind::OldSigner) && self.old_signer.last_height.is_none())
         {
             return;

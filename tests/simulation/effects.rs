@@ -26,6 +26,7 @@ impl World {
         let wall = self.wall(process.seat);
         let Some(process) = self.processes.get_mut(&pid) else { return };
         process.engine.handle(input, now, wall);
+        process.keys.observe(&process.engine);
         if !self.execute_effects(pid) {
             return;
         }

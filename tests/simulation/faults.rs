@@ -18,6 +18,14 @@ impl World {
             return;
         }
 
+        if !self.playbook.is_calm {
+            self.inject_random_fault();
+        }
+        let next = self.rng.below(2 * self.plan.fault_interval);
+        self.after(next, QueuedEvent::InjectFault);
+    }
+
+    fn inject_random_fault(&mut self) {
         let fault = self.rng.pick(&self.plan.faults);
         self.trace.log(self.now, 0, || format!("fault: {fault:?}"));
         match fault {
@@ -60,7 +68,10 @@ impl World {
                 }
             }
             // The simulated operators run these on their own schedule.
-            FaultKind::Reshare | FaultKind::HolderChanges | FaultKind::OldSigner => {}
+            FaultKind::Reshare
+            | FaultKind::HolderChanges
+            | FaultKind::OldSigner
+            | FaultKind::Playbook => {}
             FaultKind::InjectMessages => self.send_malicious_message(),
             FaultKind::Raise => self.raise(),
             FaultKind::TrustDisk => self.trust_disk(),
@@ -69,9 +80,6 @@ impl World {
             FaultKind::HandOver => self.hand_over(),
             FaultKind::LeaveOut => self.remove_chain_from_last_member(),
         }
-
-        let next = self.rng.below(2 * self.plan.fault_interval);
-        self.after(next, QueuedEvent::InjectFault);
     }
 
     /// Leaves a bare quorum connected, and then stops one of its processes gracefully.

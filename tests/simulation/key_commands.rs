@@ -1,37 +1,34 @@
 //! Sends commands to a process's engine, as `node::runtime::key_commands` does.
 
 use cosigner::signing::{CommandResult, Input, KeyCommand};
+use tokio::sync::oneshot;
 
 use super::keys::chain;
-use super::plan::MS;
 use super::tasks::WorldHandle;
 use super::world::{Pid, World};
 
-impl World {
-    /// Returns the index of the reply in the process's `command_replies`.
-    pub fn command(&mut self, pid: Pid, command: KeyCommand) -> usize {
-        let replies = &mut self.processes.get_mut(&pid).unwrap().command_replies;
-        let index = replies.len();
-        replies.push(None);
+pub type CommandReply = oneshot::Sender<CommandResult>;
 
-        self.input(pid, Input::Command { ticket: index as u64, chain: chain().clone(), command });
-        index
+impl World {
+    pub fn command(&mut self, pid: Pid, command: KeyCommand, reply: CommandReply) {
+        let Some(process) = self.processes.get_mut(&pid) else { return };
+        let ticket = process.command_replies.len() as u64;
+        process.command_replies.push(Some(reply));
+
+        self.input(pid, Input::Command { ticket, chain: chain().clone(), command });
     }
 
     pub fn store_command_reply(&mut self, pid: Pid, ticket: u64, result: CommandResult) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
-        let earlier = process.command_replies[ticket as usize].replace(result);
-        assert!(earlier.is_none(), "command {ticket} was answered twice");
+        let reply = process.command_replies[ticket as usize].take();
+        // The caller need not wait for the reply.
+        let _ = reply.expect("a command is answered once").send(result);
     }
 }
 
-/// Sends a command, and waits for its reply.
+/// Sends a command from one of the process's tasks, and waits for its reply.
 pub async fn execute(handle: &WorldHandle, pid: Pid, command: KeyCommand) -> CommandResult {
-    let index = handle.with(move |world| world.command(pid, command)).await;
-    loop {
-        match handle.with(move |world| world.processes[&pid].command_replies[index].clone()).await {
-            Some(result) => return result,
-            None => handle.sleep(MS).await,
-        }
-    }
+    let (reply, result) = oneshot::channel();
+    handle.soon(move |world| world.command(pid, command, reply));
+    result.await.unwrap()
 }

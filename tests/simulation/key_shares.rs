@@ -29,6 +29,8 @@ pub struct KeyShares {
     pub unsettled: Option<BTreeSet<MemberId>>,
     /// Whether `cosigner.toml` lists the chain, so that the next start serves it.
     pub is_chain_configured: bool,
+    /// Whether `chain rename` has added a second chain ID. No engine signs for it.
+    pub has_new_id: bool,
 }
 
 impl KeyShares {
@@ -39,12 +41,19 @@ impl KeyShares {
         let share = initial_key.shares.get(&me).copied();
         let held = generation_of(&cluster).zip(cluster_key.zip(share)).into_iter().collect();
         let is_chain_configured = initial_key.is_whole() || share.is_some();
-        Self { me, cluster, held, unsettled: None, is_chain_configured }
+        Self { me, cluster, held, unsettled: None, is_chain_configured, has_new_id: false }
     }
 
     /// The state of a new machine, which has only the member list.
     pub fn without_shares(me: MemberId, cluster: Cluster) -> Self {
-        Self { me, cluster, held: BTreeMap::new(), unsettled: None, is_chain_configured: false }
+        Self {
+            me,
+            cluster,
+            held: BTreeMap::new(),
+            unsettled: None,
+            is_chain_configured: false,
+            has_new_id: false,
+        }
     }
 
     /// The active generation, according to the member list.

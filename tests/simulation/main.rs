@@ -11,6 +11,8 @@
 //! 2. `liveness` repairs the faults, and checks that every member signs again.
 //! 3. In some schedules, `availability` checks that one realistic node gets its votes.
 //!
+//! `playbook` replaces the first phase with random sequences of operator commands.
+//!
 //! `checks` and `oracle` check safety throughout. Start reading at `world` and `plan`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
@@ -21,6 +23,7 @@ mod adversary;
 mod availability;
 mod begin;
 mod checks;
+mod command_line;
 mod commands;
 mod disk;
 mod effects;
@@ -29,6 +32,7 @@ mod hiccups;
 mod home;
 mod keeper;
 mod key_commands;
+mod key_host;
 mod key_shares;
 mod keys;
 mod liveness;
@@ -39,9 +43,11 @@ mod node_link;
 mod node_plan;
 mod operator;
 mod oracle;
+mod peer_calls;
 mod persistent_faults;
 mod placement;
 mod plan;
+mod playbook;
 mod processes;
 mod provenance;
 mod random;
@@ -59,11 +65,15 @@ mod writer;
 
 use std::env;
 
+use crate::plan::FIRST_PLAYBOOK_SEED;
 use crate::run::ScheduleResult;
 
 /// The number of schedules if `COSIGNER_SIM_RUNS` is unset. `scripts/test` and `scripts/simulate`
 /// set it.
 const DEFAULT_RUNS: u64 = 1_000;
+
+/// One playbook is run for this many other schedules.
+const PLAYBOOK_COST: u64 = 10;
 
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -86,8 +96,15 @@ fn no_schedule_breaks_a_promise() {
 }
 
 #[test]
+fn commands_keep_their_promises() {
+    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(PLAYBOOK_COST);
+    let first = FIRST_PLAYBOOK_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+    println!("{}", run::run_schedules(first, runs));
+}
+
+#[test]
 fn same_seed_produces_the_same_trace() {
-    for seed in 1..40 {
+    for seed in (1..40).chain(FIRST_PLAYBOOK_SEED..FIRST_PLAYBOOK_SEED + 3) {
         let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
         assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
     }

@@ -53,6 +53,7 @@ impl NodePlan {
             FaultKind::HandOver,
             FaultKind::LeaveOut,
             FaultKind::OldSigner,
+            FaultKind::Playbook,
         ];
         let is_suitable = plan.key_setup.n() > 1
             && !plan.is_bls()

@@ -9,10 +9,7 @@ use cosigner::types::{ClusterKey, MemberId};
 
 use super::keys::chain;
 use super::plan::{FaultKind, MS, Micros};
-use super::world::{Pid, QueuedEvent, World};
-
-/// Marks a trace line that belongs to no process.
-const NO_PROCESS: Pid = 0;
+use super::world::{NO_PROCESS, Pid, QueuedEvent, World};
 
 #[derive(Default)]
 pub struct Operator {
@@ -185,7 +182,8 @@ impl World {
             request.remove.insert(leaving);
             // The operator believes that the member is dead, but it is only partitioned.
             if self.rng.per_mille(700) {
-                self.cut_off(leaving);
+                let duration = self.rng.between(500, 4000) * MS;
+                self.cut_off(leaving, duration);
             }
         }
 
@@ -197,11 +195,10 @@ impl World {
         self.kill(pid, false);
     }
 
-    fn cut_off(&mut self, member: MemberId) {
+    pub fn cut_off(&mut self, member: MemberId, duration: Micros) {
         let own = self.seats[self.own_seat(member)].machine;
         let others = (0..self.machines.len()).filter(|machine| *machine != own);
         let pairs = others.flat_map(|other| [(own, other), (other, own)]).collect();
-        let duration = self.rng.between(500, 4000) * MS;
         self.trace.log(self.now, NO_PROCESS, || {
             format!("member {member} is cut off for {} ms", duration / MS)
         });

@@ -55,6 +55,8 @@ pub struct Oracle {
     approvals: BTreeMap<(String, String), BTreeSet<MemberId>>,
     /// Another signer uses the key at all heights above this one.
     pub other_signer_above: Option<i64>,
+    /// The heights of other signers that have stopped again.
+    pub foreign_heights: Vec<std::ops::RangeInclusive<i64>>,
     /// The old signer used the key at all heights up to this one.
     pub old_signer_up_to: Option<i64>,
     /// Members whose disks were ever rolled back, cloned, damaged or lost.
@@ -95,6 +97,7 @@ impl Oracle {
             spent: BTreeMap::new(),
             approvals: BTreeMap::new(),
             other_signer_above: None,
+            foreign_heights: Vec::new(),
             old_signer_up_to: None,
             rolled_back_members: BTreeSet::new(),
             on_disk: BTreeMap::new(),
@@ -335,6 +338,9 @@ impl Oracle {
     /// Returns the violated property.
     pub fn check_no_other_signer(&self, hrs: &str) -> Result<(), String> {
         let height: i64 = hrs.split('/').next().unwrap().parse().unwrap();
+        if self.foreign_heights.iter().any(|range| range.contains(&height)) {
+            return Err("nothing is signed at the heights of a signer that has stopped".to_owned());
+        }
         match (self.old_signer_up_to, self.other_signer_above) {
             (Some(last), _) if height <= last => {
                 Err("nothing is signed at the heights of the old signer".to_owned())

@@ -17,6 +17,9 @@ pub const SECOND: Micros = 1_000_000;
 /// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
 const NORMAL_SKEW_MS: u64 = 10_000_000;
 
+/// All seeds from this one on run a playbook.
+pub const FIRST_PLAYBOOK_SEED: u64 = 1_000_000_000_000;
+
 /// How the key is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeySetup {
@@ -181,6 +184,8 @@ pub enum FaultKind {
     /// The key is staged while the old signer is running. The old signer then stops, and the
     /// operators approve its last state.
     OldSigner,
+    /// The operators repeatedly stop the key and let it sign again, on running cosigners.
+    Playbook,
 }
 
 impl Plan {
@@ -205,6 +210,9 @@ impl Plan {
         // 4-of-6 is rare because it costs three times as much to compute.
         let key_setup = if rng.per_mille(15) { KeySetup::Shares(4, 6) } else { key_setup };
 
+        if seed >= FIRST_PLAYBOOK_SEED {
+            return Self::with_playbook(seed, key_setup, rng);
+        }
         // Each of these two scenarios takes one seed in twenty. The remainders are arbitrary.
         if key_setup.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, key_setup, rng);
@@ -299,6 +307,21 @@ impl Plan {
             base_latency: rng.pick(&[50, 200, 1000]),
             faults_end_at: rng.between(2000, 8000) * MS,
             skews: vec![NORMAL_SKEW_MS; usize::from(key_setup.n() + others)],
+        }
+    }
+
+    /// A cluster whose faults follow a playbook. Outside them, every command must succeed.
+    fn with_playbook(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
+        use FaultKind::{BreakLink, Kill, OneWay, Partition, Playbook, PowerCut, RollBack};
+        let key_setup = if key_setup.n() > 1 { key_setup } else { KeySetup::Whole(3) };
+        Self {
+            rates: Rates { conflict: 100, ..Rates::default() },
+            faults: vec![Playbook, Kill, PowerCut, Partition, OneWay, BreakLink, RollBack],
+            fault_interval: rng.between(50, 300) * MS,
+            validators: 1,
+            base_latency: rng.pick(&[50, 1000, 5000, 30_000]),
+            skews: (0..key_setup.n()).map(|_| rng.pick(&[0, NORMAL_SKEW_MS])).collect(),
+            ..Self::with_same_holders(seed, key_setup, rng)
         }
     }
 

@@ -12,9 +12,6 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use cosigner::custody::ApprovedStates;
-
-use super::begin::begin_keeper;
 use super::disk::WriteOutcome;
 use super::home::erase_boot_records;
 use super::plan::MS;
@@ -129,7 +126,7 @@ impl World {
             replica,
             has_chain_loaded,
             share_manager: share_maker(member, pid, has_chain_loaded, &self.tasks.handle),
-            approved: ApprovedStates::default(),
+            keys: self.key_keeper(pid, seat, has_chain_loaded),
             command_replies: Vec::new(),
             timer_at: 0,
             key_uses: VecDeque::new(),
@@ -160,9 +157,8 @@ impl World {
         if self.availability.has_started {
             self.start_dialling(pid);
         }
-        if has_chain_loaded {
-            // This task activates a staged key. It is unrelated to the incarnation `keeper`.
-            self.spawn(pid, begin_keeper(pid, member, self.tasks.handle.clone()));
+        if let Some(process) = self.processes.get(&pid) {
+            self.spawn(pid, process.keys.keeper.clone().run());
         }
 
         let leader = self.validators.leader;

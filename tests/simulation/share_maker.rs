@@ -10,13 +10,14 @@ use cosigner::key_share::KeyShare;
 use cosigner::signing::{Input, KeyCommand, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
+use futures_util::future::BoxFuture;
 
 use super::home::Home;
 use super::key_commands::execute;
 use super::keys::chain;
-use super::plan::MS;
-use super::tasks::{CALL_TIMEOUT, Promise, WorldHandle};
-use super::world::{Pid, World};
+use super::peer_calls::call_peer;
+use super::tasks::{CALL_TIMEOUT, WorldHandle};
+use super::world::{Pid, Process, World};
 
 pub type ShareMaker = Member<OtherMembers, HomeVault>;
 
@@ -48,75 +49,17 @@ impl Peers for OtherMembers {
     async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, CallError> {
         let pid = self.pid;
         let call = call.clone();
-        self.handle.ask(move |world, promise| world.call(pid, to, call, promise)).await
+        let answer = |process: &Process, from| answer(process, from, call);
+        match call_peer(&self.handle, (pid, to), CALL_TIMEOUT, answer).await {
+            Err(CallError::Rejected(reason)) => Ok(CallReply::Refused(reason)),
+            reply => reply.map_err(CallError::failed),
+        }
     }
 }
 
-type ReplyPromise = Promise<Result<CallReply, CallError>>;
-
-impl World {
-    /// The working link from a process to a member, and that member's side of it.
-    pub fn link_to(&self, pid: Pid, to: MemberId) -> Option<(usize, usize)> {
-        let is_usable = |conn: &usize| {
-            let [one, other] = [0, 1].map(|side| self.conns[*conn].ends[side].pid);
-            let is_partitioned = self.is_blocked(one, other) || self.is_blocked(other, one);
-            !self.conns[*conn].is_closed && !is_partitioned
-        };
-        let conn = self.processes[&pid].links.get(&to).copied().filter(is_usable)?;
-        Some((conn, usize::from(self.conns[conn].ends[0].pid == pid)))
-    }
-
-    /// Whether either side of a call knows that the other is superseded. Such calls are refused
-    /// (I8).
-    pub fn is_superseded(&self, called: Pid, (from, caller): (MemberId, &Snapshot)) -> bool {
-        let process = &self.processes[&called];
-        let own = process.engine.snapshot();
-        own.incarnations.get(&from) > Some(&caller.incarnation)
-            || caller.incarnations.get(&process.member) > Some(&own.incarnation)
-    }
-
-    fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: ReplyPromise) {
-        let Some((conn, side)) = self.link_to(pid, to) else {
-            return self.resolve_after(MS, promise, Err(CallError::failed("cannot be reached")));
-        };
-
-        let process = &self.processes[&pid];
-        let from = process.member;
-        let snapshot = process.engine.snapshot();
-        let timed_out = Err(CallError::failed("has not answered in time"));
-        self.resolve_after(CALL_TIMEOUT, promise.clone(), timed_out);
-
-        self.send_out_of_band(conn, side, move |world| {
-            let other = world.conns[conn].ends[side].pid;
-            world.answer_call(other, (from, &snapshot), call, (conn, 1 - side, promise));
-        });
-    }
-
-    /// Mirrors the handling of a reshare call in `node::server::peer_dispatch`.
-    fn answer_call(
-        &mut self,
-        pid: Pid,
-        (from, caller): (MemberId, &Snapshot),
-        call: Call,
-        (conn, side, promise): (usize, usize, ReplyPromise),
-    ) {
-        let Some(process) = self.processes.get(&pid) else { return };
-        let is_superseded = self.is_superseded(pid, (from, caller));
-        let share_manager = Arc::clone(&process.share_manager);
-        let handle = self.tasks.handle.clone();
-
-        self.spawn(pid, async move {
-            let reply = if is_superseded {
-                CallReply::Refused("another process has begun since".to_owned())
-            } else {
-                share_manager.answer(from, call).await
-            };
-            let send = move |world: &mut World| {
-                world.send_out_of_band(conn, side, move |world| world.resolve(&promise, Ok(reply)));
-            };
-            handle.with(send).await;
-        });
-    }
+fn answer(process: &Process, from: MemberId, call: Call) -> BoxFuture<'static, CallReply> {
+    let share_manager = Arc::clone(&process.share_manager);
+    Box::pin(async move { share_manager.answer(from, call).await })
 }
 
 impl Vault for HomeVault {

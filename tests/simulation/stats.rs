@@ -38,6 +38,8 @@ counters! {
     schedules: "schedules",
     with_malicious: "of them with a malicious member",
     events: "events",
+    key_commands: "begin, resume and chain commands",
+    lifted_stops: "stops that a playbook imposed and lifted",
     messages: "messages delivered",
     requests: "requests",
     examined: "own votes examined by the chain check",

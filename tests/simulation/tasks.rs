@@ -1,10 +1,11 @@
 //! An executor for the product's async code. Everything that a task awaits is a simulation event.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Wake, Waker};
 
 use super::plan::{MS, Micros};
 use super::world::{Pid, World};
@@ -19,12 +20,25 @@ type Action = Box<dyn FnOnce(&mut World, TaskId) + Send>;
 pub struct Tasks {
     running: BTreeMap<TaskId, (Pid, Task)>,
     last_id: TaskId,
+    /// The tasks that a lock or a channel has woken.
+    woken: Arc<Mutex<BTreeSet<TaskId>>>,
     pub handle: WorldHandle,
+}
+
+struct TaskWaker(TaskId, Arc<Mutex<BTreeSet<TaskId>>>);
+
+impl Wake for TaskWaker {
+    fn wake(self: Arc<Self>) {
+        self.1.lock().unwrap().insert(self.0);
+    }
 }
 
 /// The handle through which a task accesses the world.
 #[derive(Clone, Default)]
-pub struct WorldHandle(Arc<Mutex<Vec<Action>>>);
+pub struct WorldHandle {
+    actions: Arc<Mutex<Vec<Action>>>,
+    now: Arc<AtomicU64>,
+}
 
 /// An answer that a task waits for.
 pub struct Promise<T> {
@@ -49,7 +63,7 @@ impl WorldHandle {
         let promised = Arc::clone(&answer);
         let action =
             move |world: &mut World, task| start(world, Promise { task, answer: promised });
-        self.0.lock().unwrap().push(Box::new(action));
+        self.actions.lock().unwrap().push(Box::new(action));
         poll_fn(|_| answer.lock().unwrap().take().map_or(Poll::Pending, Poll::Ready)).await
     }
 
@@ -63,6 +77,15 @@ impl WorldHandle {
             world.resolve(&promise, result);
         })
         .await
+    }
+
+    /// Runs an action on the world, without waiting for it.
+    pub fn soon(&self, action: impl FnOnce(&mut World) + Send + 'static) {
+        self.actions.lock().unwrap().push(Box::new(|world, _| action(world)));
+    }
+
+    pub fn now(&self) -> Micros {
+        self.now.load(Ordering::Relaxed)
     }
 
     pub async fn sleep(&self, duration: Micros) {
@@ -83,14 +106,23 @@ impl World {
         self.tasks.running.retain(|_, (owner, _)| *owner != pid);
     }
 
+    pub fn poll_woken_tasks(&mut self) {
+        loop {
+            let Some(id) = self.tasks.woken.lock().unwrap().pop_first() else { return };
+            self.poll_task(id);
+        }
+    }
+
     /// Polls a task, then schedules each action that it requested after a random delay.
     fn poll_task(&mut self, id: TaskId) {
         let Some((pid, mut task)) = self.tasks.running.remove(&id) else { return };
-        if task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+        self.tasks.handle.now.store(self.now, Ordering::Relaxed);
+        let waker = Waker::from(Arc::new(TaskWaker(id, Arc::clone(&self.tasks.woken))));
+        if task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
             self.tasks.running.insert(id, (pid, task));
         }
 
-        let actions = std::mem::take(&mut *self.tasks.handle.0.lock().unwrap());
+        let actions = std::mem::take(&mut *self.tasks.handle.actions.lock().unwrap());
         for action in actions {
             let delay = self.rng.between(10, if self.faults_ended { 100 } else { 2000 });
             let action = move |world: &mut Self| {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cosigner::backend::Approved;
-use cosigner::custody::ApprovedStates;
+
 use cosigner::privval::{Fields, RawAllowed};
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::SettledSignature;
@@ -24,6 +24,8 @@ use super::commands::HandOver;
 use super::hiccups::Hiccups;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
+use super::key_commands::CommandReply;
+use super::key_host::RunningKeeper;
 use super::keys::{InitialKey, initial_key};
 use super::network::Conn;
 use super::node::Node;
@@ -33,6 +35,7 @@ use super::operator::Operator;
 use super::oracle::Oracle;
 use super::placement::PlacementCheck;
 use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
+use super::playbook::{self, PlaybookState};
 use super::random::Rng;
 use super::relay::Relay;
 use super::share_maker::ShareMaker;
@@ -43,6 +46,9 @@ use super::validators::Validators;
 use super::writer::Writer;
 
 pub type Pid = u64;
+
+/// Marks a trace line or a task that belongs to no process.
+pub const NO_PROCESS: Pid = 0;
 
 /// A home directory on a machine, where one process of a member can run. Each member has its own
 /// seat, and each clone of its disk gets another. `home` and `machine` index `World::homes` and
@@ -88,10 +94,10 @@ pub struct Process {
     pub has_chain_loaded: bool,
     /// Runs reshares.
     pub share_manager: Arc<ShareMaker>,
-    /// The old signer's last state, as approved by the operator for a migration.
-    pub approved: ApprovedStates,
-    /// The engine's replies to commands, by ticket.
-    pub command_replies: Vec<Option<cosigner::signing::CommandResult>>,
+    /// Runs `begin`, `resume` and the `chain` commands.
+    pub keys: RunningKeeper,
+    /// The callers of the engine's commands, by ticket.
+    pub command_replies: Vec<Option<CommandReply>>,
     /// The engine's current deadline. Timer events for any other time are ignored.
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,
@@ -200,7 +206,7 @@ pub struct World {
     pub rng: Rng,
     pub now: Micros,
     /// The instant that the engines see at virtual time 0.
-    base: Instant,
+    pub base: Instant,
     /// Ordered by time, then by a random tie-breaker, then by insertion.
     queue: BTreeMap<(Micros, u64, u64), QueuedEvent>,
     counter: u64,
@@ -210,6 +216,7 @@ pub struct World {
     pub operator: Operator,
     pub hand_over: HandOver,
     pub old_signer: OldSigner,
+    pub playbook: PlaybookState,
     pub homes: Vec<Home>,
     pub machines: Vec<Machine>,
     pub seats: Vec<Seat>,
@@ -296,6 +303,7 @@ impl World {
             operator: Operator::default(),
             hand_over: HandOver::default(),
             old_signer: OldSigner::default(),
+            playbook: PlaybookState::default(),
             homes,
             machines,
             seats,
@@ -358,6 +366,11 @@ impl World {
             self.start_migration();
         }
 
+        if self.has_fault(FaultKind::Playbook) {
+            return self
+                .spawn(NO_PROCESS, playbook::run(self.tasks.handle.clone(), self.plan.clone()));
+        }
+
         let faults_end_at = self.plan.faults_end_at;
         self.after(faults_end_at, QueuedEvent::EndFaults);
     }
@@ -380,6 +393,7 @@ impl World {
             self.now = key.0;
             self.stats.events += 1;
             self.handle_event(event);
+            self.poll_woken_tasks();
 
             if self.done {
                 self.replay_all();
@@ -392,7 +406,8 @@ impl World {
                 return Ok(());
             }
 
-            let time_limit = if self.availability.has_started { 3600 } else { 60 } * SECOND;
+            let is_long = self.availability.has_started || self.has_fault(FaultKind::Playbook);
+            let time_limit = if is_long { 3600 } else { 60 } * SECOND;
             if self.now > time_limit {
                 break;
             }

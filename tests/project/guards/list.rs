@@ -58,7 +58,8 @@ pub struct Edit {
     pub new: String,
 }
 
-/// A library test, written `NAME`, or a test below `tests/processes/`, written `FILE/NAME`.
+/// A library test, written `NAME`, or a test below `tests/processes/`, written `FILE/NAME`. The
+/// simulation counts as the file `simulation`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(from = "String")]
 pub struct Test {

@@ -260,7 +260,11 @@ fn our_target() -> PathBuf {
 
 /// The test binary that contains the tests of `file`.
 fn binary_of(file: &str) -> &'static str {
-    if file == "lib" { "lib" } else { "processes" }
+    match file {
+        "lib" => "lib",
+        "simulation" => "simulation",
+        _ => "processes",
+    }
 }
 
 pub fn edits_by_file(guards: &[Guard]) -> BTreeMap<String, Vec<Edit>> {

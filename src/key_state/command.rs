@@ -102,6 +102,8 @@ pub struct Checkpoint {
     pub(super) was_suspended: bool,
     /// Whether the command may have taken effect.
     pub(super) has_acted: bool,
+    /// Whether `approve --withdraw` has run since the command started.
+    pub(super) is_cancelled: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

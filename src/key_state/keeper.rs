@@ -65,6 +65,8 @@ pub struct KeyKeeper {
     renames: Mutex<RenameApprovals>,
     /// The highest [`Requester::number`](super::Requester::number) of a withdrawal.
     withdrawn_by: AtomicU64,
+/// Has a receiver for each running command. A withdrawal waits until all have dropped theirs.
+running: Mutex<watch::Sender<()>>,
 
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one. Edits of `cosigner.toml` hold it too.
@@ -105,7 +107,7 @@ impl KeyKeeper {
             not_dialled: watch::Sender::new(not_dialled),
             proposals: Mutex::default(),
             renames: Mutex::default(),
-            withdrawn_by: AtomicU64::new(0),
+            withdrawn_by: AtomicU64::new(0), running: Mutex::default(),
             applying: AsyncMutex::default(),
             catching_up: AsyncMutex::default(),
             nested_calls: Semaphore::new(MAX_NESTED_CALLS),

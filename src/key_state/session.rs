@@ -15,8 +15,11 @@ mod resume;
 mod scope;
 mod unpause;
 
+use std::future::pending;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
 
 use super::CommandFailure::{self, Failed, Refused};
 use super::keeper::lock;
@@ -55,11 +58,17 @@ impl KeyKeeper {
             started: self.host.now(),
             checkpoint: request.checkpoint.unwrap_or_default().into(),
         };
-        if request.checkpoint.is_some() {
-            session.wait_for_cluster().await?;
-        }
 
-        match session.run().await? {
+        // The next process knows nothing of a withdrawal, so the command line must.
+        let cancel = || session.save(|checkpoint| checkpoint.is_cancelled = true);
+        let cancellation = self.on_withdrawal(operator, cancel).then(|()| pending());
+        let result = tokio::select! {
+            biased;
+            never = cancellation => never,
+            result = session.run() => result,
+        };
+
+        match result? {
             Conclusion::Unchanged(text) if session.acted_before_restart() => {
                 Ok(Conclusion::Changed(text))
             }
@@ -70,6 +79,14 @@ impl KeyKeeper {
 
 impl Session<'_> {
     async fn run(&self) -> Result<Conclusion> {
+        if let Some(checkpoint) = self.request.checkpoint {
+            // The command is older than this process, and so than each of its withdrawals.
+            if checkpoint.is_cancelled || self.keeper.has_withdrawn() {
+                return Err(cancelled());
+            }
+            self.wait_for_cluster().await?;
+        }
+
         match &self.request.command {
             Command::Begin(start) => self.begin(start).await,
             Command::Pause(height) => self.pause(*height).await,
@@ -125,9 +142,7 @@ impl Session<'_> {
     fn start_acting(&self) -> Result<()> {
         self.save(|checkpoint| checkpoint.has_acted = true);
         if self.keeper.is_abandoned(self.operator) {
-            return Err(Failed(
-                "the command was cancelled by `cosigner approve --withdraw`".into(),
-            ));
+            return Err(cancelled());
         }
         Ok(())
     }
@@ -140,10 +155,14 @@ impl Session<'_> {
         self.keeper.host.now()
     }
 
-    /// Fails if the command line has ended, so that no wait outlives it.
+    /// Fails if the command line has ended, or was cancelled before it could approve anything.
     async fn sleep(&self, duration: Duration) -> Result<()> {
         self.keeper.host.sleep(duration).await;
-        if self.operator.has_ended() { Err(ended()) } else { Ok(()) }
+        match *lock(&self.checkpoint) {
+            _ if self.operator.has_ended() => Err(ended()),
+            Checkpoint { is_cancelled: true, has_acted: false, .. } => Err(cancelled()),
+            _ => Ok(()),
+        }
     }
 
     /// Whether `--wait` has time left.
@@ -159,6 +178,10 @@ impl Session<'_> {
     fn has_waited(&self, since: Instant, minimum: Duration) -> bool {
         self.keeper.elapsed(since) >= minimum && !self.keeps_waiting()
     }
+}
+
+fn cancelled() -> CommandFailure {
+    Failed("the command was cancelled by `cosigner approve --withdraw`".into())
 }
 
 fn ended() -> CommandFailure {

@@ -30,11 +30,36 @@ impl KeyKeeper {
         requester.has_ended() || requester.number() < self.withdrawn_by.load(Ordering::Relaxed)
     }
 
+    pub(in crate::key_state) fn has_withdrawn(&self) -> bool {
+        self.withdrawn_by.load(Ordering::Relaxed) > 0
+    }
+
+    /// Calls `cancel` if a withdrawal overtakes the command, before that withdrawal returns.
+    pub(in crate::key_state) async fn on_withdrawal(
+        &self,
+        requester: &dyn Requester,
+        cancel: impl FnOnce(),
+    ) {
+        loop {
+            let mut withdrawal = lock(&self.running).subscribe();
+            if !self.is_abandoned(requester) {
+                // The sender outlives its receivers.
+                let _ = withdrawal.changed().await;
+            }
+            if self.is_abandoned(requester) {
+                return cancel();
+            }
+        }
+    }
+
     /// Withdraws the approvals that have not taken effect here. Only then does it check whether
     /// each old signer may resume.
     pub async fn withdraw(&self, requester: &dyn Requester) -> Withdrawal {
         let mut approved = self.activations.lock().await;
         self.withdrawn_by.fetch_max(requester.number(), Ordering::Relaxed);
+        let running = std::mem::take(&mut *lock(&self.running));
+        running.send_replace(());
+        running.closed().await;
 
         let chains = self.chains().await.unwrap_or_default();
         let is_active = |chain: &ChainId| chains.get(chain).is_some_and(|own| !is_inactive(own));

@@ -12,7 +12,7 @@ use std::time::Duration;
 use cosigner::call::{Call, CallError};
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
-use cosigner::key_state::Activation;
+use cosigner::key_state::{Activation, Checkpoint, Command, Progress, Request, StartingPoint};
 use cosigner::node::control::legacy::ApproveActivation;
 use cosigner::node::control::{ControlCall, Withdraw};
 use cosigner::types::{ChainId, Height, UnixMillis};
@@ -720,4 +720,29 @@ fn waiting_begin_does_not_approve_again_after_a_restart() {
     cluster.start(1);
     let (code, output) = waiting.join().unwrap();
     assert!(code == 3 && output.contains("withdrawn or lost"), "{output}");
+}
+
+#[test]
+fn withdrawal_cancels_a_begin_at_its_prompt_before_or_after_a_restart() {
+    let Migration { mut cluster, .. } = Migration::new(ClusterSpec::file(1));
+    let start = StartingPoint::Height { height: 7, may_be_far_ahead: false };
+    let request = Request::new(ChainId::new(CHAIN).unwrap(), Command::Begin(start));
+
+    let mut first = send_request(&cluster, 1, &request);
+    while !matches!(first.next(TIMEOUT).unwrap(), Progress::Prompt(_)) {}
+    run_ok(cluster.home(1), &["approve", "--withdraw"], "");
+    cluster.kill(1);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+
+    let assert_cancelled = |checkpoint| {
+        let again = Request { checkpoint: Some(checkpoint), ..request.clone() };
+        let reply = format!("{:?}", send_request(&cluster, 1, &again).next(TIMEOUT));
+        assert!(reply.contains("was cancelled"), "{reply}");
+    };
+    let Ok(Progress::Checkpoint(last)) = first.next(TIMEOUT) else { panic!("no checkpoint") };
+    assert_cancelled(last);
+
+    run_ok(cluster.home(1), &["approve", "--withdraw"], "");
+    assert_cancelled(Checkpoint::default());
 }

@@ -144,10 +144,18 @@ impl Session<'_> {
     /// command runs this check last, because another signer may have run while the proposal was
     /// pending.
     async fn check_unused(&self, above: Option<i64>) -> Result<()> {
-        let (chain, holders) = (self.chain, self.holders().await?);
+        let (chain, mut holders) = (self.chain, self.holders().await?);
         let floor =
             |height| to_height(height).map(|at| Record::floor(at, self.keeper.host.wall()).hrs());
+        // The reports are from different moments, so one can show the effect of a resume that the
+        // others predate. Reports that are collected afterwards also show its approvals.
+        if let Some(above) = above
+            && is_spent(floor(above)?, &holders)
+        {
+            holders = self.holders().await?;
+        }
         let Some(ceiling) = lowest_ceiling(&holders) else { return Ok(()) };
+
         // A height that the watermarks already cover may be left over from an earlier pause, and is
         // refused. The exception is a resume at this height or a later one that some peers have
         // just applied, because that is what raised their watermarks.

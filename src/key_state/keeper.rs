@@ -50,6 +50,7 @@ pub struct KeyKeeper {
     pub(super) me: MemberId,
     pub(super) host: Box<dyn Host>,
     keys: BTreeMap<ChainId, PublicKey>,
+    inactive_at_start: BTreeSet<ChainId>,
 
     /// Locked until an activation has been sent to the engine. A withdrawal therefore either
     /// prevents the activation or sees it.
@@ -65,8 +66,8 @@ pub struct KeyKeeper {
     renames: Mutex<RenameApprovals>,
     /// The highest [`Requester::number`](super::Requester::number) of a withdrawal.
     withdrawn_by: AtomicU64,
-/// Has a receiver for each running command. A withdrawal waits until all have dropped theirs.
-running: Mutex<watch::Sender<()>>,
+    /// Has a receiver for each running command. A withdrawal waits until all have dropped theirs.
+    running: Mutex<watch::Sender<()>>,
 
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one. Edits of `cosigner.toml` hold it too.
@@ -85,9 +86,13 @@ impl KeyKeeper {
         chains: impl IntoIterator<Item = (&'c ChainId, &'c PublicKey, Option<&'c Record>)>,
     ) -> Self {
         let mut keys = BTreeMap::new();
+        let mut inactive_at_start = BTreeSet::new();
         let mut not_dialled = BTreeSet::new();
         for (chain, key, record) in chains {
             keys.insert(chain.clone(), key.clone());
+            if record.is_some_and(|record| !record.state().is_active()) {
+                inactive_at_start.insert(chain.clone());
+            }
             if record.is_some_and(|record| !record.state().permits(KeyUse::Dial)) {
                 info!(%chain,
                     "the key is staged: not connecting to the chain's nodes until `cosigner \
@@ -100,6 +105,7 @@ impl KeyKeeper {
             me,
             host,
             keys,
+            inactive_at_start,
             activations: AsyncMutex::default(),
             open_activations: Mutex::default(),
             activation_approved: Notify::new(),
@@ -107,7 +113,8 @@ impl KeyKeeper {
             not_dialled: watch::Sender::new(not_dialled),
             proposals: Mutex::default(),
             renames: Mutex::default(),
-            withdrawn_by: AtomicU64::new(0), running: Mutex::default(),
+            withdrawn_by: AtomicU64::new(0),
+            running: Mutex::default(),
             applying: AsyncMutex::default(),
             catching_up: AsyncMutex::default(),
             nested_calls: Semaphore::new(MAX_NESTED_CALLS),

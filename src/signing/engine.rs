@@ -393,7 +393,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
         // Even without a record, this tells the peer that it need not ask for them.
         cx.send(peer, Message::KeyStates(Vec::new()));
-        self.key_states.announce_all(cx);
+        self.key_states.announce_all(cx, self.recovery.unserved_watermarks());
         self.recovery.introduce(cx, peer);
 
         self.nonces.generate_and_send(cx, Caller::Link(link), NONCE_REFILL_COUNT);
@@ -708,7 +708,7 @@ impl<R: TryCryptoRng> Engine<R> {
     /// (I8).
     fn start_signing(&mut self) {
         let cx = &mut self.cx;
-        self.key_states.announce_all(cx);
+        self.key_states.announce_all(cx, self.recovery.unserved_watermarks());
         self.nonces.generate_and_send(cx, Caller::Own, NONCE_REFILL_COUNT);
         let peers: Vec<(MemberId, LinkId)> =
             cx.peers.iter().map(|(&member, peer)| (member, peer.link)).collect();

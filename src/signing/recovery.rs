@@ -170,6 +170,10 @@ impl StateRecovery {
         self.unserved.shares().cloned().collect()
     }
 
+    pub(crate) fn unserved_watermarks(&self) -> impl Iterator<Item = KnownWatermark> {
+        self.unserved.watermarks()
+    }
+
     /// Why this process signs nothing for a chain that is not in its settings.
     pub(crate) fn unserved_reason(&self, chain: &ChainId) -> String {
         if self.unserved.shares().any(|unserved| unserved == chain) {

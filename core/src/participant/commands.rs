@@ -35,6 +35,11 @@ pub enum KeyCommand {
         /// The latest handover that was lifted before the approvals were collected.
         after: u64,
     },
+    /// Stops an active key, because its chain is being removed from all cosigners.
+    Remove {
+        /// The latest handover that was lifted before the approvals were collected.
+        after: u64,
+    },
     /// Approves activating the key.
     Begin {
         /// The old signer's last signature.
@@ -126,7 +131,9 @@ impl ChainState {
             KeyCommand::Pause { after, .. } if record.ledger().pauses.lifted > *after => {
                 Err(CommandError::Outdated)
             }
-            KeyCommand::HandOver { after } if record.ledger().handovers.lifted > *after => {
+            KeyCommand::HandOver { after } | KeyCommand::Remove { after }
+                if record.ledger().handovers.lifted > *after =>
+            {
                 Err(CommandError::Outdated)
             }
             KeyCommand::Unpause { occasion, .. } if !occasion.permits_resume(record) => {
@@ -195,6 +202,7 @@ impl Participant {
                 state.apply(KeyEvent::SetCeiling(None), peers, now)?.or(raised)
             }
             KeyCommand::HandOver { .. } => state.apply(KeyEvent::HandOver, peers, now)?,
+            KeyCommand::Remove { .. } => state.apply(KeyEvent::LeaveOut, peers, now)?,
             KeyCommand::Begin { last, active, .. } => {
                 state.apply(KeyEvent::Activate { last: &last, active: &active }, peers, now)?
             }

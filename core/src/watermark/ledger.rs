@@ -64,6 +64,11 @@ impl Ledger {
         self.inactive_since().is_some_and(|number| number <= self.handovers.approved)
     }
 
+    /// Whether the key is stopped because the cluster, and not just this cosigner, removed its chain.
+    pub fn is_removed(&self) -> bool {
+        self.handovers.strictest_unapproved() == Some(InactiveReason::LeftOut)
+    }
+
     /// The number of the latest handover that keeps the key inactive.
     pub fn inactive_since(&self) -> Option<u64> {
         self.handovers.latest().max(self.left_out)

@@ -61,9 +61,11 @@ impl KeyKeeper {
                 Some(KeyCommand::Unpause { above: above.map(height).transpose()?, occasion })
             }
             ChainAction::Export => Some(KeyCommand::HandOver { after: ledger.handovers.lifted }),
-            // Removal is a separate step, because its reload would discard the approvals that peers
-            // are still collecting.
-            ChainAction::Remove => None,
+            // A standalone signer has nobody to tell, and may turn out to need its last chain.
+            ChainAction::Remove if self.host.peers().is_empty() => None,
+            // The settings are edited in a separate step, because their reload would discard the
+            // approvals that peers are still collecting.
+            ChainAction::Remove => Some(KeyCommand::Remove { after: ledger.handovers.lifted }),
         };
 
         let applying = self.applying.lock().await;

@@ -1,15 +1,15 @@
 //! Removes a chain from `cosigner.toml`, and reloads. The chain's share and watermark are kept. If
 //! the chain was renamed, its nodes pass to the new ID.
 //!
-//! Each cosigner that holds the key decides for itself. It requires either the operators'
-//! approvals, or that the key is handed over. The last cosigner that has a chain needs only its own
-//! operator's command.
+//! Each cosigner that holds the key decides for itself. It requires the operators' approvals, or
+//! that the key is handed over or removed. Once a threshold of peers no longer have the chain, its
+//! own operator's command is enough.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::{KeyKeeper, lock};
+use super::{KeyKeeper, lock, required_approvals};
 use crate::call::CallError;
 use crate::key_state::calls::{APPLY_TIMEOUT, RemoveHere};
 use crate::types::{ChainId, MemberId};
@@ -42,8 +42,10 @@ impl KeyKeeper {
         let mut results = join_all(self.host.peers().into_iter().map(ask)).await;
 
         // Remove the chain here last, because the reload ends this process.
-        let is_last = results.iter().all(|(_, result)| *result == Ok(Ok(())));
-        results.push((self.me, self.try_to_remove(&call.0, is_agreed || is_last).await));
+        let needed = self.chain(&call.0).await.map_or(u16::MAX, |own| required_approvals(&own));
+        let removed = results.iter().filter(|(_, result)| *result == Ok(Ok(()))).count();
+        let is_leftover = removed >= results.len().min(needed.into());
+        results.push((self.me, self.try_to_remove(&call.0, is_agreed || is_leftover).await));
         if self.host.is_restarting() && !results.iter().all(|(_, result)| *result == Ok(Ok(()))) {
             return Err(CallError::failed("this cosigner is stopping"));
         }
@@ -66,8 +68,7 @@ impl KeyKeeper {
     }
 
     /// Removes the chain on this cosigner. A handed-over key signs nothing, so removing its chain
-    /// needs no approvals. `is_permitted` says that the caller has checked them, or that no peer
-    /// has the chain.
+    /// needs no approvals. With `is_permitted`, the caller has decided already.
     async fn remove(&self, chain: &ChainId, is_permitted: bool) -> Result<(), CallError> {
         let _applying = self.applying.lock().await;
         let is_configured = self.host.is_configured(chain).await;
@@ -77,7 +78,10 @@ impl KeyKeeper {
         }
 
         let record = self.chain(chain).await?.record;
-        let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
+        let is_handed_over = record.is_some_and(|record| {
+            record.state() == KeyState::HandedOver
+                || (record.ledger().is_removed() && !record.is_staged())
+        });
         let is_approved = lock(&self.proposals).take_removal(chain, self.host.now());
         if !is_handed_over && !is_approved && !is_permitted {
             return Err(CallError::rejected(

@@ -61,6 +61,14 @@ impl KeyKeeper {
     /// Removes the old ID once a threshold of peers serve only the new one. The old ID cannot sign
     /// without them, and would keep the nodes from the new one.
     async fn follow_removal(&self, Rename { from, to }: &Rename) -> Result<(), CallError> {
+        // An operator may be adding the old ID again, one cosigner at a time. So act only if this
+        // process has seen the old ID stop, or the new one begin.
+        let has_begun =
+            self.inactive_at_start.contains(to) && self.record(to).await?.state().is_active();
+        if self.inactive_at_start.contains(from) && !has_begun {
+            return Ok(());
+        }
+
         let _applying = self.applying.lock().await;
         let needed = required_approvals(&self.chain(from).await?);
         let peers = self.host.snapshot().await?.reachable.into_values();

@@ -25,7 +25,9 @@ impl Session<'_> {
     async fn agree_on_removal(&self) -> Result<Option<String>> {
         let (chain, before) = (self.chain, self.holders().await?);
         let is_exported = before.reports().all(|report| report.state == HolderState::HandedOver);
-        if is_exported || !self.keeper.host.is_configured(chain).await {
+        let is_stopped = before.reports().all(|report| report.state == HolderState::LeftOut);
+        let was_agreed = is_stopped && self.acted_before_restart();
+        if is_exported || was_agreed || !self.keeper.host.is_configured(chain).await {
             return Ok(None);
         }
 

@@ -114,6 +114,9 @@ impl Reloader {
         text: SettingsText,
     ) -> Result<(), CallError> {
         let mut own_edit = Arc::clone(&self.own_edit).lock_owned().await;
+        if self.is_restarting() {
+            return Err(CallError::NotReady);
+        }
         let path = self.active_config.home.cosigner_toml();
         let write = move || {
             replace(&path, own_edit.insert(text).as_bytes())
@@ -227,7 +230,9 @@ impl Reloader {
                 continue;
             }
 
-            // The files may have changed again during the wait.
+            // The files may have changed again during the wait. The next process would miss a
+            // command's edit from now on.
+            let _no_edits = self.own_edit.lock().await;
             let state = match self.changes().await {
                 Ok(Some(changes)) => {
                     self.is_restarting.send_replace(true);

@@ -42,13 +42,34 @@ fn reported<'c>(cx: &'c Context, chain: &'c ChainId) -> impl Iterator<Item = &'c
     cx.peers.iter().filter(counts).filter_map(|(_, peer)| peer.key_states.get(chain))
 }
 
+fn is_removed(known: &KnownWatermark) -> bool {
+    known.ledger.as_ref().is_some_and(|ledger| ledger.is_removed() && !ledger.handovers.is_legacy)
+}
+
+fn send_to_all(cx: &mut Context, keys: &[KnownWatermark]) {
+    for peer in cx.peers.values() {
+        for chunk in keys.chunks(Message::MAX_KEY_STATES) {
+            let message = Message::KeyStates(chunk.to_vec());
+            cx.effects.push(Effect::Send { link: peer.link, message });
+        }
+    }
+}
+
 pub(super) fn peer_reports(cx: &Context, chain: &ChainId) -> Vec<PeerReport> {
     reported(cx, chain).filter_map(|known| cx.participant.check_report(known, cx.wall)).collect()
 }
 
 impl KeyStates {
-    /// Sends all records, after a link has come up or this disk was proven.
-    pub(super) fn announce_all(&mut self, cx: &mut Context) {
+    /// Sends all records, after a link has come up or this disk was proven. Of the `unserved`
+    /// chains, peers need only those whose removal they may have missed.
+    pub(super) fn announce_all(
+        &mut self,
+        cx: &mut Context,
+        unserved: impl Iterator<Item = KnownWatermark>,
+    ) {
+        if cx.participant.is_state_current() {
+            send_to_all(cx, &Vec::from_iter(unserved.filter(is_removed)));
+        }
         self.converge_all(cx);
         self.unsent.extend(cx.keys.keys().cloned());
         self.send_durable(cx);
@@ -70,12 +91,7 @@ impl KeyStates {
         }
 
         keys.iter().for_each(|known| drop(self.unsent.take(&known.chain)));
-        for peer in cx.peers.values() {
-            for chunk in keys.chunks(Message::MAX_KEY_STATES) {
-                let message = Message::KeyStates(chunk.to_vec());
-                cx.effects.push(Effect::Send { link: peer.link, message });
-            }
-        }
+        send_to_all(cx, &keys);
     }
 
     pub(super) fn on_report(
@@ -86,7 +102,8 @@ impl KeyStates {
     ) {
         // Keep only keys that are served here, because a peer could name any number of others.
         keys.retain(|known| {
-            !known.is_idle && cx.keys.get(&known.chain).is_some_and(|key| key.id == known.key)
+            (!known.is_idle || is_removed(known))
+                && cx.keys.get(&known.chain).is_some_and(|key| key.id == known.key)
         });
         let chains: BTreeSet<ChainId> = keys.iter().map(|known| known.chain.clone()).collect();
 

@@ -14,7 +14,7 @@ use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
 use crate::support::disk::{copy, snapshot};
 use crate::support::findings::wait_finding;
-use crate::support::holders::{join, leave, reshare};
+use crate::support::holders::{join, leave, reload, reshare};
 use crate::support::mock_node::{Kind, MockNode, NodeRequest};
 use crate::support::refusal::assert_refused;
 use crate::support::rpc::{Chain, serve};
@@ -430,4 +430,24 @@ fn repeated_height_0_does_not_lift_a_removal_before_the_first_vote() {
         assert!(repeated.code == 3 && repeated.message.contains("a repeat"), "{repeated:?}");
     }
     changes_all(&cluster, &begin(NEW, 1));
+}
+
+#[test]
+fn old_id_that_an_operator_adds_again_is_not_removed_by_catching_up() {
+    let (cluster, _node) = started(ClusterSpec::new(2, 3));
+    changes_all(&cluster, &rename(CHAIN, NEW));
+    let earlier = [1, 2, 3].map(|id| (id, settings(cluster.home(id))));
+    remove_on_all(&cluster, CHAIN);
+
+    for (id, text) in earlier {
+        edit(&cluster, id, |_| text);
+        reload(&cluster, id);
+        if id == 1 {
+            // The view that gives this finding also triggers the catch-up.
+            wait_finding(&cluster, 1, "settings_differ");
+        }
+    }
+    cluster.wait_peers_connected();
+    changes_all(&cluster, &begin(CHAIN, 5));
+    wait_key_state(&cluster, CHAIN, Some("active"));
 }

@@ -384,6 +384,11 @@ impl Plan {
         !self.key_setup.is_whole() && self.seed % 25 == 7
     }
 
+    /// Whether the playbook only races commands against each other, on machines that stall.
+    pub fn is_race(&self) -> bool {
+        self.seed >= FIRST_PLAYBOOK_SEED && self.key_setup.is_whole() && self.seed % 2 == 1
+    }
+
     pub fn members(&self) -> BTreeSet<MemberId> {
         (1..=u64::from(self.key_setup.n() + self.others))
             .map(|id| MemberId::new(id).unwrap())

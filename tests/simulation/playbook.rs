@@ -4,7 +4,7 @@
 //! 1. The cosigners converge by themselves, also after one was cut off or restored.
 //! 2. A stop that was reported as done holds, and a lifted one does not return.
 //! 3. No repeated or delayed command lifts a later stop, and a lifting carries its floor.
-//! 4. Simultaneous commands all succeed, and only an export or an edit of the settings needs more
+//! 4. Simultaneous commands all succeed, and only an export needs more
 //!    than a threshold of cosigners.
 //! 5. A tolerated malicious cosigner can neither stop the key nor lift a stop.
 
@@ -28,6 +28,7 @@ use super::tasks::WorldHandle;
 use super::world::{NO_PROCESS, World};
 
 const ROUNDS: usize = 3;
+const RACES: usize = 15;
 /// The value of `--wait` for a command that may fail.
 const WAIT: Duration = Duration::from_secs(4);
 /// Long enough to notice a dead link, restart and recover.
@@ -65,8 +66,14 @@ pub async fn run(handle: WorldHandle, plan: Plan) {
         Playbook { handle, plan, rng, history: Vec::new(), absence: watch::Sender::default() };
 
     playbook.converge(None).await;
-    for _ in 0..ROUNDS {
-        playbook.round().await;
+    if playbook.plan.is_race() {
+        for _ in 0..RACES {
+            playbook.race().await;
+        }
+    } else {
+        for _ in 0..ROUNDS {
+            playbook.round().await;
+        }
     }
     playbook.handle.with(World::end_faults).await;
 }
@@ -128,6 +135,23 @@ impl Playbook {
         self.handle.with(|world| world.stats.lifted_stops += 1).await;
     }
 
+    /// Every operator reads a height from the chain, so their commands must agree on one.
+    async fn race(&mut self) {
+        let pause = (Stop::Pause, Command::Pause(None), Command::Resume(SignedSince::Unknown));
+        let export = (
+            Stop::Export,
+            Command::Export { shows_warnings: true },
+            Command::Begin(StartingPoint::Chain),
+        );
+        let (stop, impose, lift) = if self.rng.per_mille(700) { pause } else { export };
+
+        self.succeed(&impose, &self.members()).await;
+        self.converge(Some(stop)).await;
+        self.handle.with(|world| world.stop_other_signer(true)).await;
+        self.succeed(&lift, &self.members()).await;
+        self.converge(None).await;
+    }
+
     async fn impose(&mut self, stop: Stop) {
         let command = match stop {
             Stop::Suspension => return self.handle.with(World::suspend).await,
@@ -147,11 +171,28 @@ impl Playbook {
     }
 
     async fn remove_and_add_again(&mut self) {
-        self.succeed(&Command::Remove, &self.members()).await;
-        let is_removed = |world: &World| {
-            world.is_settled() && world.processes.values().all(|own| !own.has_chain_loaded)
+        let members = self.quorum().await;
+        if members == self.members() {
+            self.succeed(&Command::Remove, &members).await;
+        } else {
+            // These runs fail, because they cannot edit the settings of the others.
+            self.run_on(
+                &members,
+                Request { wait: Some(15 * WAIT), ..request(&Command::Remove, true) },
+            )
+            .await;
+        }
+
+        self.handle.with(World::calm_down).await;
+        let removed = members.len();
+        let is_removed = move |world: &World| {
+            let serving = || world.processes.values().filter(|own| own.has_chain_loaded);
+            world.is_settled()
+                && serving().count() + removed == world.processes.len()
+                && serving()
+                    .all(|own| !own.engine.proven_record(chain()).unwrap().state().is_active())
         };
-        self.wait_until("every cosigner drops a removed chain", is_removed).await;
+        self.wait_until("every cosigner drops or stops a removed chain", is_removed).await;
 
         self.handle
             .with(|world| {
@@ -206,7 +247,8 @@ impl Playbook {
             self.plan.key_setup.n(),
             self.plan.key_setup.n(),
         ]);
-        self.handle.with(|world| world.playbook.drops_calls = world.rng.per_mille(250)).await;
+        let drops_calls = size < self.plan.key_setup.n() && self.rng.per_mille(250);
+        self.handle.with(move |world| world.playbook.drops_calls = drops_calls).await;
         while members.len() > size.into() {
             let offline = self.rng.pick(&members);
             members.retain(|member| *member != offline);

@@ -124,7 +124,9 @@ impl World {
 
         let actions = std::mem::take(&mut *self.tasks.handle.actions.lock().unwrap());
         for action in actions {
-            let delay = self.rng.between(10, if self.faults_ended { 100 } else { 2000 });
+            let stalls = self.plan.is_race() && self.rng.per_mille(40);
+            let longest = if stalls { 200 * MS } else { 2000 };
+            let delay = self.rng.between(10, if self.faults_ended { 100 } else { longest });
             let action = move |world: &mut Self| {
                 if world.tasks.running.contains_key(&id) {
                     action(world, id);

@@ -1,19 +1,19 @@
 //! A script may repeat `begin` or `resume` on all cosigners long after the first run. Such a repeat
 //! must never lift a pause, suspension or handover that happened in between.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
 use cosigner::watermark::{KeyEvent, WatermarkFile, transition};
 
-use crate::support::cli::{run_ok, terminal_command};
+use crate::support::cli::run_ok;
 use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
 use crate::support::rig::Rig;
 use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
 use crate::support::staged::wait_recovered;
-use crate::support::votes::{signs, started};
+use crate::support::votes::started;
 use crate::support::wait::{self, TIMEOUT};
 
 /// Runs a command on all cosigners at once, while the chain makes blocks.
@@ -121,26 +121,6 @@ fn begin_from_the_chain_lifts_a_later_handover_only_if_it_is_named() {
 }
 
 #[test]
-#[ignore = "needs script, for a terminal; step: tools"]
-fn begin_from_the_chain_succeeds_if_the_peers_activate_the_key_at_a_lower_height() {
-    let rig = staged();
-    // The prompt holds the command after it has read its height.
-    let mut command = terminal_command(rig.cluster.home(3), "begin --from-chain");
-    let mut terminal = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(terminal.stdout.take().unwrap()).lines();
-    assert!(rig.while_chain_grows(|| lines.any(|line| line.unwrap().contains("will be allowed"))));
-
-    for id in [1, 2] {
-        run_ok(rig.cluster.home(id), &["begin", "--state-height", "1", "--skip-chain-check"], "");
-    }
-    rig.wait_state("active");
-    writeln!(terminal.stdin.as_ref().unwrap(), "y").unwrap();
-
-    let output: Vec<String> = lines.map(Result::unwrap).collect();
-    assert!(terminal.wait().unwrap().success(), "{output:#?}");
-}
-
-#[test]
 fn resume_lifts_a_later_suspension_or_pause_only_if_it_is_named() {
     let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
     suspend(&rig);
@@ -160,18 +140,6 @@ fn resume_lifts_a_later_suspension_or_pause_only_if_it_is_named() {
         assert_all_exit(&at_once(&rig.cluster, line), 3);
     }
     assert_all_exit(&with_blocks(&rig, &format!("resume --stopped-at {ceiling}")), 0);
-}
-
-#[test]
-fn resume_with_a_height_does_not_lift_a_later_pause() {
-    let (cluster, mut node) = started(ClusterSpec::new(2, 3));
-    changes_all(&cluster, "chain pause");
-    changes_all(&cluster, "resume --height 5");
-    changes_all(&cluster, "chain pause");
-
-    assert_all_exit(&at_once(&cluster, "resume --height 5"), 3);
-    changes_all(&cluster, "resume --height 7");
-    signs(&mut node, 8);
 }
 
 #[test]

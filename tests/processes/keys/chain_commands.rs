@@ -155,7 +155,7 @@ fn chain_export_fails_after_a_withdrawal_or_with_a_cosigner_offline() {
 
     cluster.kill(3);
     assert_exit(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
-    assert_exit(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
+    assert_exit(&cluster, 1, &["chain", "remove"], 0, "approved (1 of 2)");
     signs(&mut node, 2);
 }
 

@@ -57,7 +57,10 @@ impl World {
     fn finish_dial(&mut self, pid: Pid, machine: usize, distance: Micros) {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         if self.node.unreachable.contains(&machine) {
-            return self.run_after(CONNECT_TIMEOUT, move |world| world.dial_node(pid));
+            return self.run_after(CONNECT_TIMEOUT, move |world| {
+                world.report_link(pid, NodeEvent::Closed);
+                world.dial_node(pid);
+            });
         }
 
         let socket = self.node.sockets.len();

@@ -28,6 +28,5 @@ pub use host::{
 };
 pub use keeper::{
     Activation, ActivationProgress, CutoverRpc, KeyKeeper, KeyReports, Withdrawal, not_served,
-    proven,
 };
 pub use session::unresponsive_warning;

@@ -33,7 +33,7 @@ use crate::call::{self, Call, CallError, Channel, Incoming, PeerCall};
 use crate::custody::{
     Action, ApprovedStates, BeginReply, ChainApprovals, Pending, RenameApprovals,
 };
-use crate::signing::{ChainSnapshot, Snapshot};
+use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record};
 pub use activation::{Activation, ActivationProgress};
@@ -200,7 +200,14 @@ impl KeyKeeper {
 
     /// The served chains. Fails unless the disk is proven to be current (I8).
     pub(super) async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
-        proven(self.host.snapshot().await?)
+        let snapshot = self.host.snapshot().await?;
+        if snapshot.recovery.is_some() {
+            return Err(CallError::rejected(
+                "this cosigner is still in state recovery. Run `cosigner status` to see which \
+                 cosigners it is waiting for",
+            ));
+        }
+        Ok(snapshot.chains)
     }
 
     async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, CallError> {
@@ -280,17 +287,6 @@ fn is_inactive(chain: &ChainSnapshot) -> bool {
 /// The threshold. If it is unknown, no number of approvals is enough.
 fn required_approvals(chain: &ChainSnapshot) -> u16 {
     chain.threshold.map_or(u16::MAX, Threshold::t)
-}
-
-/// Returns the served chains. Fails unless the disk is proven to be current (I8).
-pub fn proven(snapshot: Snapshot) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
-    if snapshot.recovery.is_some() {
-        return Err(CallError::rejected(
-            "this cosigner is still in state recovery. Run `cosigner status` to see which \
-             cosigners it is waiting for",
-        ));
-    }
-    Ok(snapshot.chains)
 }
 
 pub fn not_served(chain: &ChainId) -> CallError {

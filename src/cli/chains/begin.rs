@@ -1,4 +1,4 @@
-//! `begin`: activates a staged or handed-over key. Also words the result of `approve --withdraw`.
+//! `begin`: activates a staged or handed-over key. Also prints the result of `approve --withdraw`.
 
 use std::path::PathBuf;
 

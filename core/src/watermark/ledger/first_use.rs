@@ -82,7 +82,7 @@ impl Occasion {
 }
 
 impl Binding {
-    /// A first use for the record's stops. A use for a suspension is none for the pause beneath it.
+    /// A first use for the record's stops. If the key is suspended, it excludes any pause.
     pub fn new(record: &Record, at_unix_ms: u64) -> Self {
         let mut occasion = Occasion::from_record(record);
         if record.suspended_at().is_some() {

@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt as _;
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell, Semaphore, watch};
 use tracing::info;
@@ -30,9 +30,7 @@ use super::calls::{
     ReportActivation, ReportKey, ReportRename, ResumeKey, StoreFirstUse,
 };
 use crate::call::{self, Call, CallError, Channel, Incoming, PeerCall};
-use crate::custody::{
-    Action, ApprovedStates, BeginReply, ChainApprovals, Pending, RenameApprovals,
-};
+use crate::custody::{Action, ApprovedStates, BeginReply, ChainApprovals, RenameApprovals};
 use crate::signing::ChainSnapshot;
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record};
@@ -135,13 +133,6 @@ impl KeyKeeper {
         all.extend(lock(&self.proposals).open(now).into_iter().map(Action::Chain));
         all.extend(lock(&self.renames).open(now).into_iter().map(Action::Rename));
         all
-    }
-
-    /// What the peers' operators have approved.
-    pub async fn proposed(&self) -> Vec<Pending> {
-        let (activations, actions) =
-            join(self.proposed_activations(), self.proposed_actions()).await;
-        [activations, actions].concat()
     }
 
     /// Answers a peer. Returns `None` if the call is for another component.

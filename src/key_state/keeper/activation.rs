@@ -121,7 +121,8 @@ impl KeyKeeper {
         }
     }
 
-    pub(super) async fn proposed_activations(&self) -> Vec<Pending> {
+    /// The highest state that a peer has approved, for each key that is inactive here.
+    pub async fn proposed_activations(&self) -> Vec<Pending> {
         let mut chains = self.chains().await.unwrap_or_default();
         chains.retain(|_, own| is_inactive(own));
 

@@ -88,7 +88,7 @@ impl KeyKeeper {
     }
 
     /// The proposals that are waiting for approvals on the peers.
-    pub(super) async fn proposed_actions(&self) -> Vec<Pending> {
+    pub async fn proposed_actions(&self) -> Vec<Pending> {
         let (proposals, renames) = join(
             self.ask_all(self.host.peers(), &OpenProposals),
             self.ask_all(self.host.peers(), &OpenRenames),

@@ -19,8 +19,10 @@ impl Keepers {
                 None => Vec::new(),
             }
         };
-        let (keys, changes) = tokio::join!(self.keys.proposed(), changes);
-        Ok([keys, changes].concat())
+        let (activations, changes, actions) =
+            tokio::join!(self.keys.proposed_activations(), changes, self.keys.proposed_actions());
+        // `approve` offers the first one.
+        Ok([activations, changes, actions].concat())
     }
 
     /// The unfinished membership change and reshares that this cosigner's operator has approved.

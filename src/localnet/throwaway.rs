@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{self, UnixDatagram};
 use std::path::Path;
@@ -14,6 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::SigningKey;
 use serde_json::json;
+use tokio::net::TcpSocket;
 
 use crate::fs::write_new;
 use crate::types::{Algorithm, PublicKey};
@@ -69,6 +70,15 @@ impl Reservations {
     }
 }
 
+/// Binds the port without listening. A process that another thread is spawning has a copy of every
+/// socket until it executes its program, and a listening copy would keep the port in use.
+fn probe(port: u16) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::UNSPECIFIED, port).into())?;
+    Ok(socket)
+}
+
 /// Returns a port that is currently unbound, and that no running process has received from this
 /// function.
 pub fn free_port() -> io::Result<u16> {
@@ -78,9 +88,7 @@ pub fn free_port() -> io::Result<u16> {
 
     for _ in 0..PORT_COUNT {
         let offset = base.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
-        if reserved.reserve(offset / PORTS_PER_BLOCK)?
-            && TcpListener::bind(("0.0.0.0", FIRST_PORT + offset)).is_ok()
-        {
+        if reserved.reserve(offset / PORTS_PER_BLOCK)? && probe(FIRST_PORT + offset).is_ok() {
             return Ok(FIRST_PORT + offset);
         }
     }
@@ -95,7 +103,18 @@ pub(super) fn free_address() -> io::Result<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    fn probe_detects_a_listener_but_does_not_block_one() {
+        let address = free_address().unwrap();
+        let _inherited = probe(address.port()).unwrap();
+
+        let _listener = TcpListener::bind(address).unwrap();
+        assert!(probe(address.port()).is_err());
+    }
 
     #[test]
     fn reserved_port_is_unavailable_to_another_process() {

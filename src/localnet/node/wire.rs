@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ed25519_dalek::SigningKey;
 use prost::Message as _;
+use rustix::net::{Shutdown, shutdown};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
@@ -47,6 +48,15 @@ pub struct Wire {
     writer: Writer,
     /// The signer's address. Empty on Unix sockets.
     pub signer: String,
+}
+
+impl Drop for Listener {
+    /// Frees the port at once, even if a process that is being spawned has a copy of the socket.
+    fn drop(&mut self) {
+        if let Self::Tcp(listener, _) = self {
+            let _ = shutdown(listener, Shutdown::Both);
+        }
+    }
 }
 
 impl Listener {

@@ -79,6 +79,17 @@ fn wait_change_complete(cluster: &Cluster, ids: &[usize]) {
     }
 }
 
+/// A new machine restarts once more after the change, to connect to its nodes.
+fn wait_nodes_added(cluster: &Cluster, id: usize) {
+    let has_restarted = || {
+        let log = cluster.log(id);
+        let nodes_added = log.split_once(r#""changed":"[[validator]]""#);
+        nodes_added.is_some_and(|(_, since)| since.contains("reload: applied"))
+    };
+    wait::until(CHANGE_TIMEOUT, || cluster.log(id), has_restarted);
+    cluster.wait_peers_connected();
+}
+
 /// Asserts that a new machine's incarnation is far above any of an earlier machine with the same
 /// member ID. That machine raises its incarnation at each start, even if no peer hears of it.
 fn assert_incarnation_far_ahead(cluster: &Cluster, id: usize) {
@@ -213,12 +224,7 @@ fn replacement_receives_a_staged_key_as_staged() {
     assert!(script(cluster.home(1), &replace).is(0, "done", Some(false)));
 
     // The new cosigner and one approval would be a threshold, if the new cosigner were active.
-    let has_node = || {
-        let log = cluster.log(3);
-        let nodes_added = log.split_once(r#""changed":"[[validator]]""#);
-        nodes_added.is_some_and(|(_, since)| since.contains("reload: applied"))
-    };
-    wait::until(CHANGE_TIMEOUT, || cluster.log(3), has_node);
+    wait_nodes_added(&cluster, 3);
     let begin = format!("begin --chain-id {SECOND} --state-height 50");
     assert!(script(cluster.home(1), &format!("{begin} --wait 2")).is(1, "pending", Some(true)));
     assert!(has_staged_key(cluster.home(3)));
@@ -513,6 +519,7 @@ fn replacement_takes_a_suspension_over_and_resumes_with_its_peers() {
     run_ok(cluster.home(2), &["approve"], &new.code);
     new.start(cluster, 3);
     wait_change_complete(cluster, &[1, 2, 3]);
+    wait_nodes_added(cluster, 3);
     rig.wait_state("suspended");
 
     rig.cluster.kill(2);

@@ -29,7 +29,6 @@ mod ceremony;
 mod chain_action;
 mod change;
 mod error;
-mod handover;
 mod holders;
 mod last_signed;
 mod member;
@@ -47,7 +46,6 @@ pub use chain_action::{
 };
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
-pub use handover::HandoverPosition;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, Vault};

@@ -9,7 +9,6 @@ mod dropped_chains;
 mod history_files;
 mod incarnation_store;
 mod keys_secret;
-mod legacy_first_uses;
 mod load;
 mod member_list;
 mod noise_identity;
@@ -34,7 +33,6 @@ pub use incarnation_store::{
     put_trusted, put_unproven, read_incarnations,
 };
 pub use keys_secret::{open_keys, read_keys_secret};
-pub use legacy_first_uses::{read_legacy_first_uses, write_legacy_first_use};
 pub use load::{
     KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
     LoadedWatermark, LockedState, Membership, check_without_lock, consensus_keys, identity_of,

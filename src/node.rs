@@ -20,7 +20,7 @@ mod clock;
 pub mod control;
 mod error;
 mod keepers;
-mod key_state;
+pub mod key_state;
 mod lifecycle;
 mod listen;
 mod membership;

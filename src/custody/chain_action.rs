@@ -16,8 +16,9 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::{FirstUse, HandoverPosition};
+use super::FirstUse;
 use crate::types::{ChainId, Hrs, MemberId, name_members};
+use crate::watermark::ledger::HandoverPosition;
 use crate::watermark::ledger::Occasion;
 use crate::watermark::{KeyState, Record};
 

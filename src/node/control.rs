@@ -3,7 +3,6 @@
 
 mod caller;
 mod client;
-pub mod legacy;
 mod replies;
 mod requests;
 mod socket_path;

@@ -2,6 +2,7 @@
 
 mod chain_facts;
 mod home_files;
+pub mod legacy;
 mod removal;
 mod rename;
 

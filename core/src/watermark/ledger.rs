@@ -28,6 +28,7 @@ use super::{InactiveReason, Record};
 use crate::types::Height;
 pub(super) use converge::{Round, Source};
 pub use first_use::{Binding, Form, Occasion};
+pub use legacy::HandoverPosition;
 pub use stops::{Stop, Stops};
 
 /// What one cosigner knows about the stops of one key.

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::late_state::covers;
-use crate::custody::{Bytes, HandoverPosition, LastSigned};
+use crate::custody::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
+use crate::watermark::ledger::HandoverPosition;
 use crate::watermark::{KeyState, Mark, PeerReport, Record, Stored, is_floor};
 
 /// A cosigner's report on a chain, for a peer whose key is inactive.

@@ -6,12 +6,13 @@ use futures_util::future::join;
 
 use super::{KeyKeeper, first_uses, lock, within};
 use crate::call::CallError;
-use crate::custody::{Bytes, HandoverPosition, HolderReport, HolderReports};
+use crate::custody::{Bytes, HolderReport, HolderReports};
 use crate::key_state::ExportedKey;
 use crate::key_state::calls::{REPORT_TIMEOUT, ReportKey};
 use crate::signing::{ChainSnapshot, KeyCommand};
 use crate::types::{ChainId, Height, SetupHash, Threshold};
 use crate::watermark::Record;
+use crate::watermark::ledger::HandoverPosition;
 
 /// The part of a report that the record supplies.
 fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {

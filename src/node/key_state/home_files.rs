@@ -3,12 +3,12 @@
 use async_trait::async_trait;
 use tokio::task::spawn_blocking;
 
-use super::RunningHost;
+use super::{RunningHost, legacy};
 use crate::call::CallError;
 use crate::config::{Overrides, Settings};
 use crate::custody::{FirstUse, Form, Rename, Vault as _};
 use crate::fs::sync;
-use crate::home::{SeenVotesFile, read_legacy_first_uses, write_legacy_first_use};
+use crate::home::SeenVotesFile;
 use crate::key_state::{ExportedKey, HomeFiles, RenamePlan};
 use crate::types::{ChainId, Threshold};
 use crate::watermark::ledger::Binding;
@@ -87,7 +87,7 @@ impl HomeFiles for RunningHost {
         own: Record,
     ) -> Result<Vec<(Form, Binding)>, CallError> {
         let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
-        Ok(spawn_blocking(move || read_legacy_first_uses(&home, &chain, &key, &own)).await?)
+        Ok(spawn_blocking(move || legacy::read_first_uses(&home, &chain, &key, &own)).await?)
     }
 
     async fn store_legacy_first_use(
@@ -96,7 +96,7 @@ impl HomeFiles for RunningHost {
         first: FirstUse,
     ) -> Result<(), CallError> {
         let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
-        spawn_blocking(move || write_legacy_first_use(&home, &chain, &key, &first)).await??;
+        spawn_blocking(move || legacy::write_first_use(&home, &chain, &key, &first)).await??;
         Ok(())
     }
 }

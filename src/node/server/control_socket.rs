@@ -32,9 +32,10 @@ use crate::node::control::{
     AnnounceAddress, ApproveChange, Caller, CertificateChange, ChainReports, Drain, DrainProgress,
     GenerateKey, ImportShards, LeaderAddress, Leadership, ListProposals, MAX_REQUEST_BYTES,
     REQUEST_TIMEOUT, Reload, ReportChain, Reshare, ShareProgress, ShortSocketPath, ShowReload,
-    TAG_GROUPS, TransferLeadership, Withdraw, legacy, to_line,
+    TAG_GROUPS, TransferLeadership, Withdraw, to_line,
 };
 use crate::node::keepers::Keepers;
+use crate::node::key_state::legacy;
 use crate::node::lifecycle::drain::{give_up_leadership, lasting_obstacle};
 use crate::node::runtime::event::EngineEvent;
 use crate::node::shares::requests::ShareRequest;

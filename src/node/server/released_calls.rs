@@ -10,8 +10,8 @@ use crate::custody::{self, CallReply, Shard};
 use crate::home::MemberChange;
 use crate::key_state::calls::*;
 use crate::node::chain_check::calls::*;
-use crate::node::control::legacy::*;
 use crate::node::control::*;
+use crate::node::key_state::legacy::*;
 use crate::node::lifecycle::reload::{Serve, WantsTurn};
 use crate::node::membership::changes::{Leave, Moved, ShowProgress};
 

@@ -13,8 +13,8 @@ use cosigner::call::{Call, CallError};
 use cosigner::custody::LastSigned;
 use cosigner::home::Home;
 use cosigner::key_state::{Activation, Checkpoint, Command, Progress, Request, StartingPoint};
-use cosigner::node::control::legacy::ApproveActivation;
 use cosigner::node::control::{ControlCall, Withdraw};
+use cosigner::node::key_state::legacy::ApproveActivation;
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 

@@ -8,7 +8,7 @@ use std::thread;
 
 use cosigner::home::Home;
 use cosigner::node::control::ask_cosigner;
-use cosigner::node::control::legacy::RemoveChain;
+use cosigner::node::key_state::legacy::RemoveChain;
 use cosigner::types::ChainId;
 use serde_json::Value;
 

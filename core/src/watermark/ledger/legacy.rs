@@ -12,6 +12,7 @@
 //! peer with such a stop counts as not having answered.
 
 mod epoch;
+mod handover;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use super::{Ledger, Round, Source};
 use crate::watermark::{InactiveReason, Record};
 pub(in crate::watermark) use epoch::epochs_after;
 pub use epoch::{Epoch, Epochs};
+pub use handover::HandoverPosition;
 
 /// The ledger of a record that stores none. A new key, which has no epochs, is not legacy.
 pub(super) fn ledger_of(record: &Record) -> Ledger {

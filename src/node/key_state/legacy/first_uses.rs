@@ -5,9 +5,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-use super::Home;
 use crate::custody::{FirstUse, Form, Stop};
 use crate::fs::{read_text, replace_private};
+use crate::home::Home;
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::ledger::{Binding, Occasion};
 use crate::watermark::{Record, file_name};
@@ -23,7 +23,7 @@ fn path(home: &Home, chain: &ChainId, key: &KeyId, form: Form) -> PathBuf {
 
 /// Returns the first use of each form of command. An unreadable file counts as a use long ago on
 /// another occasion, so that the command is treated as a repeat.
-pub fn read_legacy_first_uses(
+pub(in crate::node) fn read_first_uses(
     home: &Home,
     chain: &ChainId,
     key: &KeyId,
@@ -58,7 +58,7 @@ fn binding(first: FirstUse, record: &Record) -> Binding {
 }
 
 /// Does nothing if the form has been used before.
-pub fn write_legacy_first_use(
+pub(in crate::node) fn write_first_use(
     home: &Home,
     chain: &ChainId,
     key: &KeyId,

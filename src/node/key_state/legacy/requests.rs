@@ -3,10 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, ChainReports, Changed, to_line};
 use crate::call::{Call, CallError, Incoming, call};
 use crate::custody::{ChainProposal, FirstUse, LastSigned, Rename, RenameProgress, SecretJson};
 use crate::key_state::{Activation, CutoverRpc, KeyKeeper, KeyReports};
+use crate::node::control::{Caller, ChainReports, Changed, to_line};
 use crate::types::{ChainId, MemberId};
 
 /// Keep checking the approved state against this RPC until the key is activated. `None` ends the

@@ -13,6 +13,7 @@ pub struct HandoverPosition {
 }
 
 impl HandoverPosition {
+    /// The position of the cosigner that has this record.
     pub fn from_record(record: &Record) -> Self {
         let ledger = record.ledger();
         let handed_over = ledger.inactive_since().unwrap_or(0).saturating_mul(2).saturating_sub(1);
@@ -23,6 +24,7 @@ impl HandoverPosition {
         }
     }
 
+    /// Compares the ranks, or the times if either position has no rank.
     pub fn is_after(self, other: Self) -> bool {
         match self.rank.zip(other.rank) {
             Some((own, other)) => own > other,

@@ -271,11 +271,11 @@ impl Session<'_> {
         let own = self.keeper.record(chain).await.ok();
         if let Some(ceiling) = own.and_then(|own| own.configured_ceiling()) {
             self.note(format!(
-            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will \
-             be denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` once the \
-             key is active",
-            quoted_chain = shell_quote(&chain)
-        ));
+                "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height \
+                 will be denied. To remove it, run `cosigner resume --chain-id {quoted_chain}` \
+                 once the key is active",
+                quoted_chain = shell_quote(&chain)
+            ));
         }
     }
 }

@@ -130,9 +130,9 @@ impl Session<'_> {
             }
             LaterVote::NoneInBlocks(reason) => {
                 self.note(format!(
-                "WARNING: the RPC does not show the open height, so votes at that height were not \
-                 checked: {reason}"
-            ));
+                    "WARNING: the RPC does not show the open height, so votes at that height were \
+                     not checked: {reason}"
+                ));
             }
             LaterVote::None => {}
         }
@@ -193,10 +193,10 @@ impl Session<'_> {
         let now = UNIX_EPOCH + Duration::from_millis(self.keeper.host.wall().0);
         if let Some(age) = status.stuck_for(now) {
             self.note(format!(
-            "WARNING: the RPC node's latest block is {} minutes old. Unless the chain has halted, \
-             the node is stuck and cannot show later votes.",
-            age.as_secs() / 60
-        ));
+                "WARNING: the RPC node's latest block is {} minutes old. Unless the chain has \
+                 halted, the node is stuck and cannot show later votes.",
+                age.as_secs() / 60
+            ));
         }
     }
 }

@@ -40,9 +40,9 @@ impl Session<'_> {
         }
         if let Some(height) = reports().filter_map(|report| report.double_sign_height).max() {
             self.note(format!(
-            "WARNING: a block has evidence that this key double-signed at height {height}. If the \
-             validator was tombstoned, it can never vote again"
-        ));
+                "WARNING: a block has evidence that this key double-signed at height {height}. If \
+                 the validator was tombstoned, it can never vote again"
+            ));
         }
 
         // The highest block in which any cosigner has seen a vote that it has no record of.

@@ -4,13 +4,14 @@
 //! machine's speed affects all of them alike.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use crate::idle;
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
-use crate::support::cluster::ClusterSpec;
+use crate::support::cluster::{Cluster, ClusterSpec, command_of};
 
 const HEIGHTS_PER_TURN: i64 = 20;
 
@@ -45,6 +46,7 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
         for binary in binaries {
             let spec = ClusterSpec::new(2, 3).made_by(binary).with_state_recovery();
             let mut site = Site::start(spec);
+            pause_and_resume(&site.cluster, binary);
             site.votes(site.leader(), WARM_UP_HEIGHTS);
             sites.push(site);
         }
@@ -62,5 +64,21 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
         let ratio = sample.percentile(50) / baseline;
         let row = sample.row(binary.display().to_string());
         run.add(row.figure("p50 / p50 of the first", ratio, "", goal));
+    }
+}
+
+/// A key that was ever staged or stopped writes its ledger with each vote, and most real keys were.
+fn pause_and_resume(cluster: &Cluster, binary: &Path) {
+    for words in ["chain pause --at-height 100", "resume --no-other-signer"] {
+        let spawn = |id| {
+            let mut command = command_of(binary);
+            command.args(words.split(' ')).args(["--wait", "30", "--home"]).arg(cluster.home(id));
+            command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+            command.spawn().unwrap()
+        };
+        for child in [1, 2].map(spawn) {
+            let output = child.wait_with_output().unwrap();
+            assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        }
     }
 }

@@ -28,6 +28,7 @@ pub use address::{Address, AddressError};
 pub use control::{Connection, ConnectionState, Control};
 pub use fault::NodeFault;
 pub use give_way::Doubt;
+pub(crate) use give_way::bind_shared;
 pub use let_go::Response;
 pub use pass_on::{NodeActivity, pass_on};
 pub use probe::{ProbeResult, RelayDescription, probe};

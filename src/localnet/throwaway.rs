@@ -14,10 +14,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::SigningKey;
 use serde_json::json;
-use tokio::net::TcpSocket;
 
 use crate::fs::write_new;
 use crate::types::{Algorithm, PublicKey};
+use crate::validator::bind_shared;
 
 /// Writes a new Ed25519 key file with permissions 0600. The file must not exist yet.
 pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
@@ -70,15 +70,6 @@ impl Reservations {
     }
 }
 
-/// Binds the port without listening. A process that another thread is spawning has a copy of every
-/// socket until it executes its program, and a listening copy would keep the port in use.
-fn probe(port: u16) -> io::Result<TcpSocket> {
-    let socket = TcpSocket::new_v4()?;
-    socket.set_reuseaddr(true)?;
-    socket.bind((Ipv4Addr::UNSPECIFIED, port).into())?;
-    Ok(socket)
-}
-
 /// Returns a port that is currently unbound, and that no running process has received from this
 /// function.
 pub fn free_port() -> io::Result<u16> {
@@ -88,7 +79,11 @@ pub fn free_port() -> io::Result<u16> {
 
     for _ in 0..PORT_COUNT {
         let offset = base.wrapping_add(NEXT_OFFSET.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT;
-        if reserved.reserve(offset / PORTS_PER_BLOCK)? && probe(FIRST_PORT + offset).is_ok() {
+        // A process that another thread is spawning briefly has a copy of every socket. A
+        // listening probe would therefore keep the port in use after it is closed.
+        if reserved.reserve(offset / PORTS_PER_BLOCK)?
+            && bind_shared((Ipv4Addr::UNSPECIFIED, FIRST_PORT + offset).into()).is_ok()
+        {
             return Ok(FIRST_PORT + offset);
         }
     }
@@ -103,18 +98,7 @@ pub(super) fn free_address() -> io::Result<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
-
     use super::*;
-
-    #[test]
-    fn probe_detects_a_listener_but_does_not_block_one() {
-        let address = free_address().unwrap();
-        let _inherited = probe(address.port()).unwrap();
-
-        let _listener = TcpListener::bind(address).unwrap();
-        assert!(probe(address.port()).is_err());
-    }
 
     #[test]
     fn reserved_port_is_unavailable_to_another_process() {

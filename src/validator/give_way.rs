@@ -108,7 +108,7 @@ fn tcp_listener(addresses: &[SocketAddr]) -> Option<Listener> {
 
 /// With `SO_REUSEADDR`, which nodes set too, Linux refuses a bind only if a socket is listening
 /// there. This socket never listens, so it cannot keep a node from its port.
-fn bind_shared(address: SocketAddr) -> io::Result<TcpSocket> {
+pub(crate) fn bind_shared(address: SocketAddr) -> io::Result<TcpSocket> {
     let socket = tcp_socket(address)?;
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;

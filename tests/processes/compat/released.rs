@@ -5,19 +5,22 @@
 //!
 //! Each set has a threshold cluster (chains `old-a` and `old-b`, with share files for `old-e`), a
 //! standalone signer (`alone`, chain `old-c`) and a cluster with a whole key (chain `old-d`).
+//! `c318bd4-stopped` has only a threshold cluster, whose chains are named after their states.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{fs, thread};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cosigner::types::{Algorithm, PublicKey};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::ceremony::modes;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::{Process, tail};
+use crate::support::script::script;
 use crate::support::wait::TIMEOUT;
 use crate::support::{cli, cluster, ports, wait};
 
@@ -75,7 +78,7 @@ impl ReleaseFixture {
                 node.extend(addresses);
             }
 
-            config["ops"].as_table_mut().unwrap().insert("listen".into(), "".into());
+            config["ops"]["listen"] = ports::free_address().to_string().into();
             for validator in config["validator"].as_array_mut().unwrap() {
                 let validator = validator.as_table_mut().unwrap();
                 let chain = validator["chain_id"].as_str().unwrap();
@@ -262,5 +265,53 @@ fn standalone_signer_from_each_release_continues_signing() {
         released.move_to_free_ports(&home, &[("old-c", &c)]);
         released.start(&home);
         released.assert_signs_after(&mut c, LAST_HEIGHT);
+    }
+}
+
+/// The status of a cosigner, once it has recovered and is connected to all its peers.
+fn settled_status(home: &Path) -> Option<Value> {
+    let output = cluster::command().args(["status", "--json", "--home"]).arg(home).output();
+    let status: Value = serde_json::from_slice(&output.unwrap().stdout).ok()?;
+    let is_connected = status["members"].as_array()?.iter().all(|peer| peer["connected"] == true);
+    // A cosigner starts Raft only after its state recovery.
+    (is_connected && !status["leader_id"].is_null()).then_some(status)
+}
+
+#[test]
+fn stops_from_c318bd4_hold_until_they_are_lifted() {
+    let chains = [
+        ("resumed", "active", None, None),
+        ("paused", "active", Some(120), Some("resume --height")),
+        ("suspended", "suspended", Some(1), Some("resume --height")),
+        ("staged", "staged", Some(1), Some("begin --state-height")),
+        ("renamed", "staged", Some(1), Some("begin --state-height")),
+        ("exported", "handed_over", Some(1), Some("begin --state-height")),
+    ];
+    let mut released = ReleaseFixture::unpack("c318bd4-stopped");
+    let homes = member_homes(&released, "threshold");
+    let nodes = chains.map(|(chain, ..)| (chain, listening_node(chain, key_of(&homes[0], chain))));
+    released.move_to_free_ports(&homes, &nodes.each_ref().map(|(chain, node)| (*chain, node)));
+    released.start(&homes);
+
+    for ((chain, state, ceiling, lifting), (_, mut node)) in chains.into_iter().zip(nodes) {
+        for home in &homes {
+            let status = wait::some(TIMEOUT, || "state recovery".into(), || settled_status(home));
+            let own =
+                status["chains"].as_array().unwrap().iter().find(|own| own["id"] == chain).unwrap();
+            assert_eq!(
+                (own["key_state"].as_str(), own["ceiling"].as_i64()),
+                (Some(state), ceiling)
+            );
+        }
+
+        if let Some(lifting) = lifting {
+            let line = format!("{lifting} {LAST_HEIGHT} --chain-id {chain} --wait 60");
+            let reports = thread::scope(|scope| {
+                let runs = [&homes[0], &homes[1]].map(|home| scope.spawn(|| script(home, &line)));
+                runs.map(|run| run.join().unwrap())
+            });
+            assert!(reports.iter().all(|report| report.code == 0), "{line}: {reports:#?}");
+        }
+        released.assert_signs_after(&mut node, LAST_HEIGHT);
     }
 }

@@ -51,7 +51,14 @@ pub fn script(home: &Path, line: &str) -> Report {
 
 /// Runs a command line on all running cosigners at the same time. `{}` stands for the member ID.
 pub fn at_once(cluster: &Cluster, line: &str) -> Vec<Report> {
-    let homes: Vec<_> = cluster.running().into_iter().map(|id| (id, cluster.home(id))).collect();
+    at_once_on(cluster.running().into_iter().map(|id| (id, cluster.home(id))), line)
+}
+
+/// Like [`at_once`], for these member IDs and their homes.
+pub fn at_once_on<'h>(
+    homes: impl IntoIterator<Item = (usize, &'h Path)>,
+    line: &str,
+) -> Vec<Report> {
     thread::scope(|scope| {
         let start = |(id, home): (usize, _)| {
             scope.spawn(move || script(home, &line.replace("{}", &id.to_string())))

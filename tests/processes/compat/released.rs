@@ -7,9 +7,9 @@
 //! standalone signer (`alone`, chain `old-c`) and a cluster with a whole key (chain `old-d`).
 //! `c318bd4-stopped` has only a threshold cluster, whose chains are named after their states.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, thread};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use crate::support::ceremony::modes;
 use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use crate::support::process::{Process, tail};
-use crate::support::script::script;
+use crate::support::script::at_once_on;
 use crate::support::wait::TIMEOUT;
 use crate::support::{cli, cluster, ports, wait};
 
@@ -279,6 +279,7 @@ fn settled_status(home: &Path) -> Option<Value> {
 
 #[test]
 fn stops_from_c318bd4_hold_until_they_are_lifted() {
+    // The chain ID, its state and ceiling in the status, and the command that lifts its stop.
     let chains = [
         ("resumed", "active", None, None),
         ("paused", "active", Some(120), Some("resume --height")),
@@ -306,10 +307,7 @@ fn stops_from_c318bd4_hold_until_they_are_lifted() {
 
         if let Some(lifting) = lifting {
             let line = format!("{lifting} {LAST_HEIGHT} --chain-id {chain} --wait 60");
-            let reports = thread::scope(|scope| {
-                let runs = [&homes[0], &homes[1]].map(|home| scope.spawn(|| script(home, &line)));
-                runs.map(|run| run.join().unwrap())
-            });
+            let reports = at_once_on([1, 2].map(|id| (id, homes[id - 1].as_path())), &line);
             assert!(reports.iter().all(|report| report.code == 0), "{line}: {reports:#?}");
         }
         released.assert_signs_after(&mut node, LAST_HEIGHT);

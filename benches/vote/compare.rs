@@ -67,7 +67,7 @@ fn measure_latency(run: &mut Run, binaries: &[PathBuf]) {
     }
 }
 
-/// A key that was ever staged or stopped writes its ledger with each vote, and most real keys were.
+/// Gives the key a stored ledger, so that the latency includes writing it with each vote.
 fn pause_and_resume(cluster: &Cluster, binary: &Path) {
     for words in ["chain pause --at-height 100", "resume --no-other-signer"] {
         let spawn = |id| {

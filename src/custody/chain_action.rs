@@ -18,8 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::FirstUse;
 use crate::types::{ChainId, Hrs, MemberId, name_members};
-use crate::watermark::ledger::HandoverPosition;
-use crate::watermark::ledger::Occasion;
+use crate::watermark::ledger::{HandoverPosition, Occasion};
 use crate::watermark::{KeyState, Record};
 
 /// How long an approval waits for those of other operators.

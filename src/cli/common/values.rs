@@ -2,7 +2,13 @@
 
 use std::time::SystemTime;
 
-use crate::types::{Height, PublicKey, Signature, UnixMillis, Verifier};
+use crate::types::{Height, MemberId, PublicKey, Signature, UnixMillis, Verifier};
+
+/// Parses a member ID for clap.
+pub(in crate::cli) fn member(text: &str) -> Result<MemberId, String> {
+    let number: u64 = text.parse().map_err(|_| "expected a member ID, such as 2".to_owned())?;
+    MemberId::new(number).map_err(|error| error.to_string())
+}
 
 /// Whether `signature` is valid for `message` under `key`. An invalid key verifies nothing.
 pub(in crate::cli) fn is_valid_signature(

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::common::running::request_change;
-use crate::cli::run::leader::member;
+use crate::cli::common::values::member;
 use crate::cli::run::reload::reload;
 use crate::doctor::refusing_members;
 use crate::fs::remove_secret;

@@ -13,7 +13,7 @@ use crate::cli::address::{chain_id, host_port};
 use crate::cli::common::renamed::warn_of_shared_key;
 use crate::cli::common::running::{across_restarts, request_failure};
 use crate::cli::common::script::wait_for;
-use crate::cli::run::leader::member;
+use crate::cli::common::values::member;
 use crate::cli::run::reload::reload;
 use crate::config::HostPort;
 use crate::home::Home;

@@ -4,6 +4,7 @@ use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
 use crate::cli::common::script::{POLL_INTERVAL, keeps_waiting};
+use crate::cli::common::values::member;
 use crate::config::Overrides;
 use crate::home::Home;
 use crate::node::control::{LeaderAddress, Leadership, TransferLeadership};
@@ -145,12 +146,6 @@ fn describe_transfer(reply: Leadership, to: Option<u16>) -> Result<String, Failu
         }
         Leadership::NotLeader { me, leader: None } => Err(no_leader(me)),
     }
-}
-
-/// Parses a member ID for clap.
-pub(in crate::cli) fn member(text: &str) -> Result<MemberId, String> {
-    let number: u64 = text.parse().map_err(|_| "expected a member ID, such as 2".to_owned())?;
-    MemberId::new(number).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

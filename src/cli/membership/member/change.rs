@@ -7,9 +7,9 @@ use super::{describe_list, read_arguments, read_pending_identity};
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::common::running::request_change;
+use crate::cli::common::values::member;
 use crate::cli::common::values::now;
 use crate::cli::provision::{next_steps, write_joining};
-use crate::cli::run::leader::member;
 use crate::home::{
     Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
     without_ended_whole_keys,

@@ -3,9 +3,9 @@
 use super::{create_pending_identity, read_pending_identity};
 use crate::cli::Failure;
 use crate::cli::Outcome;
+use crate::cli::common::values::member;
 use crate::cli::common::values::now;
 use crate::cli::provision::{Cosigner, check_absent, cosigners, next_steps, write_joining};
-use crate::cli::run::leader::member;
 use crate::cli::state::confirm;
 use crate::config::HostPort;
 use crate::home::Home;

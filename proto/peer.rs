@@ -299,6 +299,11 @@ pub struct Ledger {
     pub resume: ::core::option::Option<FirstUse>,
     #[prost(message, optional, tag = "6")]
     pub resume_no_other_signer: ::core::option::Option<FirstUse>,
+    /// The number of the handover that the latest cluster recovery has imposed.
+    #[prost(uint64, optional, tag = "7")]
+    pub recovery_id: ::core::option::Option<u64>,
+    #[prost(bool, tag = "8")]
+    pub was_stopped_before_recovery: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stops {

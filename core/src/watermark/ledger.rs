@@ -8,6 +8,7 @@
 //! - `converge` merges the peers' records into this cosigner's.
 //! - `left_out` has the rules for a key that is inactive on single cosigners.
 //! - `first_use` binds a scripted command to the stops of its first use.
+//! - `recovery_stop` stops every key after a cluster recovery.
 //! - `legacy` translates for version 0.3.0, which has no ledger.
 //!
 //! The ceiling and the [`KeyState`](super::KeyState) of a [`Record`] show its strictest stops, and
@@ -18,6 +19,7 @@ mod converge;
 mod first_use;
 mod left_out;
 pub(super) mod legacy;
+mod recovery_stop;
 mod stops;
 #[cfg(test)]
 mod tests;
@@ -29,6 +31,7 @@ use crate::types::Height;
 pub(super) use converge::{Round, Source};
 pub use first_use::{Binding, Form, Occasion};
 pub use legacy::HandoverPosition;
+pub use recovery_stop::{RecoveryStop, SurvivingState};
 pub use stops::{Stop, Stops};
 
 /// What one cosigner knows about the stops of one key.
@@ -43,6 +46,9 @@ pub struct Ledger {
     pub left_out: Option<u64>,
     /// The first use of each [`Form`].
     pub first_uses: [Option<Binding>; 3],
+    /// The latest cluster recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryStop>,
 }
 
 impl Ledger {

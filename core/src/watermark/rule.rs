@@ -452,6 +452,11 @@ impl Record {
         self
     }
 
+    pub(super) const fn without_min_generation(mut self) -> Self {
+        self.min_generation = 0;
+        self
+    }
+
     /// The minimum share generation that may still sign. Earlier generations are *retired*, because
     /// the set of share holders may have changed since.
     pub const fn min_generation(&self) -> u32 {
@@ -491,9 +496,10 @@ impl Record {
 
     /// Whether the watermark may rise to this height within the jump limit. A peer's report of a
     /// greater height is ignored (I8), because a malicious peer could otherwise stop the key
-    /// permanently. A staged key does not know the chain's height, so it allows any rise.
+    /// permanently. A staged or recovered key does not know the chain's height, so it allows any
+    /// rise.
     pub fn allows_rise_to(&self, height: Height, now: UnixMillis, limit: JumpLimit) -> bool {
-        if self.is_staged() {
+        if self.is_staged() || self.recovery_stop().is_some() {
             return true;
         }
 

@@ -13,6 +13,7 @@
 //!
 //! [limits]: crate::watermark::Record#limits
 
+mod cluster_recovery;
 mod commands;
 mod connected;
 mod peers;
@@ -27,6 +28,7 @@ use super::peer_report::PeerReport;
 use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};
+pub use cluster_recovery::recover_key;
 pub use connected::{bind, converge, execute};
 
 /// Something that can change the state of a key on one cosigner.
@@ -176,12 +178,13 @@ pub struct Transition {
     pub(super) revision: u64,
 }
 
-/// Whether an event may lift the ceiling or lower the watermark. Otherwise, both only tighten.
+/// The limits that an event may lift or lower. All others only tighten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LiftedLimits {
     Nothing,
     Ceiling,
     CeilingAndWatermark,
+    Generation,
 }
 
 impl Transition {
@@ -207,10 +210,13 @@ impl Transition {
         self.lifts == LiftedLimits::Nothing && self.revision == 0
     }
 
-    /// The next record, with the minimum generation of `current` and, unless lifted, its ceiling.
+    /// The next record, with the limits of `current` that are not lifted.
     pub(super) fn applied_to(&self, current: &Record) -> Record {
         match self.lifts {
             LiftedLimits::Nothing => self.record.clone().keeping_limits_of(current),
+            LiftedLimits::Generation => {
+                self.record.clone().keeping_limits_of(&current.clone().without_min_generation())
+            }
             LiftedLimits::Ceiling | LiftedLimits::CeilingAndWatermark => {
                 self.record.clone().with_min_generation(current.min_generation())
             }
@@ -272,6 +278,7 @@ pub fn transition(
     if let Some(own) = own {
         next.record = next.applied_to(own);
         if peers.is_none() {
+            next.record = cluster_recovery::keep_stop(own, next.record, event)?;
             next.record = enter_in_ledger(own, next.record, event);
         }
     }

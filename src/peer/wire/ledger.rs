@@ -2,7 +2,7 @@
 
 use super::{WireError, pb};
 use crate::watermark::InactiveReason;
-use crate::watermark::ledger::{Binding, Ledger, Occasion, Stop, Stops};
+use crate::watermark::ledger::{Binding, Ledger, Occasion, RecoveryStop, Stop, Stops};
 
 const INVALID: WireError = WireError::Missing("valid ledger");
 
@@ -25,6 +25,8 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
         begin_from_chain,
         resume,
         resume_no_other_signer,
+        recovery_id: ledger.recovery.map(|stop| stop.id),
+        was_stopped_before_recovery: ledger.recovery.is_some_and(|stop| stop.was_stopped),
     }
 }
 
@@ -41,6 +43,9 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
         handovers: decode_stops(ledger.handovers, reason).ok_or(INVALID)?,
         left_out: ledger.left_out,
         first_uses: first_uses.map(|binding| binding.map(decode_binding)),
+        recovery: ledger
+            .recovery_id
+            .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
     };
     ledger.is_valid().then_some(ledger).ok_or(INVALID)
 }

@@ -10,6 +10,7 @@ mod approval;
 mod begin;
 mod boot_record;
 mod chain_check;
+mod cluster_recovery;
 mod clusters;
 mod condition_list;
 mod convergence;
@@ -40,6 +41,7 @@ use std::time::Instant;
 use another_signer::AnotherSigner;
 use begin::Begin;
 use chain_check::ChainCheck;
+use cluster_recovery::ClusterRecovery;
 use clusters::{Cluster, Suite, clusters};
 use convergence::Convergence;
 use mutation_cases::{Expected, MutationCase, mutation_cases};
@@ -55,7 +57,7 @@ use unexplained::Unexplained;
 
 const HELP: &str = "\
 Searches every reachable state of a small cluster, in a model of the double-sign rule and state
-recovery (docs/restarts.md).
+recovery (docs/recovery.md).
 
 Usage: scripts/model COMMAND [OPTIONS]
 
@@ -75,6 +77,7 @@ These commands check one procedure, then disable each of its conditions in turn:
   unexplained   Keeping a vote that too few cosigners have answered for
   suspension    Suspending and resuming a key while disks are restored
   planned-stop  Resuming after a planned stop while other cosigners are offline
+  recover       Recovering a cluster from backups
   repeat        Repeating a `begin` or `resume` command after a later stop
   rename        Adding a new chain ID while cosigners are offline or restored
 
@@ -105,6 +108,7 @@ Additional properties:
   unexplained      A cosigner does not sign on after a foreign vote, and own votes never stop it
   suspension       A restored disk neither loses a suspension nor brings one back
   planned-stop     The cosigner resumes once the peers that it has named have answered
+  recover          No height is signed twice, and the procedure always leads back to signing
   repeat           A repeated command never lifts a later stop, and a fresh command always does
   rename           An ID signs nothing before `begin`, and offline or restored cosigners catch up
 
@@ -208,6 +212,7 @@ fn main() -> ExitCode {
         "unexplained" => run_procedures(&arguments, Unexplained::run),
         "suspension" => run_procedures(&arguments, Suspension::run),
         "planned-stop" => run_procedures(&arguments, PlannedStop::run),
+        "recover" => run_procedures(&arguments, ClusterRecovery::run),
         "repeat" => run_procedures(&arguments, Repeat::run),
         "rename" => run_procedures(&arguments, Rename::run),
         other => {
@@ -232,6 +237,7 @@ fn main() -> ExitCode {
         condition_list::is_complete("unexplained", Unexplained::conditions()),
         condition_list::is_complete("suspension", Suspension::conditions()),
         condition_list::is_complete("planned-stop", PlannedStop::conditions()),
+        condition_list::is_complete("recover", ClusterRecovery::conditions()),
         condition_list::is_complete("repeat", Repeat::conditions()),
         condition_list::is_complete("rename", Rename::conditions()),
     ];

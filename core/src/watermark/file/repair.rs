@@ -63,6 +63,15 @@ pub const fn sequence_at(time: UnixMillis) -> u64 {
     time.0.saturating_mul(1000)
 }
 
+impl Opened {
+    fn into_repair(self) -> Repair {
+        match self {
+            Self::Whole(file) => file.into_repair(),
+            Self::Damaged { mend: repair, .. } => repair,
+        }
+    }
+}
+
 impl ReadFile {
     /// The record in the file, which may not be durable yet.
     pub const fn record(&self) -> &Record {
@@ -192,10 +201,7 @@ impl WatermarkFile {
         record: &Record,
         after: u64,
     ) -> Result<(), FileError> {
-        match Self::open_for_recovery(dir, chain, key)? {
-            Opened::Whole(file) => file.into_repair().persist(record, after),
-            Opened::Damaged { mend: repair, .. } => repair.persist(record, after),
-        }
+        Self::open_for_recovery(dir, chain, key)?.into_repair().persist(record, after)
     }
 
     /// Replaces an intact or damaged file with the result of [`KeyEvent::Raise`] or
@@ -216,6 +222,13 @@ impl WatermarkFile {
         let record = transition.record();
         match transition.lifts {
             LiftedLimits::CeilingAndWatermark => Self::reset_to(dir, chain, key, record),
+            LiftedLimits::Generation => {
+                let mut repair = Self::open_for_recovery(dir, chain, key)?.into_repair();
+                for stored in &mut repair.readable {
+                    stored.record = stored.record.clone().without_min_generation();
+                }
+                repair.persist(record, after)
+            }
             LiftedLimits::Nothing | LiftedLimits::Ceiling => {
                 Self::raise(dir, chain, key, record, after)
             }

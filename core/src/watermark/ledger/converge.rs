@@ -101,6 +101,8 @@ impl<'a> Round<'a> {
             ..record.ledger()
         };
         peers.iter().for_each(|peer| ledger.merge_first_uses(peer));
+        let recoveries = peers.iter().filter_map(|peer| peer.recovery);
+        ledger.recovery = ledger.recovery.max(reached_by(self.quorums.reports, recoveries));
 
         self.merge_left_out(own, &mut ledger, &peers);
         ledger

@@ -47,12 +47,13 @@ impl Form {
 }
 
 impl Occasion {
-    /// The stops that a record holds or knows to be lifted.
+    /// The stops that a record holds or knows to be lifted, except that of a cluster recovery.
     pub fn from_record(record: &Record) -> Self {
         let ledger = record.ledger();
+        let handover = ledger.inactive_since().filter(|_| record.recovery_stop().is_none());
         Self {
             pause: ledger.pauses.latest().unwrap_or(ledger.pauses.lifted),
-            handover: ledger.inactive_since().unwrap_or(ledger.handovers.lifted),
+            handover: handover.unwrap_or(ledger.handovers.lifted),
             suspension: record.suspended_at().or(record.resumed_through()).map_or(0, Height::get),
         }
     }

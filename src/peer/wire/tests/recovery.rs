@@ -10,7 +10,7 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::ledger::{Binding, Ledger, Occasion, Stop, Stops};
+use crate::watermark::ledger::{Binding, Ledger, Occasion, RecoveryStop, Stop, Stops};
 use crate::watermark::{Epoch, Epochs, InactiveReason, Mark};
 
 /// The identities of the largest possible cluster, and one more that belongs to no member.
@@ -156,6 +156,7 @@ fn longest_ledger() -> Ledger {
     let reasons = [InactiveReason::HandedOver, InactiveReason::LeftOut, InactiveReason::LeftOut];
     let occasion = Occasion { pause: u64::MAX, handover: u64::MAX - 1, suspension: i64::MIN };
     Ledger {
+        recovery: Some(RecoveryStop { id: u64::MAX, was_stopped: true }),
         pauses: stops([i64::MAX; 3], true),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),

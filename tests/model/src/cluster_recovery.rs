@@ -1,0 +1,115 @@
+//! Models `state recover-cluster`. Machines are lost and restored from backups, which have no
+//! watermark and no stop. A lost machine may still be running, and old playbooks run at any time.
+//!
+//! No height may be signed twice, by the cluster or by another signer. No surviving watermark or
+//! ceiling may be lost. From every state, the procedure must lead back to signing.
+//!
+//! The records and their transitions are the product's. An *era* stands for the certificates that
+//! one recovery creates. Any subset of the participants may complete a recovery.
+
+mod steps;
+
+use crate::key::Height;
+use crate::runner::{Case, Cases};
+
+/// A safeguard that a search can disable. The variant names are used on the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Only a `begin` with the recovery ID lifts the stop.
+    BeginNamesRecovery,
+    /// `state raise` does not.
+    StateCommandsKeepStop,
+    /// A recovered key cannot be exported.
+    NoExportBeforeBegin,
+    /// Two recoveries from the same backups get different IDs.
+    FreshRecoveryId,
+    /// An ID lifts no stop that came after its own.
+    SpentIdLiftsNothing,
+    /// The chain has not reached the height of `begin`.
+    UnreachedHeight,
+    /// A surviving handover gets its own ID.
+    KeepsHandover,
+    /// The surviving watermarks and ceilings are kept.
+    KeepsSurvivingState,
+    /// Recovered cosigners refuse the previous machines.
+    RefusesPreviousMachines,
+    /// The operators vouch that fewer than t previous machines can run.
+    PreviousMachinesAreGone,
+    /// The operators vouch that no other signer has the chain.
+    NoOtherSigner,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterRecovery {
+    pub threshold: usize,
+    pub members: usize,
+    pub max_height: Height,
+    /// How often a set of machines is lost.
+    pub losses: u8,
+    pub recoveries: u8,
+    /// How many lost machines may still be running.
+    pub stray_machines: usize,
+    /// How often the key is paused or exported.
+    pub stops: u8,
+    pub without: Option<Condition>,
+}
+
+impl ClusterRecovery {
+    fn enforces(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+}
+
+const TWO_OF_THREE: ClusterRecovery = ClusterRecovery {
+    threshold: 2,
+    members: 3,
+    max_height: 3,
+    losses: 1,
+    recoveries: 1,
+    stray_machines: 0,
+    stops: 0,
+    without: None,
+};
+
+const STRAYS: Case<ClusterRecovery> = Case {
+    name: "2-of-3, lost machines still running",
+    protocol: ClusterRecovery { stray_machines: 2, ..TWO_OF_THREE },
+};
+const STOPS: Case<ClusterRecovery> = Case {
+    name: "2-of-3, paused or exported",
+    protocol: ClusterRecovery { stops: 1, ..TWO_OF_THREE },
+};
+const TWICE: Case<ClusterRecovery> = Case {
+    name: "2-of-3, recovered twice",
+    protocol: ClusterRecovery { losses: 2, recoveries: 2, ..TWO_OF_THREE },
+};
+
+impl Cases for ClusterRecovery {
+    type Condition = Condition;
+
+    fn cases() -> Vec<Case<Self>> {
+        let larger =
+            |name, members| Case { name, protocol: Self { threshold: 3, members, ..TWO_OF_THREE } };
+        vec![STRAYS, STOPS, TWICE, larger("3-of-4", 4), larger("3-of-5", 5)]
+    }
+
+    fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
+        vec![
+            (Condition::BeginNamesRecovery, STOPS),
+            (Condition::StateCommandsKeepStop, STOPS),
+            (Condition::NoExportBeforeBegin, STOPS),
+            (Condition::FreshRecoveryId, TWICE),
+            (Condition::SpentIdLiftsNothing, STOPS),
+            (Condition::UnreachedHeight, STOPS),
+            (Condition::KeepsHandover, STOPS),
+            (Condition::KeepsSurvivingState, STOPS),
+            (Condition::RefusesPreviousMachines, STRAYS),
+            (Condition::PreviousMachinesAreGone, STRAYS),
+            (Condition::NoOtherSigner, STOPS),
+        ]
+    }
+
+    fn without(self, condition: Condition) -> Self {
+        Self { without: Some(condition), ..self }
+    }
+}

@@ -20,7 +20,8 @@
 //! signed with the retired shares.
 //!
 //! The module also has the rules for the other commands that several operators must approve:
-//! `begin`, `chain_action`, `change` and `rename`. `proposal` compares them.
+//! `begin`, `chain_action`, `change` and `rename`. `proposal` compares them. `cluster_recovery`
+//! runs on stopped cosigners.
 
 mod adopt;
 mod begin;
@@ -28,6 +29,7 @@ mod call;
 mod ceremony;
 mod chain_action;
 mod change;
+pub mod cluster_recovery;
 mod error;
 mod holders;
 mod last_signed;

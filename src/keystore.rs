@@ -411,7 +411,7 @@ fn not_in_cluster(chain: &ChainId) -> KeystoreError {
 fn corruption_error(path: &Path, what: &str, how: &str) -> KeystoreError {
     let path = path.display();
     KeystoreError::Invalid(format!(
-        "{path}: {what} is {how}. Restore keys/ (never state/) from a backup; see docs/backups.md"
+        "{path}: {what} is {how}. Restore keys/ (never state/) from a backup; see docs/recovery.md"
     ))
 }
 
@@ -457,6 +457,6 @@ const fn restore_advice(source: &StoreError) -> &'static str {
         | StoreError::Io { .. }
         | StoreError::Refused { .. }
         | StoreError::Full { .. } => "",
-        _ => ". Restore keys/ (never state/) from a backup; see docs/backups.md",
+        _ => ". Restore keys/ (never state/) from a backup; see docs/recovery.md",
     }
 }

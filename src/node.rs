@@ -9,14 +9,15 @@
 //! each watermark file, one for each whole (unsplit) key (of a chain or of the gRPC service) and
 //! one for long computations. Nothing here decides what is signed.
 //!
-//! The parts are layered, and each uses only those before it: `runtime` (threads), `control` (the
-//! protocol of commands), `chain_check`, `lifecycle`, `shares`, `key_state`, `membership`,
-//! `keepers`, `status`, `server`, and `start`, which puts them together. `tests/project/layers.rs`
-//! checks the order.
+//! The parts are layered, and each uses only those before it: `runtime` (threads),
+//! `cluster_recovery`, `control` (the protocol of commands), `chain_check`, `lifecycle`, `shares`,
+//! `key_state`, `membership`, `keepers`, `status`, `server`, and `start`, which puts them together.
+//! `tests/project/layers.rs` checks the order.
 
 mod chain_check;
 mod chains;
 mod clock;
+pub mod cluster_recovery;
 pub mod control;
 mod error;
 mod keepers;

@@ -27,7 +27,7 @@ pub use handle::{FIRST_GENERATION, Raft};
 pub use id::{RaftId, RaftIdError, create_state, raft_generation_of};
 pub use leadership::{Leadership, RaftStatus, Role};
 pub use network::{Transport, TransportError};
-pub use offline::{read_settled_signatures, remove_settled_signatures};
+pub use offline::{read_settled_signatures, recreate_cluster, remove_settled_signatures};
 pub use settled::{SettledError, SettledSignature};
 use signatures::SignatureBatch;
 pub use timing::Timing;

@@ -3,7 +3,7 @@
 //!
 //! A command that writes to a watermark first locks the home directory, so it fails while the
 //! cosigner is running. It then writes through [`StoppedDisk`], which checks the disk for a
-//! rollback before the write can hide one. These commands contact neither peers nor other signers,
+//! rollback before the write can hide one. These commands contact no other signer,
 //! so they rely on the operator to stop every other signer of the key.
 //!
 //! Some commands take a chain back: they activate a key that is
@@ -14,6 +14,7 @@ mod export;
 mod history_check;
 mod import;
 mod raise;
+mod recover_cluster;
 mod rejoin;
 mod replicated;
 mod reset;
@@ -31,6 +32,7 @@ use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{STAGED_HINT, is_valid_signature, now, parse_height};
 use crate::config::{ChainSettings, ConfigError, Overrides};
 use crate::home::{Home, LoadError, LockedState, consensus_keys, lock_state};
+use crate::ops::{RECOVERED_KEY, key_state_code, recovery_advice};
 use crate::rollback::{StoppedDisk, record_rollback};
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey};
 use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
@@ -54,6 +56,7 @@ pub(in crate::cli) enum StateCommand {
     Reset(reset::Args),
     TrustDisk(trust_disk::Args),
     Rejoin(rejoin::Args),
+    RecoverCluster(recover_cluster::Args),
 }
 
 /// Show all watermarks in the home directory
@@ -120,6 +123,7 @@ pub(in crate::cli) fn run(home: &Home, command: &StateCommand) -> Result<Outcome
         StateCommand::Reset(args) => reset::run(home, args),
         StateCommand::TrustDisk(args) => trust_disk::run(home, args),
         StateCommand::Rejoin(args) => rejoin::run(home, args),
+        StateCommand::RecoverCluster(args) => recover_cluster::run(home, args),
     }
 }
 
@@ -200,7 +204,7 @@ fn as_json(
             "step": mark.hrs().step.number(),
         })),
         "signbytes": sign_bytes.map(hex::encode_upper),
-        "key_state": stored.record.state().code(),
+        "key_state": key_state_code(&stored.record),
         "ceiling": stored.record.ceiling().map(Height::get),
         "writes": stored.seq,
         "at_unix_ms": stored.record.at().0,
@@ -213,7 +217,8 @@ fn as_text(stored: &Stored) -> String {
     match record.state() {
         KeyState::Staged => lines.push(format!("staged: {STAGED_HINT}")),
         KeyState::LeftOut | KeyState::HandedOver => {
-            lines.extend([describe_mark(record.mark()), HANDED_OVER_HINT.to_owned()]);
+            let hint = recovery_hint(chain, record).unwrap_or_else(|| HANDED_OVER_HINT.to_owned());
+            lines.extend([describe_mark(record.mark()), hint]);
         }
         suspended @ KeyState::Suspended(_) => {
             lines.extend([describe_mark(record.mark()), format!("{suspended}: {SUSPENDED_HINT}")]);
@@ -225,6 +230,20 @@ fn as_text(stored: &Stored) -> String {
         lines.push(format!("ceiling {ceiling}, nothing above this height is signed"));
     }
     lines.join("\n  ") + "\n"
+}
+
+fn recovery_hint(chain: &ChainId, record: &Record) -> Option<String> {
+    let advice = recovery_advice(chain.as_str(), record.recovery_stop()?);
+    Some(format!("{RECOVERED_KEY}. Start the cosigners, and {advice}"))
+}
+
+/// Explains why a command cannot activate or export a key after a cluster recovery.
+fn check_not_recovered(home: &Home, chain: &ChainId, key: &KeyId) -> Result<(), Failure> {
+    let stored = peek(&home.watermarks(), chain, key).ok();
+    match stored.and_then(|stored| recovery_hint(chain, &stored.record)) {
+        Some(hint) => Err(Failure::refused(format!("chain {chain}: {hint}. Nothing was changed"))),
+        None => Ok(()),
+    }
 }
 
 /// Describes a watermark for the operator, and notes if its signed content is unknown.

@@ -50,7 +50,7 @@ struct StateApproval {
 
 impl ApprovedStates {
     /// Records that the old signer has stopped permanently after `last`. `own` is this cosigner's
-    /// watermark record. Returns the state that is now approved.
+    /// watermark record, whose stops `occasion` names. Returns the state that is now approved.
     ///
     /// The old signer may have had several machines, whose states arrive one by one, here or at a
     /// peer. Only the highest state counts. If two states differ at the same step, neither content
@@ -62,6 +62,7 @@ impl ApprovedStates {
         &mut self,
         chain: &ChainId,
         last: LastSigned,
+        occasion: Occasion,
         own: Option<&Record>,
         replies: &BeginReplies,
         threshold: u16,
@@ -74,7 +75,6 @@ impl ApprovedStates {
         let merged = highest(states.map(|state| Some(state.mark(chain))));
         let last = merged.map_or(last, |mark| LastSigned::from_mark(chain, &mark));
 
-        let occasion = own.map(Occasion::from_record).unwrap_or_default();
         self.0
             .insert(chain.clone(), StateApproval { last: last.clone(), occasion, is_used: false });
         Ok(last)

@@ -183,6 +183,8 @@ pub enum HolderState {
     HandedOver,
     /// The chain has a vote from the key that the cosigners have no record of.
     Suspended,
+    /// A cluster recovery has stopped the key, so its watermark may be missing signatures.
+    Recovered,
 }
 
 impl From<KeyState> for HolderState {
@@ -294,6 +296,10 @@ pub enum ExportError {
         name_members(.0)
     )]
     MayBegin(Vec<MemberId>),
+    #[error(
+        "a cluster recovery has stopped the key on {}, so its last signature is unknown. Activate \
+         the key first, as `cosigner status` shows", name_members(.0))]
+    Recovered(Vec<MemberId>),
     #[error("{} can still sign", name_members(.0))]
     NotHandedOver(Vec<MemberId>),
 }
@@ -395,6 +401,8 @@ impl HolderReports {
         }
 
         refuse_if_any(self.members(|report| report.may_begin), ExportError::MayBegin)?;
+        let recovered = self.members(|report| report.state == HolderState::Recovered);
+        refuse_if_any(recovered, ExportError::Recovered)?;
         refuse_if_any(
             self.members(|report| report.state == HolderState::Staged),
             ExportError::Staged,

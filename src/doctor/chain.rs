@@ -7,8 +7,9 @@ use super::machine::{clock_differs, clock_offset};
 use super::{Check, Finding};
 use crate::config::ChainSettings;
 use crate::fs::shell_quote;
+use crate::ops::{RECOVERED_KEY, recovery_advice};
 use crate::rpc::{RpcClient, RpcUrl, block_on};
-use crate::types::{Height, UnixMillis};
+use crate::types::{ChainId, Height, UnixMillis};
 use crate::watermark::{Record, list};
 
 /// How long to keep retrying a rate-limited RPC.
@@ -132,7 +133,16 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
     }
 
     if !record.state().is_active() {
-        return Finding::problem(
+        return handed_over(id, *height, record);
+    }
+
+    fn handed_over(id: &ChainId, height: Height, record: &Record) -> Finding {
+        if let Some(stop) = record.recovery_stop() {
+            let text = format!("chain {id} is at height {height}, but {RECOVERED_KEY}");
+            return Finding::problem(Check::Chain, text, recovery_advice(id.as_str(), stop));
+        }
+
+        Finding::problem(
             Check::Chain,
             format!(
                 "chain {id} is at height {height}, but nothing is signed because its key was \
@@ -144,7 +154,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
                      begin`",
                 id = shell_quote(&id)
             ),
-        );
+        )
     }
 
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);

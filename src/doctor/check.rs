@@ -38,7 +38,7 @@ pub enum Check {
     FileSystem,
     /// Free space (a warning below 1 GiB, a problem below 100 MiB).
     FreeSpace,
-    /// Whether the [boot record](../restarts.md#the-boot-record) is in memory.
+    /// Whether the [boot record](../recovery.md#the-boot-record) is in memory.
     #[serde(rename = "witness")]
     BootRecord,
     /// The watermark compared with the chain's height.

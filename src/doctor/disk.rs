@@ -234,7 +234,7 @@ fn classify_free_space(state: &Path, free: u64) -> Finding {
 /// for its peers.
 fn check_boot_record_dir(dir: Option<&Path>, mounts: &str) -> Finding {
     let remedy = "keep `RuntimeDirectory=cosigner` in the systemd unit, as in the packaged one, or \
-                  set `witness_dir`. See docs/restarts.md";
+                  set `witness_dir`. See docs/recovery.md";
     let Some(dir) = dir else {
         return Finding::warning(
             Check::BootRecord,

@@ -18,6 +18,8 @@ pub struct Request {
     pub rpc: Option<RpcChoice>,
     /// The value of `--stopped-at`.
     pub stopped_at: Option<i64>,
+    /// The value of `--recovery`.
+    pub recovery_id: Option<u64>,
     /// What is left of `--wait`.
     pub wait: Option<Duration>,
     /// Whether an operator is at a terminal.
@@ -35,6 +37,7 @@ impl Request {
             command,
             rpc: None,
             stopped_at: None,
+            recovery_id: None,
             wait: None,
             is_interactive: false,
             checkpoint: None,

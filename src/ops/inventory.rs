@@ -109,7 +109,7 @@ impl InventoryChanges {
             "{import}empty the home directory of cosigner {member} while it is stopped, and \
              restore a newer backup. If you have none, run `cosigner join` there and pass its join \
              request to `cosigner propose --replace` on another cosigner. Do not start a cosigner \
-             that has been removed or replaced. See docs/backups.md"
+             that has been removed or replaced. See docs/recovery.md"
         )
     }
 }

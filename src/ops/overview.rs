@@ -63,7 +63,9 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
     let cause = |finding: &&Finding| {
         let cause = finding.caused_by.and_then(|at| view.findings.get(at)).unwrap_or(finding);
         match (&cause.code, &chain.stopped) {
-            (Code::CeilingReached | Code::KeyStaged, Some(stop)) => in_words(stop),
+            (Code::CeilingReached | Code::KeyStaged | Code::KeyRecovered, Some(stop)) => {
+                in_words(stop)
+            }
             (code @ Code::NotInSet, _) if let Some(standing) = exclusion => {
                 format!("{code} ({})", in_words(&standing.state.code()))
             }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::inventory::Inventory;
 use crate::standing::Standing;
 use crate::validator::NodeFault;
+use crate::watermark::ledger::RecoveryStop;
 pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop};
 
 /// Instructions for a cosigner that has no key yet.
@@ -162,6 +163,9 @@ pub struct RecoveryStatus {
     pub missing: Vec<MissingStatus>,
     /// A write failed, so this process cannot finish its state recovery.
     pub failed: bool,
+    /// The state is lost or rolled back, so this cosigner answers no peer.
+    #[serde(default)]
+    pub lost: bool,
 }
 
 /// A peer from which state recovery still needs a valid response.
@@ -330,6 +334,9 @@ pub struct ChainStatus {
     /// The height of the foreign vote that caused the key to be suspended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_height: Option<i64>,
+    /// The cluster recovery that has stopped the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryStop>,
     pub watermark: Option<WatermarkStatus>,
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

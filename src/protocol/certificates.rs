@@ -33,6 +33,8 @@ pub struct Certificates {
     /// The certificates of members that have left. They are refused permanently, because their
     /// private keys may still exist.
     departed: BTreeMap<CertificatePin, MemberId>,
+    /// See [`Self::for_cluster_recovery`].
+    accepts_previous: bool,
 }
 
 /// Why a certificate is not accepted as a member's.
@@ -99,7 +101,28 @@ impl Certificates {
     pub fn from_cluster(cluster: &Cluster) -> Self {
         let members = cluster.members().values();
         let first = members.map(|member| (member.id, MemberCertificates::new(member.certificate)));
-        Self { members: first.collect(), departed: BTreeMap::new() }
+        Self { members: first.collect(), departed: BTreeMap::new(), accepts_previous: false }
+    }
+
+    /// Also accepts each member's previous certificates, because a backup may predate a rotation
+    /// or an earlier cluster recovery. Nothing is signed or dealt on such a connection.
+    #[must_use]
+    pub fn for_cluster_recovery(self) -> Self {
+        Self { accepts_previous: true, ..self }
+    }
+
+    /// Accepts only `current` for a member from now on. `previous` are further certificates that
+    /// peers know it to have had.
+    pub fn replace_all(
+        &mut self,
+        member: MemberId,
+        current: CertificatePin,
+        previous: impl Iterator<Item = CertificatePin>,
+    ) -> Result<(), CertificateError> {
+        self.check_new(current)?;
+        // In a peer's member list, the ID may belong to a different member.
+        let is_own = |pin: &CertificatePin| self.check_owner(Some(member), *pin).is_ok();
+        self.set_own(member, current, Vec::from_iter(previous.filter(is_own)))
     }
 
     /// Carries the known certificates over to another edition of the member list. Fails if a member
@@ -179,17 +202,20 @@ impl Certificates {
     }
 
     pub fn accepts(&self, member: MemberId, certificate: CertificatePin) -> bool {
-        self.get(member).is_some_and(|known| known.accepts(certificate))
+        self.get(member).is_some_and(|known| {
+            known.accepts(certificate) || (self.accepts_previous && known.has_had(certificate))
+        })
     }
 
     /// The member for which this certificate is currently accepted.
     pub fn member_by_pin(&self, certificate: CertificatePin) -> Option<MemberId> {
-        self.iter().find(|(_, known)| known.accepts(certificate)).map(|(member, _)| member)
+        self.members.keys().copied().find(|member| self.accepts(*member, certificate))
     }
 
     /// The member that had this certificate before it rotated it or left the cluster.
     pub fn previous_owner(&self, certificate: CertificatePin) -> Option<MemberId> {
         let rotated = self.iter().find(|(_, pins)| pins.previous.contains(&certificate));
+        let rotated = rotated.filter(|_| !self.accepts_previous);
         rotated.map(|(member, _)| member).or_else(|| self.departed.get(&certificate).copied())
     }
 

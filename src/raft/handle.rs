@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::AppendError;
 use tokio::sync::{Mutex, watch};
 
-use super::id::raft_generation_of;
+use super::id::{first_voters, raft_generation_of};
 use super::leadership::{self, Leadership, Metrics, RaftStatus};
 use super::log_store::LogStore;
 use super::network::{MAX_TERM_JUMP, Message, Network, RequestSender};
@@ -76,10 +76,7 @@ impl Raft {
         let view = machine.view.clone();
 
         if raft_generation == FIRST_GENERATION {
-            let voter =
-                |member: &MemberId| RaftId::new(*member, FIRST_GENERATION).map(RaftId::number);
-            let voters = members.iter().map(voter).collect::<Result<_, _>>()?;
-            log.create_cluster(voters).await.map_err(stopped_error)?;
+            log.create_cluster(first_voters(members)?).await.map_err(stopped_error)?;
         }
 
         let core = openraft::Raft::new(id.number(), config, network, log.clone(), machine)

@@ -4,12 +4,14 @@
 //! new generation. A cluster of two is the exception, because the other member is in every
 //! majority.
 
-use super::RaftError;
+use std::collections::BTreeSet;
+
 use super::types::META;
+use super::{FIRST_GENERATION, RaftError};
 use crate::store::{Batch, Store};
 use crate::types::{MemberId, MemberIdError};
 
-const GENERATION_KEY: &[u8] = b"birth";
+pub(super) const GENERATION_KEY: &[u8] = b"birth";
 const MEMBER_BITS: u32 = 8;
 const MEMBER_MASK: u64 = (1 << MEMBER_BITS) - 1;
 
@@ -57,6 +59,14 @@ impl RaftId {
     pub const fn raft_generation(self) -> u64 {
         self.raft_generation
     }
+}
+
+/// The voters of a new cluster.
+pub(super) fn first_voters(members: &BTreeSet<MemberId>) -> Result<BTreeSet<u64>, RaftIdError> {
+    members
+        .iter()
+        .map(|member| RaftId::new(*member, FIRST_GENERATION).map(RaftId::number))
+        .collect()
 }
 
 /// Initializes a new store for Raft. All members of a new cluster have generation 1. A member that

@@ -47,10 +47,7 @@ impl LogStore {
             return Ok(());
         }
 
-        let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, 0);
-        let payload = EntryPayload::Membership(Membership::new_with_defaults(vec![voters], []));
-        let entry = encode(&Entry { log_id, payload })?;
-        self.commit(Batch::new().put(LOG, &log_id.index.to_be_bytes(), &entry)).await
+        self.commit(put_first_entry(Batch::new(), voters)?).await
     }
 
     /// Writes the commit index, so that a restart applies everything that is applied now.
@@ -70,6 +67,12 @@ impl LogStore {
     async fn commit(&self, batch: Batch) -> io::Result<()> {
         self.store.commit(batch).await.map_err(io::Error::other)
     }
+}
+
+pub(super) fn put_first_entry(batch: Batch, voters: BTreeSet<u64>) -> io::Result<Batch> {
+    let log_id = LogId::new(LeaderId { term: 0, node_id: 0 }, 0);
+    let payload = EntryPayload::Membership(Membership::new_with_defaults(vec![voters], []));
+    Ok(batch.put(LOG, &log_id.index.to_be_bytes(), &encode(&Entry { log_id, payload })?))
 }
 
 fn key_bound(index: Bound<&u64>) -> Bound<[u8; 8]> {

@@ -1,10 +1,15 @@
 //! Reads and changes the Raft state of a stopped cosigner.
 
+use std::collections::BTreeSet;
+
+use super::handle::stopped_error;
+use super::id::{GENERATION_KEY, first_voters};
+use super::log_store::put_first_entry;
 use super::state_machine::snapshot_key;
-use super::types::{Entry, LOG, SNAPSHOT, encode};
-use super::{RaftError, SettledSignature, SignatureBatch};
+use super::types::{Entry, LOG, META, SNAPSHOT, encode};
+use super::{FIRST_GENERATION, RaftError, SettledSignature, SignatureBatch};
 use crate::store::{Batch, Store};
-use crate::types::{ChainId, KeyId};
+use crate::types::{ChainId, KeyId, MemberId};
 
 use openraft::EntryPayload;
 
@@ -31,6 +36,18 @@ pub fn read_settled_signatures(
     Ok(found)
 }
 
+/// Durably replaces the Raft state with that of a new cluster. All `voters` must do the same, and
+/// must refuse every machine that has not.
+pub fn recreate_cluster(store: &Store, voters: &BTreeSet<MemberId>) -> Result<(), RaftError> {
+    let batch = Batch::new()
+        .delete_range(META, ..)
+        .delete_range(LOG, ..)
+        .delete_range(SNAPSHOT, ..)
+        .put(META, GENERATION_KEY, &FIRST_GENERATION.to_be_bytes());
+    let batch = put_first_entry(batch, first_voters(voters)?).map_err(stopped_error)?;
+    Ok(store.commit_blocking(batch)?)
+}
+
 /// Durably removes all settled signatures of a chain's key from the snapshot and the log.
 ///
 /// Each log entry keeps its other signatures or becomes blank. The logs therefore agree again if
@@ -55,11 +72,7 @@ pub fn remove_settled_signatures(
         if remaining.as_ref() != Some(signatures) {
             let payload = remaining.map_or(EntryPayload::Blank, EntryPayload::Normal);
             let rewritten = Entry { payload, ..entry };
-            batch = batch.put(
-                LOG,
-                &log_key,
-                &encode(&rewritten).map_err(super::handle::stopped_error)?,
-            );
+            batch = batch.put(LOG, &log_key, &encode(&rewritten).map_err(stopped_error)?);
         }
     }
 

@@ -10,6 +10,8 @@
 //! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
 //! counts the write, just as it counts a signature.
 
+mod cluster_recovery;
+
 use cosigner_core::state_current::DiskVerdict;
 
 use super::error::{PersistError, RollbackError};
@@ -282,8 +284,12 @@ impl Member<'_> {
     /// directory of the previous start, which the next start checks. A boot record in a second
     /// directory would keep proving this disk.
     fn prove(self) -> Result<(), PersistError> {
+        let store = IncarnationStore::new(self.state.clone(), self.incarnations);
+        self.prove_in(store)
+    }
+
+    fn prove_in(self, mut store: IncarnationStore) -> Result<(), PersistError> {
         let tag = Tag::random()?;
-        let mut store = IncarnationStore::new(self.state.clone(), self.incarnations);
         store.prove(&tag)?;
         let counts = Inventory::read(&self.home.watermarks())?.counts(store.seq());
 

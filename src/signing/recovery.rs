@@ -361,8 +361,11 @@ impl StateRecovery {
     }
 
     pub(crate) fn snapshot(&self, cx: &Context) -> Option<RecoverySnapshot> {
-        let mut snapshot =
-            RecoverySnapshot { needed: self.required_answers, ..RecoverySnapshot::default() };
+        let mut snapshot = RecoverySnapshot {
+            needed: self.required_answers,
+            is_lost: self.is_state_lost,
+            ..RecoverySnapshot::default()
+        };
         match &self.phase {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,

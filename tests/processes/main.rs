@@ -117,6 +117,7 @@ mod rollback {
     pub mod accidents;
     pub mod another_signer;
     pub mod backups;
+    pub mod cluster_recovery;
     pub mod older_files;
     pub mod older_holders;
     pub mod planned_stop;

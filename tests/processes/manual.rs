@@ -6,6 +6,7 @@
 
 mod chain;
 mod checks;
+mod drill;
 mod horcrux;
 mod kubernetes;
 mod machines;
@@ -31,6 +32,7 @@ use machines::Machines;
 use page::Page;
 
 const APPROVE: &str = "sudo -u cosigner cosigner approve";
+const BACKUP: &str = "sudo -u cosigner cosigner backup";
 const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
 const IMPORT: &str = "sudo -u cosigner cosigner share import";
 const BEGIN_RENAMED: &str = "sudo -u cosigner cosigner begin --chain-id juno-2";
@@ -153,9 +155,8 @@ fn documented_setup_yields_three_cosigners_that_sign() {
 }
 
 /// Follows `docs/members-first.md` until three cosigners are running without a key.
-fn keyless_cluster() -> (Page, Machines) {
+fn keyless_cluster(machines: &mut Machines) -> Page {
     let mut page = Page::open("docs/members-first.md");
-    let mut machines = Machines::new();
     machines.run("desk", &page.take("cosigner init --members-only"));
 
     let [new, list] =
@@ -176,12 +177,19 @@ fn keyless_cluster() -> (Page, Machines) {
         assert!(machines.run(machine, check).contains("no key: "));
         machines.run(machine, &start);
     }
-    (page, machines)
+    page
+}
+
+/// The public key that `keygen` has printed.
+fn generated_key(output: &str) -> PublicKey {
+    let key = output.split("\"key\":\"").nth(1).unwrap().split('"').next().unwrap();
+    PublicKey::ed25519(BASE64.decode(key).unwrap().try_into().unwrap())
 }
 
 #[test]
 fn documented_dkg_steps_yield_a_key_that_signs() {
-    let (mut page, mut machines) = keyless_cluster();
+    let mut machines = Machines::new();
+    let mut page = keyless_cluster(&mut machines);
     COSIGNERS.iter().for_each(|machine| machines.wait_without_key(machine));
 
     let mut validator = MockNode::listen_for(CHAIN);
@@ -190,10 +198,8 @@ fn documented_dkg_steps_yield_a_key_that_signs() {
     let output = machines.run("10.0.0.12", &page.take("sudo -u cosigner cosigner keygen"));
     let number = output.lines().find(|line| line.starts_with("number")).unwrap();
     let number = number.split(':').next().unwrap().trim_start_matches("number").trim();
-    let key = output.split("\"key\":\"").nth(1).unwrap().split('"').next().unwrap();
-    let key = PublicKey::ed25519(BASE64.decode(key).unwrap().try_into().unwrap());
 
-    validator.verify_with(key);
+    validator.verify_with(generated_key(&output));
     for machine in COSIGNERS {
         let list = "sudo -u cosigner cosigner member list --home /var/lib/cosigner";
         assert!(machines.run(machine, list).contains(number), "{number}");
@@ -205,7 +211,8 @@ fn documented_dkg_steps_yield_a_key_that_signs() {
 
 #[test]
 fn documented_keyless_cluster_imports_a_key_and_signs() {
-    let (mut page, mut machines) = keyless_cluster();
+    let mut machines = Machines::new();
+    let mut page = keyless_cluster(&mut machines);
     drop(page.take("sudo -u cosigner cosigner keygen"));
     let mut validator = default_mock_node(&mut machines);
 
@@ -232,7 +239,7 @@ fn documented_alert_status_command_works() {
 #[test]
 fn documented_disk_recovery_steps_restore_signing() {
     let (mut machines, mut validator) = active_cluster();
-    let mut page = Page::open("docs/restarts.md");
+    let mut page = Page::open("docs/recovery.md");
     assert_signs_after(&mut validator, LAST_HEIGHT);
 
     machines.stop("10.0.0.13");
@@ -250,6 +257,8 @@ fn documented_disk_recovery_steps_restore_signing() {
     machines.stop("10.0.0.11");
     assert_signs_after(&mut validator, LAST_HEIGHT + 2);
 
+    // `drill` runs these.
+    drop([BACKUP, "cosigner restore", drill::RECOVER, drill::ACTIVATE].map(|it| page.take(it)));
     // `documented_steps_add_chains_to_a_running_cluster` runs these two blocks.
     drop(["cosigner share export", "cosigner share import"].map(|prefix| page.take(prefix)));
     machines.run("desk", &page.take("cosigner split-key"));
@@ -332,8 +341,8 @@ fn documented_steps_add_chains_to_a_running_cluster() {
 
     // A replacement machine restores a backup from before that chain, and then imports its share.
     machines.stop("10.0.0.11");
-    machines.run("10.0.0.11", &page::block("docs/restarts.md", "cosigner share export"));
-    let restore = page::block("docs/backups.md", "cosigner restore");
+    machines.run("10.0.0.11", &page::block("docs/recovery.md", "cosigner share export"));
+    let restore = page::block("docs/recovery.md", "cosigner restore");
     machines.run("desk", &with_passphrase(&restore.replace("cosigner-2", "cosigner-1")));
     machines.wait_reasons("desk", |codes| codes == ["share_missing"]);
     machines.stop("desk");
@@ -341,7 +350,7 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
     machines.run(
         "desk",
-        &page::block("docs/restarts.md", "cosigner share import").replace("21000000", "600"),
+        &page::block("docs/recovery.md", "cosigner share import").replace("21000000", "600"),
     );
     machines.start("desk");
     machines.wait_reasons("desk", |codes| codes.iter().all(|code| code == "watermark_ahead"));

@@ -12,6 +12,7 @@ const LAYERS: [(&str, &[&str]); 2] = [
             "error",
             "listen",
             "runtime",
+            "cluster_recovery",
             "control",
             "service",
             "chain_check",

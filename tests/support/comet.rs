@@ -356,6 +356,16 @@ impl Comet {
         self.process.as_mut().unwrap().wait(TIMEOUT)
     }
 
+    /// The evidence of misbehaviour in all blocks so far.
+    pub fn evidence(&self) -> Vec<Value> {
+        let of_block = |height| {
+            let path = format!("/block?height={height}");
+            let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
+            block["block"]["evidence"]["evidence"].as_array().unwrap().clone()
+        };
+        (1..=self.height()).flat_map(of_block).collect()
+    }
+
     /// The commits of heights 1 to `last`, each read from the following block.
     pub fn commits(&self, last: i64) -> Vec<Commit> {
         (1..=last)

@@ -52,6 +52,7 @@ Examples:
   cosigner begin --state-height 21000010
   cosigner begin --chain-id juno-2 --state-height 0
   cosigner begin --from-chain --rpc http://10.0.0.2:26657
+  cosigner begin --recovery 482913577 --from-chain
 
 `cosigner state import --help` lists the state files of each signer.
 An approval is lost when the cosigner restarts.
@@ -90,6 +91,10 @@ pub(in crate::cli) struct Args {
     /// sure that the state is final
     #[arg(long, conflicts_with_all = ["rpc", "from_chain"])]
     skip_chain_check: bool,
+    /// Activate a key after `cosigner state recover-cluster`, which has printed this ID. Run the
+    /// same command on a threshold of cosigners
+    #[arg(long, value_name = "ID", conflicts_with_all = ["state_files", "stopped_at"])]
+    recovery: Option<u64>,
     #[command(flatten)]
     repeat: RepeatArgs,
 }
@@ -104,6 +109,10 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     let rpc = chosen_rpc(home, &chain, &args.rpc)?.filter(|_| !args.skip_chain_check);
     let stopped_at = args.repeat.stopped_at(!args.from_chain)?;
 
+    if args.recovery.is_some() && rpc.is_none() && !args.skip_chain_check {
+        return Err(Failure::usage("--recovery needs --rpc URL, or `rpc` in cosigner.toml"));
+    }
+
     let start = match args.state_height {
         Some(height) => {
             StartingPoint::Height { height: height.get(), may_be_far_ahead: args.far_ahead }
@@ -114,7 +123,12 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
             &args.highest_mark(home, &chain, &key)?,
         )),
     };
-    Client::new(home).run(Request { rpc, stopped_at, ..Request::new(chain, Command::Begin(start)) })
+    Client::new(home).run(Request {
+        rpc,
+        stopped_at,
+        recovery_id: args.recovery,
+        ..Request::new(chain, Command::Begin(start))
+    })
 }
 
 impl Args {
@@ -170,8 +184,8 @@ pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> Str
     } else if let Some(signed) = signed {
         let height = signed.height;
         reasons.push(format!(
-            "The cosigners may have signed at height {height}, so no signer may continue from an \
-             earlier state."
+            "The cosigners may have signed at height {height} or later, so no signer may continue \
+             from an earlier state."
         ));
     }
 

@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use super::failure::{Exit, Failure};
 
 /// The commands that root runs as the owner of the home directory. Most of them write to it.
-const HOME_WRITERS: [&str; 26] = [
+const HOME_WRITERS: [&str; 27] = [
     "backup",
     "begin",
     "certificate accept",
@@ -35,6 +35,7 @@ const HOME_WRITERS: [&str; 26] = [
     "state import",
     "state init",
     "state raise",
+    "state recover-cluster",
     "state rejoin",
     "state reset",
     "state trust-disk",

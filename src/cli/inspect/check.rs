@@ -224,6 +224,10 @@ fn describe_watermark(loaded: &LoadedWatermark) -> String {
         return format!("staged, waiting for `cosigner begin`{damage}");
     }
 
+    if record.and_then(Record::recovery_stop).is_some() {
+        return format!("recovered, waiting for `cosigner begin --recovery`{damage}");
+    }
+
     let limit = match record.map(Record::state) {
         None | Some(KeyState::Active) => String::new(),
         Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),

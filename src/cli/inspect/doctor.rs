@@ -255,7 +255,7 @@ impl Report {
                              recovered from the other cosigners at startup"
                     ),
                     "start this cosigner only while enough other cosigners are online. See \
-                     docs/restarts.md",
+                     docs/recovery.md",
                 ));
             }
         }

@@ -121,7 +121,7 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<Outco
          lost.\n\
          Earlier backups of keys/ can be read without this secret. Run `cosigner backup` again, \
          and destroy the earlier backups.\n\
-         If one may have been copied, split the key again (see docs/restarts.md).\n",
+         If one may have been copied, split the key again (see docs/recovery.md).\n",
     )
 }
 

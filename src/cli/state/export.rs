@@ -158,6 +158,10 @@ pub(in crate::cli) fn open_current<'t>(
     chain: &ChainId,
     is_never_restored: bool,
 ) -> Result<StoppedDisk<'t>, Failure> {
+    locked
+        .keys
+        .get(chain)
+        .map_or(Ok(()), |key| super::check_not_recovered(home, chain, &key.id()))?;
     let disk = open_disk(home, locked)?;
     super::warn_of_confirmers(locked);
     let is_standalone = locked.state.is_none();

@@ -104,6 +104,7 @@ impl From<Program> for Dialect {
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
+    super::check_not_recovered(home, chain, &key.id())?;
     let activates_key = peek(&home.watermarks(), chain, &key.id())
         .is_ok_and(|stored| !stored.record.state().is_active());
     check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| activates_key)?;

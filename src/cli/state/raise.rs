@@ -54,6 +54,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = key_to_raise(home, &locked, args.chain_id.as_ref())?;
     let chain = &chain;
     let height = args.height;
+    super::check_not_recovered(home, chain, &key)?;
 
     let before = read_previous(home, chain, &key, height)?;
     let disk = open_disk(home, &locked)?;

@@ -17,9 +17,9 @@ const CONFIRMATION_WORD: &str = "rejoin";
 /// If the whole disk or machine is lost, use `cosigner restore` instead. If your backup consists of
 /// single files, copy them into the home directory and run this command.
 ///
-/// WARNING: permanently stop the old machine first. Never run this command while another cosigner's
-/// state is also lost. The remaining cosigners may not know everything that was signed, so this
-/// cosigner could be blocked or could double-sign.
+/// WARNING: permanently stop the old machine first. If another cosigner's state is lost or rolled
+/// back too, the others may not know everything that was signed. In that case, run `cosigner state
+/// recover-cluster` before you start any of them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -50,7 +50,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
              it starts.\n\
              This can cause a DOUBLE SIGN unless both of these are true:\n  - The old machine and \
              every copy of this home directory are permanently stopped.\n  - No other cosigner's \
-             state is lost or rolled back.\n\
+             state is lost or rolled back, or you will run `cosigner state recover-cluster` next.\n\
              Are both true? Type {CONFIRMATION_WORD} to confirm: "
         ),
         CONFIRMATION_WORD,

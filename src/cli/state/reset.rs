@@ -42,6 +42,7 @@ const ACTIVATION_WARNING: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let (chain, key) = select_key(&locked, Some(&args.chain_id))?;
+    super::check_not_recovered(home, chain, &key.id())?;
     let dir = home.watermarks();
     let id = key.id();
 

@@ -14,7 +14,8 @@ use crate::watermark::{FileError, list, peek};
 const CONFIRMATION_WORD: &str = "trust";
 
 const NOTHING_TO_TRUST: &str = "there is nothing to trust, because `cosigner state rejoin` created \
-     this state empty. Start this cosigner so that it recovers its watermarks from its peers";
+     this state empty. Start this cosigner so that it recovers its watermarks from its peers. If \
+     they cannot answer, see `cosigner state recover-cluster --help`";
 
 /// Let the next start sign without waiting for state recovery
 ///
@@ -93,8 +94,8 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
         DiskVerdict::RolledBack(reason) => {
             return Err(Failure::refused(format!(
                 "this disk was rolled back and must not be trusted: {reason}. Start the other \
-                 cosigners so that this cosigner can recover its watermarks from them. Nothing was \
-                 changed"
+                 cosigners so that this cosigner can recover its watermarks from them, or see \
+                 `cosigner state recover-cluster --help`. Nothing was changed"
             )));
         }
         DiskVerdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),

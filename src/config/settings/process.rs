@@ -60,7 +60,7 @@ settings! {
             hint: Some("bind address; other cosigners dial the address in cluster.toml"),
         }
 
-        /// Overrides the location of the [boot record](../restarts.md#the-boot-record).
+        /// Overrides the location of the [boot record](../recovery.md#the-boot-record).
         witness_dir: Option<PathBuf> => {
             values: "tmpfs directory",
             show: |node| {
@@ -68,17 +68,17 @@ settings! {
             },
             note: Some(
                 "witness_dir (on tmpfs) holds the boot record, which shows that the disk was not \
-                 rolled back. See docs/restarts.md for its default"
+                 rolled back. See docs/recovery.md for its default"
             ),
         }
 
         /// Signs after a reboot without waiting for offline cosigners. First read
-        /// [when this is safe](../restarts.md).
+        /// [when this is safe](../recovery.md).
         disk_is_never_restored: bool = false => {
             values: "`true`, `false`",
             show: |node| Shown::toml(node.disk_is_never_restored),
             hint: Some(
-                "true: do not wait for other cosigners after a reboot. Read docs/restarts.md first"
+                "true: do not wait for other cosigners after a reboot. Read docs/recovery.md first"
             ),
         }
 

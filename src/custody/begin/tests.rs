@@ -49,7 +49,9 @@ fn replies<const N: usize>(approved: [LastSigned; N]) -> BeginReplies {
 fn state_is_rejected_if_a_later_one_is_approved() {
     let mut states = ApprovedStates::default();
     let later = up_to(7).hrs;
-    let mut approve = |height, others| states.approve(&chain(), up_to(height), None, &others, 2);
+    let mut approve = |height, others| {
+        states.approve(&chain(), up_to(height), Occasion::default(), None, &others, 2)
+    };
     let second = MemberId::new(2).unwrap();
 
     assert_eq!(approve(3, replies([up_to(7)])), Err(StaleStateError::ApprovedBy(second, later)));
@@ -67,14 +69,14 @@ fn peers_approvals_do_not_replace_the_local_approval() {
     let peers = replies([up_to(7), up_to(7)]);
     assert_eq!(states.agreed(&chain(), None, &peers, 2), None);
 
-    states.approve(&chain(), up_to(7), None, &peers, 2).unwrap();
+    states.approve(&chain(), up_to(7), Occasion::default(), None, &peers, 2).unwrap();
     assert_eq!(states.agreed(&chain(), None, &peers, 2), Some(up_to(7).mark(&chain())));
 }
 
 #[test]
 fn activation_returns_the_approved_state_once() {
     let mut states = ApprovedStates::default();
-    states.approve(&chain(), up_to(7), None, &replies([]), 2).unwrap();
+    states.approve(&chain(), up_to(7), Occasion::default(), None, &replies([]), 2).unwrap();
     assert_eq!(states.note_activated(&chain()), Some(up_to(7).mark(&chain())));
     assert_eq!(states.note_activated(&chain()), None);
 }
@@ -84,7 +86,14 @@ fn state_below_a_signature_known_to_a_peer_is_rejected() {
     let mut others = replies([up_to(3)]);
     let later = up_to(7).hrs;
     others.0.values_mut().for_each(|reply| reply.last_signature = Some(later));
-    let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others, 2);
+    let approved = ApprovedStates::default().approve(
+        &chain(),
+        up_to(3),
+        Occasion::default(),
+        None,
+        &others,
+        2,
+    );
     assert_eq!(approved, Err(StaleStateError::Signed(later)));
 }
 
@@ -103,13 +112,21 @@ fn conflicting_states_at_one_step_leave_the_content_unknown() {
     let [one, other] = [1, 2].map(vote);
     let unknown = LastSigned::from_mark(&chain(), &Mark::bytes_unknown(one.hrs));
     let mut states = ApprovedStates::default();
-    let mut approve =
-        |last: &LastSigned, others| states.approve(&chain(), last.clone(), None, &others, 2);
+    let mut approve = |last: &LastSigned, others| {
+        states.approve(&chain(), last.clone(), Occasion::default(), None, &others, 2)
+    };
 
     assert_eq!(approve(&one, replies([one.clone()])), Ok(one.clone()));
     assert_eq!(approve(&other, replies([])), Ok(unknown.clone()));
 
-    let fresh = ApprovedStates::default().approve(&chain(), one, None, &replies([other]), 2);
+    let fresh = ApprovedStates::default().approve(
+        &chain(),
+        one,
+        Occasion::default(),
+        None,
+        &replies([other]),
+        2,
+    );
     assert_eq!(fresh, Ok(unknown));
 }
 
@@ -137,7 +154,16 @@ fn abort_is_safe_only_if_all_keys_are_staged_unapproved_and_unused() {
     let signed = Record::floor(Height::new(9).unwrap(), NOW);
     let none = ApprovedStates::default();
     let mut approved = ApprovedStates::default();
-    approved.approve(&chain(), up_to(9), Some(&staged_record), &replies([]), 2).unwrap();
+    approved
+        .approve(
+            &chain(),
+            up_to(9),
+            Occasion::from_record(&staged_record),
+            Some(&staged_record),
+            &replies([]),
+            2,
+        )
+        .unwrap();
 
     assert!(abort_check(Some((&none, staged_record.clone()))).is_safe());
     assert!(!abort_check(None).is_safe());
@@ -171,7 +197,9 @@ fn activated<const N: usize>(height: i64, times: [u64; N]) -> BeginReplies {
 #[test]
 fn repeated_state_does_not_lift_a_later_handover() {
     let approve = |own: &Record, height, peers| {
-        ApprovedStates::default().approve(&chain(), up_to(height), Some(own), &peers, 2).is_ok()
+        ApprovedStates::default()
+            .approve(&chain(), up_to(height), Occasion::from_record(own), Some(own), &peers, 2)
+            .is_ok()
     };
     let [exported, left_out] =
         [KeyEvent::HandOver, KeyEvent::LeaveOut].map(|event| after(7, event, 50));
@@ -194,7 +222,14 @@ fn exported_state_is_rejected_by_a_cosigner_that_missed_the_last_signature() {
     peers.0.values_mut().for_each(|reply| reply.last_signature = Some(exported));
 
     let own = after(3, KeyEvent::HandOver, 50);
-    let approved = ApprovedStates::default().approve(&chain(), last, Some(&own), &peers, 2);
+    let approved = ApprovedStates::default().approve(
+        &chain(),
+        last,
+        Occasion::from_record(&own),
+        Some(&own),
+        &peers,
+        2,
+    );
     assert_eq!(approved, Err(StaleStateError::OwnExport));
 }
 
@@ -202,7 +237,9 @@ fn exported_state_is_rejected_by_a_cosigner_that_missed_the_last_signature() {
 fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
     let own = after(3, KeyEvent::HandOver, 50);
     let mut states = ApprovedStates::default();
-    states.approve(&chain(), up_to(7), Some(&own), &replies([]), 2).unwrap();
+    states
+        .approve(&chain(), up_to(7), Occasion::from_record(&own), Some(&own), &replies([]), 2)
+        .unwrap();
 
     assert_eq!(states.agreed(&chain(), Some(&own), &activated(7, [40]), 2), None);
     assert!(states.agreed(&chain(), Some(&own), &activated(7, [60]), 2).is_some());
@@ -214,7 +251,9 @@ fn activation_counts_by_its_number_whatever_the_clocks_say() {
     let is_approved = |time, rank| {
         let mut peers = activated(7, [time, time]);
         peers.0.values_mut().for_each(|peer| peer.handover_rank = Some(rank));
-        ApprovedStates::default().approve(&chain(), up_to(7), Some(&own), &peers, 2).is_ok()
+        ApprovedStates::default()
+            .approve(&chain(), up_to(7), Occasion::from_record(&own), Some(&own), &peers, 2)
+            .is_ok()
     };
 
     assert!(is_approved(40, 2));

@@ -219,7 +219,9 @@ impl KeyKeeper {
             return Err(CallError::Rejected(format!("{given} is not approved: {reason}")));
         }
 
-        if occasion.zip(own.record.as_ref()).is_some_and(|(meant, own)| !meant.permits_begin(own)) {
+        let occasion =
+            occasion.or(own.record.as_ref().map(Occasion::from_record)).unwrap_or_default();
+        if own.record.as_ref().is_some_and(|own| !occasion.permits_begin(own)) {
             return Err(CallError::Rejected(format!(
                 "{given} is not approved: {}",
                 CommandError::Outdated
@@ -238,7 +240,14 @@ impl KeyKeeper {
         }
 
         let last = approved
-            .approve(&chain, last, own.record.as_ref(), &replies, required_approvals(&own))
+            .approve(
+                &chain,
+                last,
+                occasion,
+                own.record.as_ref(),
+                &replies,
+                required_approvals(&own),
+            )
             .map_err(|error| CallError::Rejected(format!("{given} is not approved: {error}")))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
         self.activation_approved.notify_one();

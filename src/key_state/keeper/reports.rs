@@ -6,7 +6,7 @@ use futures_util::future::join;
 
 use super::{KeyKeeper, first_uses, lock, within};
 use crate::call::CallError;
-use crate::custody::{Bytes, HolderReport, HolderReports};
+use crate::custody::{Bytes, HolderReport, HolderReports, HolderState};
 use crate::key_state::ExportedKey;
 use crate::key_state::calls::{REPORT_TIMEOUT, ReportKey};
 use crate::signing::{ChainSnapshot, KeyCommand};
@@ -18,7 +18,7 @@ use crate::watermark::ledger::HandoverPosition;
 fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
     let (ledger, handover) = (record.ledger(), HandoverPosition::from_record(record));
     HolderReport {
-        state: record.state().into(),
+        state: record.recovery_stop().map_or(record.state().into(), |_| HolderState::Recovered),
         ceiling: record.configured_ceiling().map(Height::get),
         watermark: record.hrs(),
         seen: None,

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::chain_checks::{Options, to_height};
+use super::scope::Scope;
 use super::{AGREEMENT_TIMEOUT, POLL_INTERVAL, Result, Session};
 use crate::custody::{Action, Form, HolderReport, HolderReports, LastSigned, StaleStateError};
 use crate::fs::shell_quote;
@@ -29,8 +30,9 @@ impl Session<'_> {
         }
 
         let own = self.keeper.record(self.chain).await?;
+        let recovery = self.recovery_scope(&own)?;
         let (last, options) = match *start {
-            StartingPoint::Chain => return self.begin_from_chain().await,
+            StartingPoint::Chain => return self.begin_from_chain(recovery).await,
             StartingPoint::Files(ref last) | StartingPoint::Proposed(ref last) => {
                 (last.clone(), Options::default())
             }
@@ -40,7 +42,12 @@ impl Session<'_> {
                 Options { must_be_unreached: height != 0, allow_far_ahead: may_be_far_ahead },
             ),
         };
-        let (occasion, _) = self.bind(Occasion::from_record(&own), false);
+        let occasion = match recovery {
+            Some(scope) => {
+                self.check_recovered_height(&scope, &last).await.map(|()| scope.occasion)?
+            }
+            None => self.bind(Occasion::from_record(&own), false).0,
+        };
         let watch = self.check_unless_over(&last, options).await?;
 
         if matches!(start, StartingPoint::Files(_)) && may_be_own_export(&last, &own) {
@@ -65,12 +72,29 @@ impl Session<'_> {
         }
     }
 
+    /// Nobody knows what a recovered key has signed, or who has it. Only new blocks show that the
+    /// RPC is current, and that no other signer is voting.
+    async fn check_recovered_height(&self, scope: &Scope<'_>, last: &LastSigned) -> Result<()> {
+        let Some(rpc) = self.rpc()? else { return Ok(()) };
+        let lowest = scope.wait_until_unused(&rpc, |holders| self.is_active_here(holders)).await?;
+        match lowest.filter(|lowest| last.hrs.height.get() < *lowest) {
+            Some(lowest) => Err(Refused(format!(
+                "the key may have signed up to height {lowest}. Use --from-chain, or a greater \
+                 --state-height. Nothing was changed"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Each operator's command reads its own height from the chain. All of them switch to the
     /// highest, so that their approvals match.
-    async fn begin_from_chain(&self) -> Result<Conclusion> {
+    async fn begin_from_chain(&self, recovery: Option<Scope<'_>>) -> Result<Conclusion> {
         let no_rpc = || Usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml".into());
         let rpc = self.rpc()?.ok_or_else(no_rpc)?;
-        let scope = self.first_use_scope(Form::BeginFromChain).await?;
+        let scope = match recovery {
+            Some(scope) => scope,
+            None => self.first_use_scope(Form::BeginFromChain).await?,
+        };
         if self.active_record().await.is_some() {
             scope.commit().await?;
             return self.wait_until_active(Unchanged).await;
@@ -202,6 +226,8 @@ impl Session<'_> {
             self.note(warning);
         }
         let subject = format!("the key of chain {chain}");
+        let approve =
+            if self.request.recovery_id.is_some() { "this command" } else { "`cosigner approve`" };
         let text = match missing {
             _ if is_active => {
                 format!("approved, and {subject} is active. Start the node if it is not running\n")
@@ -209,13 +235,10 @@ impl Session<'_> {
             0 => format!(
                 "approved, and {subject} is being activated. Start the node if it is not running\n"
             ),
-            1 => format!(
-                "approved. To activate {subject}, run `cosigner approve` on one more cosigner\n"
-            ),
-            more => format!(
-                "approved. To activate {subject}, run `cosigner approve` on {more} more \
-                 cosigners\n"
-            ),
+            1 => format!("approved. To activate {subject}, run {approve} on one more cosigner\n"),
+            more => {
+                format!("approved. To activate {subject}, run {approve} on {more} more cosigners\n")
+            }
         };
         Ok(if is_active { Changed(text) } else { Pending(text) })
     }

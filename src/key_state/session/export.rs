@@ -151,9 +151,10 @@ fn export_failure(chain: &ChainId, error: &ExportError) -> CommandFailure {
     let message =
         format!("chain {chain} was not exported, so DO NOT START another signer: {error}");
     match error {
-        ExportError::Staged(_) | ExportError::Suspended(_) | ExportError::MayBegin(_) => {
-            Refused(message)
-        }
+        ExportError::Staged(_)
+        | ExportError::Suspended(_)
+        | ExportError::MayBegin(_)
+        | ExportError::Recovered(_) => Refused(message),
         ExportError::NotHandedOver(_) => {
             Failed(format!("{message}. Run `cosigner chain export` again"))
         }

@@ -11,6 +11,7 @@ use super::{Result, Session};
 use crate::custody::{FirstUse, Form, HolderReports, RepeatError, check_repeat};
 use crate::key_state::CommandFailure::{Failed, Refused};
 use crate::key_state::{Checkpoint, Prompt};
+use crate::watermark::Record;
 use crate::watermark::ledger::Occasion;
 
 /// How often a command that is waiting for blocks looks at the other cosigners.
@@ -50,6 +51,26 @@ impl Session<'_> {
             Err(error) => return Err(Refused(refusal(error))),
         }
         Ok(scope)
+    }
+
+    /// The scope of a `begin --recovery`, or `None` without that flag. Refuses a `begin` that does
+    /// not name the key's cluster recovery.
+    pub(super) fn recovery_scope(&self, own: &Record) -> Result<Option<Scope<'_>>> {
+        let refuse =
+            |reason| Refused(format!("chain {}: {reason}. Nothing was changed", self.chain));
+        let Some(id) = self.request.recovery_id else {
+            return own.recovery_stop().map_or(Ok(None), |_| Err(refuse(
+    "a cluster recovery has stopped the key, so only `cosigner begin --recovery ID` \
+                     can activate it. `cosigner status` shows the command")));
+        };
+
+        let named = Occasion::from_recovery_id(own, id).filter(|named| named.permits_begin(own));
+        let named = named.ok_or_else(|| {
+            refuse("--recovery does not name the key's current stop. See `cosigner status`")
+        })?;
+        let (occasion, was_suspended) = self.bind(named, false);
+        let form = Form::BeginFromChain;
+        Ok(Some(Scope { session: self, form, occasion, was_suspended, first_use: None }))
     }
 
     /// Ties the command to the current stops, unless an attempt before a restart has seen others.

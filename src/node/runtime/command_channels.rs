@@ -16,6 +16,16 @@ pub(in crate::node) fn command_channels(
     identity: &Identity,
     certificates: Certificates,
 ) -> Result<RaftChannels, String> {
+    RaftChannels::new(command_setup(list, me, identity, certificates)?)
+        .map_err(|error| error.to_string())
+}
+
+pub(in crate::node) fn command_setup(
+    list: &Cluster,
+    me: MemberId,
+    identity: &Identity,
+    certificates: Certificates,
+) -> Result<Arc<Setup>, String> {
     let hello = Hello {
         protocol: PROTOCOL,
         software: VERSION.to_owned(),
@@ -35,5 +45,5 @@ pub(in crate::node) fn command_channels(
         hello,
         unsupported: UnsupportedPeers::default(),
     };
-    RaftChannels::new(Arc::new(setup)).map_err(|error| error.to_string())
+    Ok(Arc::new(setup))
 }

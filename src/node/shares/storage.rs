@@ -91,15 +91,18 @@ impl RunningHome {
 
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
     ///
-    /// A suspended chain is added only now, because its record does not show whether peers serve
-    /// it.
+    /// A suspended or recovered chain is added only now, because its record does not show whether
+    /// peers serve it.
     pub(in crate::node) fn adopt_settings_of(
         &self,
         chain: &ChainId,
         lines: &str,
     ) -> Result<(), CallError> {
         let path = self.home.cosigner_toml();
-        if self.watermark(chain)?.is_some_and(|stored| stored.record.suspended_at().is_some())
+        let is_interrupted = |Stored { record, .. }| {
+            record.suspended_at().is_some() || record.recovery_stop().is_some()
+        };
+        if self.watermark(chain)?.is_some_and(is_interrupted)
             && let Some(text) =
                 settings_with_chain(&self.home, chain, &NewChain::split(chain).render(), None)?
         {

@@ -28,7 +28,7 @@ use crate::ops::{
     BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MisplacedStatus,
     MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
     SlowRouteStatus, Source, Status, Timeline, VERSION, ValidatorStatus, View, WatermarkStatus,
-    derive_findings, refusal_status,
+    derive_findings, key_state_code, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
@@ -346,6 +346,7 @@ impl StatusSource {
             rpc,
             chain_check: facts.watched.status(),
             standing: self.standings.get(chain),
+            recovery: record.as_ref().and_then(|record| record.recovery_stop()),
             suspended_height: record
                 .as_ref()
                 .and_then(|record| record.suspended_at())
@@ -363,7 +364,7 @@ impl StatusSource {
                 round: round.get(),
                 step: step.number(),
             }),
-            key_state: record.map(|record| shown_state(&record).code().into()),
+            key_state: record.map(|record| shown_state(&record).into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
                 cause: fault.reason_code().to_owned(),
@@ -455,6 +456,7 @@ fn recovery_status(recovery: &RecoverySnapshot) -> RecoveryStatus {
         answered: recovery.counted.iter().map(|id| id.get()).collect(),
         missing: recovery.missing.iter().map(missing).collect(),
         failed: recovery.failed,
+        lost: recovery.is_lost,
     }
 }
 
@@ -493,9 +495,9 @@ impl Observed {
 
 /// A key is still shown as staged while it waits for the peers to confirm its activation. Its
 /// watermark has already risen, which would otherwise look like a handover.
-fn shown_state(record: &Record) -> KeyState {
+fn shown_state(record: &Record) -> &'static str {
     match record.state() {
-        KeyState::LeftOut if record.ledger().is_awaiting_activation() => KeyState::Staged,
-        state => state,
+        KeyState::LeftOut if record.ledger().is_awaiting_activation() => KeyState::Staged.code(),
+        _ => key_state_code(record),
     }
 }

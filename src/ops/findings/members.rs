@@ -50,7 +50,8 @@ pub fn refusal_status(
     let rotation_remedy = |member| {
         format!(
             "on cosigner {member}, run `cosigner certificate renew` and follow its instructions. \
-             If that machine has been replaced, stop its cosigner permanently instead"
+             If that machine has been replaced, or has missed a cluster recovery, stop its cosigner \
+             permanently instead"
         )
     };
 

@@ -275,7 +275,7 @@ pub(super) fn shortfall(view: &View, status: &Status) -> Option<String> {
 /// Names the peers that state recovery is waiting for, with the reason if a response does not
 /// count.
 fn describe_recovery(view: &View, status: &Status, recovery: &RecoveryStatus) -> String {
-    let RecoveryStatus { needed, answered, missing, failed } = recovery;
+    let RecoveryStatus { needed, answered, missing, failed, .. } = recovery;
     if *failed {
         return "the recovered state could not be written. Check the log".to_owned();
     }
@@ -290,8 +290,7 @@ fn describe_recovery(view: &View, status: &Status, recovery: &RecoveryStatus) ->
         None => format!("cosigner {}", missing.id),
     };
     let names: Vec<String> = missing.iter().map(describe).collect();
-    let remedy = describe_refusals(status)
-        .unwrap_or_else(|| "start any cosigner that is offline".to_owned());
+    let remedy = describe_refusals(status).unwrap_or_else(|| way_out(view, status, recovery));
     let remedy = before_starting_a_cosigner(view, &remedy);
 
     // While the holders are changing or responses disagree, every listed peer must respond.
@@ -302,6 +301,28 @@ fn describe_recovery(view: &View, status: &Status, recovery: &RecoveryStatus) ->
         answered.len(),
         names.join(", ")
     )
+}
+
+/// What ends a state recovery whose peers do not answer.
+fn way_out(view: &View, status: &Status, recovery: &RecoveryStatus) -> String {
+    const RECOVER: &str = "stop all cosigners, and run `cosigner state recover-cluster` on each \
+        (see docs/recovery.md)";
+
+    // A cosigner with a lost state answers only after it has got enough answers itself.
+    let lost = view.statuses().filter(|it| it.recovery.as_ref().is_some_and(|it| it.lost)).count();
+    if lost > 1 && status.members.len().saturating_sub(lost) < recovery.needed {
+        return format!(
+            "{lost} cosigners have lost their state, so waiting cannot help: {RECOVER}"
+        );
+    }
+
+    let trust = if recovery.lost {
+        ","
+    } else {
+        " and the waiting cosigner's disk was never restored or copied, stop that cosigner and run \
+         `cosigner state trust-disk`. Otherwise"
+    };
+    format!("start any cosigner that is offline. If you cannot{trust} {RECOVER}")
 }
 
 /// Explains why each disconnected peer is disconnected. `None` unless at least one of them is

@@ -44,6 +44,7 @@ pub(super) const fn is_moot_if_tombstoned(code: &Code) -> bool {
         Code::KeySuspended
             | Code::CeilingReached
             | Code::KeyStaged
+            | Code::KeyRecovered
             | Code::MemberUnable
             | Code::NotInSet
     )

@@ -1,5 +1,5 @@
 //! Decides whether the cluster has stopped a chain on purpose, because its key is staged, paused,
-//! handed over or suspended, or the chain was removed. Reports such chains as findings.
+//! handed over, suspended or recovered, or the chain was removed. Reports such chains as findings.
 //!
 //! Another signer may be using such a key. This module therefore also adds a warning to any advice
 //! to start a cosigner or a node, if following it could cause a double sign.
@@ -12,6 +12,7 @@ use crate::fs::shell_quote;
 use crate::ops::status::finding::name_chains;
 use crate::ops::status::{ChainStatus, DenialCode, Status};
 use crate::ops::view::View;
+use crate::ops::{RECOVERED_KEY, recovery_advice};
 use crate::watermark::KeyState;
 
 /// What the cosigners that responded know about one chain.
@@ -55,6 +56,7 @@ impl<'v> ChainSurvey<'v> {
     /// Why one cosigner does not sign, whatever its peers do.
     pub(super) fn local_stop(&self, chain: &ChainStatus) -> Option<Stop> {
         match chain.state() {
+            _ if chain.recovery.is_some() => Some(Stop::Recovered),
             KeyState::Active => None,
             KeyState::ActiveUpTo(last) => (self.height >= Some(last.get())).then_some(Stop::Paused),
             KeyState::Staged => Some(Stop::Staged),
@@ -126,7 +128,7 @@ fn leftover(chain: &str, member: u16) -> Finding {
     Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member)
 }
 
-/// Reports a staged, paused or handed-over key. `chain_check` reports a suspension.
+/// Reports a staged, paused, recovered or handed-over key. `chain_check` reports a suspension.
 fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     let id = &chain.id;
     let all = || view.chain_statuses(id).map(|(_, chain)| chain);
@@ -183,6 +185,10 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let mut denials = all().filter_map(|chain| chain.last_denied.as_ref());
             let is_needed = denials.any(|denied| is_recent(view, denied.at));
             Finding::warning(Code::CeilingReached, text, remedy).problem_if(is_needed)
+        }
+        Stop::Recovered => {
+            let advice = recovery_advice(id, all().find_map(|chain| chain.recovery)?);
+            Finding::warning(Code::KeyRecovered, RECOVERED_KEY, advice).problem_if(true)
         }
         Stop::Suspended | Stop::Removed | Stop::Other(_) => return None,
     })

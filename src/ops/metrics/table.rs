@@ -211,7 +211,7 @@ pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
             Gauge,
             &["chain_id", "state"],
             "1 for the chain's current state in the cluster: active, paused, staged, handed_over, \
-             suspended or removed",
+             suspended, recovered or removed",
             chain_states,
         ),
         chain_gauge(

@@ -56,7 +56,7 @@ code_enum! {
         /// Reason: A watermark could not be written. Repair the disk and restart the cosigner.
         StateFailed,
         /// Reason: State recovery is waiting for [other
-        /// cosigners](../restarts.md#when-the-other-cosigners-are-offline). Start them.
+        /// cosigners](../recovery.md#when-the-other-cosigners-are-offline). The text names the way out.
         StateFenced,
         /// Reason: The whole key is unusable here, but other cosigners may still sign. A cause
         /// follows, as in `key_unavailable unreachable: …`. See
@@ -67,7 +67,7 @@ code_enum! {
         /// Reason: The share is stale. Run `cosigner reshare` on another cosigner.
         FormerShare,
         /// Reason: The other cosigners serve a chain whose key this cosigner lacks, for example
-        /// after [an obsolete backup](../backups.md#an-obsolete-backup). A chain that is only
+        /// after [an obsolete backup](../recovery.md#an-obsolete-backup). A chain that is only
         /// missing from `cosigner.toml` is the finding `member_unable` instead.
         ShareMissing,
         /// Finding: A running cosigner cannot sign for a chain, for example because its share is
@@ -156,6 +156,9 @@ code_enum! {
         /// Finding: A chain is paused, or its key was handed over. A handover is a problem while a
         /// node still requests votes.
         CeilingReached,
+        /// Finding: A [cluster recovery](../recovery.md#recover-the-cluster) has stopped a key until
+        /// `begin --recovery`.
+        KeyRecovered,
         /// Finding: A key is staged.
         KeyStaged,
         /// Finding: The last backup predates a reshare, membership change, certificate rotation or
@@ -214,6 +217,7 @@ code_enum! {
         Staged,
         HandedOver,
         Suspended,
+        Recovered,
         /// Too few cosigners serve the chain, and the key is inactive on those that do.
         Removed,
     }
@@ -226,6 +230,7 @@ code_enum! {
         Active,
         HandedOver,
         Suspended,
+        Recovered,
     }
 }
 

@@ -56,6 +56,7 @@ impl ChainStatus {
             (Some(Stop::Paused), KeyState::ActiveUpTo(ceiling)) => {
                 format!("paused at height {ceiling}")
             }
+            _ if self.recovery.is_some() => "recovered".to_owned(),
             (_, state) => state.to_string(),
         }
     }

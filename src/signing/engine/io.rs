@@ -422,4 +422,6 @@ pub struct RecoverySnapshot {
     pub missing: BTreeMap<MemberId, Option<String>>,
     /// A write has failed, so this process can never prove its disk.
     pub failed: bool,
+    /// The state is lost or known to be stale.
+    pub is_lost: bool,
 }

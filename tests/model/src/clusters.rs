@@ -19,7 +19,7 @@ pub enum Suite {
 pub struct Cluster {
     pub name: &'static str,
     pub suite: Suite,
-    /// The cluster is expected to get stuck, as `docs/restarts.md` documents.
+    /// The cluster is expected to get stuck, as `docs/recovery.md` documents.
     pub gets_stuck: bool,
     pub protocol: Protocol,
 }

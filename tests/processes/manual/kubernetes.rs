@@ -133,7 +133,7 @@ fn home_on_a_world_writable_volume_signs_and_can_be_backed_up() {
     deployment.assert_resumes_after(5);
 
     secret::write(deployment.cluster.directory().join("passphrase"), "correct horse battery");
-    deployment.run_ok(&page::block("docs/backups.md", "umask 077\nkubectl"));
+    deployment.run_ok(&page::block("docs/recovery.md", "umask 077\nkubectl"));
     // This succeeds only if the file can be decrypted, and is current.
     deployment.run_ok("cosigner backup --passphrase-file passphrase --out cosigner-1.backup");
 }

@@ -14,7 +14,8 @@ use super::chain::{Chain, MockChain, RealChain};
 use super::machines::Machines;
 use super::page::{self, Page};
 use super::{
-    APPROVE, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, setup, with_passphrase,
+    APPROVE, BACKUP, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, setup,
+    with_passphrase,
 };
 use crate::support::network::namespaces;
 use crate::support::wait::{self, TIMEOUT};
@@ -324,10 +325,10 @@ fn change_members(validator: &mut Validator) {
 }
 
 /// The blocks that all membership changes share. Cosigner 1 proposes each change.
-struct ChangeSteps {
-    approve: String,
-    invite: String,
-    join: String,
+pub struct ChangeSteps {
+    pub approve: String,
+    pub invite: String,
+    pub join: String,
 }
 
 impl ChangeSteps {
@@ -340,7 +341,7 @@ impl ChangeSteps {
     }
 
     /// Makes a change in which the machine `new` joins.
-    fn admit(
+    pub fn admit(
         &self,
         machines: &mut Machines,
         new: &'static str,
@@ -385,11 +386,10 @@ impl ChangeSteps {
     }
 }
 
-/// `docs/backups.md`.
+/// `docs/recovery.md`.
 fn back_up_and_restore(validator: &mut Validator) {
-    let mut page = Page::open("docs/backups.md");
-    let back_up = with_passphrase(&page.take("sudo -u cosigner cosigner backup"));
-    let restore = with_passphrase(&page.take("cosigner restore"));
+    let back_up = with_passphrase(&page::block("docs/recovery.md", BACKUP));
+    let restore = with_passphrase(&page::block("docs/recovery.md", "cosigner restore"));
 
     validator.without_lost_votes("back up", |machines| {
         machines.run("10.0.0.12", &back_up);
@@ -462,7 +462,7 @@ fn propose_and_approve(machines: &mut Machines, command: &str) -> String {
 }
 
 /// Returns the rest of the first line that starts with `label`.
-fn value_after<'s>(output: &'s str, label: &str) -> &'s str {
+pub fn value_after<'s>(output: &'s str, label: &str) -> &'s str {
     output.lines().find_map(|line| line.strip_prefix(label)).unwrap().trim()
 }
 

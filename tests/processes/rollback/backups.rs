@@ -25,7 +25,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
 }
 
 /// Writes a cosigner's backup to the file `name`, and returns the command's output.
-fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
+pub fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
     secret::write(path(cluster, "backup-passphrase"), "correct horse battery");
     let args = [
         "backup",
@@ -37,20 +37,20 @@ fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
     run_ok(cluster.home(id), &args, "")
 }
 
-fn restore(cluster: &Cluster, id: usize, name: &str, extra_args: &[&str]) -> (i32, String) {
+pub fn restore(cluster: &Cluster, id: usize, name: &str, extra_args: &[&str]) -> (i32, String) {
     let args =
         ["restore", &path(cluster, name), "--passphrase-file", &path(cluster, "backup-passphrase")];
     run(cluster.home(id), &[&args[..], extra_args].concat(), "restore\n")
 }
 
-fn lose_machine(cluster: &mut Cluster, id: usize) {
+pub fn lose_machine(cluster: &mut Cluster, id: usize) {
     cluster.kill(id);
     cluster.reboot(id);
     fs::remove_dir_all(cluster.home(id)).unwrap();
 }
 
 #[track_caller]
-fn assert_refuses(node: &mut MockNode, height: i64) {
+pub fn assert_refuses(node: &mut MockNode, height: i64) {
     let outcome = node.ask(&NodeRequest::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
     assert!(matches!(outcome, SignOutcome::Refused(_)), "height {height}: {outcome:?}");
 }

@@ -1,5 +1,5 @@
 //! Restoring stale copies of single files in a home directory: each row of the table in
-//! docs/backups.md.
+//! docs/recovery.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::support::{disk, wait};
 /// The cosigner whose files are restored.
 const RESTORED: usize = 1;
 
-const PAGE: &str = include_str!("../../../docs/backups.md");
+const PAGE: &str = include_str!("../../../docs/recovery.md");
 
 /// The event that the files predate, the files, and the expected message.
 type Row = (String, Vec<String>, String);

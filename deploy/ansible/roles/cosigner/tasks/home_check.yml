@@ -15,7 +15,7 @@
     fail_msg: >-
       {{ inventory_hostname }} has no home directory. The role copies one only for a new cluster: all of
       {{ cosigner_hosts | to_json }} must be in this run, and none may have an enabled or running service. If this
-      machine has lost its home directory, use `cosigner restore`. See docs/backups.md.
+      machine has lost its home directory, use `cosigner restore`. See docs/recovery.md.
     quiet: true
 
 - name: Check that the home directory on the controller is unused
@@ -23,7 +23,7 @@
     that: cosigner_used_marker is not exists
     fail_msg: >-
       {{ cosigner_home_source }} was already installed once, and a second copy could cause a double sign. Use
-      `cosigner restore` or split the key again. See docs/restarts.md.
+      `cosigner restore`. See docs/recovery.md.
     quiet: true
   when: cosigner_home_source | length > 0
 

@@ -1,0 +1,148 @@
+//! `state recover-cluster`: asks for the operator's confirmation, and prints the next steps. All
+//! decisions are made in [`crate::custody::cluster_recovery`].
+
+use std::collections::BTreeSet;
+
+use super::confirm;
+use crate::cli::common::script::keeps_waiting;
+use crate::cli::common::values::member;
+use crate::cli::{Failure, Outcome, note};
+use crate::custody::cluster_recovery::{KeyPlan, Plan};
+use crate::fs::shell_quote;
+use crate::home::{Home, lock_state};
+use crate::node::cluster_recovery::{ClusterRecovery, Missing, RecoveryError};
+use crate::types::{MemberId, members_and_verb, name_members};
+
+const CONFIRMATION_WORD: &str = "recover";
+
+/// Recover a cluster from a threshold of disks or backups
+///
+/// Use this command if state recovery cannot finish, for example because two of three machines were
+/// restored from backups. Stop all cosigners, then run it on each of them. The commands wait for
+/// each other on the peer port. If one of them fails, run all of them again.
+///
+/// The cosigners get new certificates, so they refuse the previous machines. They keep the highest
+/// watermarks and all pauses. Every key is stopped until you run `cosigner begin --recovery ID`
+/// with the ID that this command prints. No key is ever assembled.
+///
+/// WARNING: a threshold of the previous machines can still sign among themselves. Also, a recovered
+/// key skips the height that is open, so its chain must be able to advance without this validator.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner state recover-cluster --home /var/lib/cosigner
+  cosigner state recover-cluster --destroyed 3
+
+Exit codes: 0 recovered; 1 a cosigner did not take part in time, or a disk error; 2 bad usage; 3 a
+cosigner is running, the shares are too few or obsolete, or you did not confirm.")]
+pub(in crate::cli) struct Args {
+    /// Continue without this member, whose machine can never start again; may be repeated
+    #[arg(long, value_name = "ID", value_parser = member)]
+    destroyed: Vec<MemberId>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
+    let locked = lock_state(home)?;
+    let destroyed = args.destroyed.iter().copied().collect();
+    let recovery = ClusterRecovery::prepare(home, &locked, &destroyed)?;
+    confirm_recovery(recovery.participants(), &destroyed)?;
+
+    let mut reported = Missing::new();
+    let plan = recovery.run(|missing| {
+        for (member, reason) in missing.iter().filter(|(it, _)| !reported.contains_key(it)) {
+            note(format_args!("waiting for the same command on cosigner {member} ({reason})"));
+        }
+        reported.clone_from(missing);
+        keeps_waiting(true)
+    })?;
+    Outcome::Changed.report(&next_steps(&plan, &destroyed))
+}
+
+fn confirm_recovery(
+    participants: &BTreeSet<MemberId>,
+    destroyed: &BTreeSet<MemberId>,
+) -> Result<(), Failure> {
+    let absent = if destroyed.is_empty() {
+        String::new()
+    } else {
+        format!("\n  - Nothing is left of {}.", name_members(destroyed))
+    };
+    confirm(
+        format_args!(
+            "This stops every key on {}. A key signs again only after its chain has advanced \
+             without it.\n\
+             This can cause a DOUBLE SIGN unless all of these are true:{absent}\n  - No previous \
+             machine, and no copy of one, can ever start again. The recovered cosigners refuse \
+             them, but any threshold of them is still a second signer.\n  - No other signer has a \
+             chain that you will activate. A backup does not record a handover or a pause.\n\
+             Are all true? Type {CONFIRMATION_WORD} to confirm: ",
+            name_members(participants)
+        ),
+        CONFIRMATION_WORD,
+    )
+}
+
+fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
+    let chains: String = plan.keys.iter().map(describe_key).collect();
+    let replace = if destroyed.is_empty() {
+        String::new()
+    } else {
+        format!(" Then replace {} (see docs/membership.md).", name_members(destroyed))
+    };
+    format!(
+        "The cluster is recovered. Recovery ID: {}\n\
+         Check that all cosigners show this ID, and start them: systemctl enable --now cosigner\n\
+         Then activate each chain that no other signer has. Run its command on each cosigner:\n\
+         {chains}\
+         Finally, run `cosigner backup` on each cosigner.{replace}\n",
+        plan.id
+    )
+}
+
+fn describe_key(key: &KeyPlan) -> String {
+    let (chain, stop) = (shell_quote(&key.chain), key.stop());
+    if key.generation.is_none() {
+        return format!(
+            "  # WARNING: chain {chain} cannot sign, because too few cosigners have matching shares\n"
+        );
+    }
+
+    // An operator may paste all these lines into a shell.
+    let command = format!("cosigner begin --chain-id {chain} --recovery {} --from-chain", stop.id);
+    let mut lines = vec![if stop.was_stopped {
+        format!(
+            "# WARNING: chain {chain} was staged, handed over, suspended or removed. Only if no \
+             other signer has it: {command}"
+        )
+    } else {
+        command
+    }];
+    if let Some(ceiling) = key.surviving.ceiling {
+        lines.push(format!(
+            "# chain {chain} keeps its ceiling of {ceiling} until `cosigner resume`"
+        ));
+    }
+    if !key.without_share.is_empty() {
+        let subject = members_and_verb(&key.without_share, "has", "have");
+        lines.push(format!("# {subject} no current share of chain {chain}. See `cosigner status`"));
+    }
+    lines.iter().map(|line| format!("  {line}\n")).collect()
+}
+
+impl From<RecoveryError> for Failure {
+    fn from(error: RecoveryError) -> Self {
+        let message = format!("{error}. Nothing was changed");
+        match error {
+            RecoveryError::Home(error) => error.into(),
+            RecoveryError::Disk(error) => error.into(),
+            RecoveryError::Interrupted(_) => Self::failed(error),
+            RecoveryError::Failed(_) => Self::failed(message),
+            RecoveryError::Standalone | RecoveryError::NoSuchPeer(_) => Self::usage(message),
+            RecoveryError::NoBootRecord
+            | RecoveryError::PeerIsRunning(_)
+            | RecoveryError::NotDestroyed(_)
+            | RecoveryError::UnknownMachine(_)
+            | RecoveryError::Plan(_) => Self::refused(message),
+        }
+    }
+}

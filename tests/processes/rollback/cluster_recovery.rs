@@ -1,0 +1,240 @@
+//! `state recover-cluster` and `begin --recovery`, with real disks, certificates and Raft.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
+
+use super::backups::{assert_refuses, backup, lose_machine, restore};
+use crate::support::cli::{output_of, run, run_ok};
+use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use crate::support::disk;
+use crate::support::findings::wait_finding;
+use crate::support::rig::Rig;
+use crate::support::script::{at_once, at_once_on, changes_all, changes_none, script};
+use crate::support::second_chain::add_chains;
+use crate::support::votes::{signs, started};
+use crate::support::wait::{self, TIMEOUT};
+
+const ALL: [usize; 3] = [1, 2, 3];
+
+/// Runs the command on these cosigners at once. Returns each exit code with the output.
+fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, String)> {
+    let start = |id: &usize| {
+        let mut command = command();
+        command.args(["state", "recover-cluster", "--home"]).arg(cluster.home(*id));
+        command
+            .args(flags.split_whitespace())
+            .env("RUNTIME_DIRECTORY", cluster.boot_record_dir(*id));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        // A command that is refused early reads nothing.
+        let _ = writeln!(child.stdin.take().unwrap(), "recover");
+        child
+    };
+    let outputs =
+        Vec::from_iter(ids.iter().map(start)).into_iter().map(|it| it.wait_with_output().unwrap());
+    outputs
+        .map(|it| {
+            (it.status.code().unwrap(), String::from_utf8([it.stderr, it.stdout].concat()).unwrap())
+        })
+        .collect()
+}
+
+/// Recovers and starts these cosigners, and returns the recovery ID.
+#[track_caller]
+fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
+    let results = try_recover(cluster, ids, &format!("--wait 60 {flags}"));
+    let id_in = |text: &str| text.split_once("Recovery ID: ")?.1.lines().next()?.parse().ok();
+    let id = id_in(&results[0].1);
+    assert!(results.iter().all(|(code, text)| *code == 0 && id_in(text) == id), "{results:#?}");
+
+    ids.iter().for_each(|id| cluster.start(*id));
+    cluster.wait_leader();
+    id.unwrap()
+}
+
+#[track_caller]
+fn assert_refused(results: &[(i32, String)], exit_code: i32, reason: &str) {
+    let is_refused = |(code, text): &(i32, String)| *code == exit_code && text.contains(reason);
+    assert!(results.iter().all(is_refused), "{results:#?}");
+}
+
+fn begin(chain: &str, id: u64, height: i64) -> String {
+    format!("begin --chain-id {chain} --recovery {id} --state-height {height} --skip-chain-check")
+}
+
+fn back_up(cluster: &Cluster, ids: &[usize]) {
+    ids.iter().for_each(|id| drop(backup(cluster, *id, &format!("{id}.backup"))));
+}
+
+fn lose_and_restore(cluster: &mut Cluster, ids: &[usize]) {
+    ids.iter().for_each(|id| lose_machine(cluster, *id));
+    for id in ids {
+        assert_eq!(restore(cluster, *id, &format!("{id}.backup"), &[]).0, 0);
+    }
+}
+
+fn stop_all(cluster: &mut Cluster) {
+    cluster.running().into_iter().for_each(|id| cluster.kill(id));
+}
+
+#[test]
+fn two_lost_states_name_the_way_out_and_only_its_begin_activates_the_key() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3)).started();
+    let cluster = &mut rig.cluster;
+    back_up(cluster, &[1, 2]);
+    lose_and_restore(cluster, &[1, 2]);
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    for command in ["status", "doctor"] {
+        let output =
+            || output_of(cluster, 1, &[command]).split_whitespace().collect::<Vec<_>>().join(" ");
+        let way_out =
+            "waiting cannot help: stop all cosigners, and run `cosigner state recover-cluster`";
+        wait::until(TIMEOUT, output, || output().contains(way_out));
+    }
+
+    stop_all(cluster);
+    let id = recover(cluster, &ALL, "");
+    assert!(wait_finding(cluster, 1, "key_recovered").contains(&format!("--recovery {id}")));
+    assert!(output_of(cluster, 1, &["approve", "--withdraw"]).contains("DO NOT START"));
+    let export = format!(
+        "chain export --chain-id {CHAIN} --out {}/{{}}.json",
+        cluster.directory().display()
+    );
+    for old in ["begin --from-chain", "begin --state-height 50", &begin(CHAIN, id - 1, 50), &export]
+    {
+        let reports = at_once(cluster, old);
+        assert!(reports.iter().all(|report| report.code == 3), "{old}: {reports:#?}");
+    }
+    rig.refuses(3);
+
+    // The chain passes this height while the command is watching it.
+    let passed =
+        rig.run_with_blocks(1, &["begin", "--recovery", &id.to_string(), "--state-height", "6"]);
+    assert_refused(&[passed], 3, "the key may have signed up to height");
+
+    let line = format!("begin --recovery {id} --from-chain");
+    let homes = ALL.map(|id| (id, rig.cluster.home(id)));
+    let reports = rig.while_chain_grows(|| at_once_on(homes, &format!("{line} --wait 60")));
+    assert!(reports.iter().all(|report| report.code == 0), "{reports:#?}");
+    changes_none(&rig.cluster, &line);
+    rig.refuses(10);
+    rig.sign(rig.watermark() + 1);
+
+    changes_all(&rig.cluster, &export);
+    assert_eq!(script(rig.cluster.home(1), &begin(CHAIN, id, 900)).code, 3);
+}
+
+#[test]
+fn previous_machines_are_refused_and_the_same_backups_work_again() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
+    back_up(&cluster, &ALL);
+    signs(&mut node, 10);
+    cluster.kill(3);
+    lose_and_restore(&mut cluster, &[1, 2]);
+    let first = recover(&mut cluster, &[1, 2], "--destroyed 3");
+    changes_all(&cluster, &begin(CHAIN, first, 21_000_000));
+    signs(&mut node, 21_000_001);
+
+    cluster.start(3);
+    assert!(wait_finding(&cluster, 3, "link_refused").contains("cluster recovery"));
+    lose_and_restore(&mut cluster, &[2, 3]);
+    cluster.start(2);
+    assert!(wait_finding(&cluster, 2, "link_refused").contains("cluster recovery"));
+
+    stop_all(&mut cluster);
+    let second = recover(&mut cluster, &ALL, "");
+    assert_eq!(script(cluster.home(2), &begin(CHAIN, first, 21_000_005)).code, 3);
+    assert_eq!(script(cluster.home(2), &begin(CHAIN, second, 21_000_000)).code, 2);
+    changes_all(&cluster, &begin(CHAIN, second, 21_000_005));
+    cluster.kill(1);
+    assert_refuses(&mut node, 21_000_005);
+    signs(&mut node, 21_000_006);
+}
+
+#[test]
+fn recovery_is_refused_beside_a_running_or_missing_peer_or_newer_shares() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
+    back_up(&cluster, &[1, 2]);
+    run_ok(cluster.home(1), &["reshare"], "");
+    lose_and_restore(&mut cluster, &[1, 2]);
+
+    assert_refused(
+        &try_recover(&cluster, &[1, 2], "--destroyed 3 --wait 60"),
+        3,
+        "cosigner 3 is running",
+    );
+    cluster.kill(3);
+    let unconfirmed = run(cluster.home(1), &["state", "recover-cluster", "--wait", "0"], "no\n");
+    assert_refused(&[unconfirmed], 3, "any threshold of them is still a second signer");
+    assert_refused(&try_recover(&cluster, &[1], "--destroyed 4"), 2, "no other cosigner");
+    assert_refused(&try_recover(&cluster, &[1], "--wait 0"), 1, "did not take part");
+    assert_refused(
+        &try_recover(&cluster, &[1], "--destroyed 2 --destroyed 3"),
+        3,
+        "fewer matching shares",
+    );
+    assert_refused(&try_recover(&cluster, &ALL, "--wait 60"), 3, "cosigner 3 holds newer shares");
+    assert!(ALL.iter().all(|id| !cluster.home(*id).join("certificates.toml").exists()));
+
+    let id = recover(&mut cluster, &[1, 2], "--destroyed 3");
+    let unchecked = script(cluster.home(1), &format!("begin --recovery {id} --state-height 20"));
+    assert!(unchecked.code == 2 && unchecked.message.contains("--rpc"), "{unchecked:?}");
+    changes_all(&cluster, &begin(CHAIN, id, 20));
+    signs(&mut node, 21);
+}
+
+#[test]
+fn each_chain_keeps_the_stops_of_a_surviving_disk() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    let mut nodes = add_chains(&cluster, &["active-1", "paused-1", "exported-1"]);
+    cluster.start_all();
+    back_up(&cluster, &[1]);
+    nodes.iter_mut().for_each(|node| signs(node, 5));
+    changes_all(&cluster, "chain pause --chain-id paused-1 --height 30");
+    changes_all(
+        &cluster,
+        &format!(
+            "chain export --chain-id exported-1 --out {}/{{}}.json",
+            cluster.directory().display()
+        ),
+    );
+
+    lose_and_restore(&mut cluster, &[1]);
+    stop_all(&mut cluster);
+    let id = recover(&mut cluster, &[1, 2], "--destroyed 3");
+    changes_all(&cluster, &begin("active-1", id, 20));
+    changes_all(&cluster, &begin("paused-1", id, 20));
+    assert_eq!(script(cluster.home(1), &begin("exported-1", id, 20)).code, 3);
+
+    signs(&mut nodes[0], 31);
+    signs(&mut nodes[1], 30);
+    assert_refuses(&mut nodes[1], 31);
+    assert_refuses(&mut nodes[2], 31);
+    changes_all(&cluster, &begin("exported-1", id + 1, 40));
+    signs(&mut nodes[2], 41);
+}
+
+#[test]
+fn interrupted_recovery_of_a_whole_key_proves_nothing_and_can_be_repeated() {
+    let (mut cluster, mut node) = started(ClusterSpec::file(3));
+    signs(&mut node, 10);
+    stop_all(&mut cluster);
+    disk::damage(&disk::watermark_file(cluster.home(1)), &[100]);
+
+    // The command cannot remove a directory with this name.
+    let obstacle = cluster.home(2).join("next-certificate.key");
+    fs::create_dir(&obstacle).unwrap();
+    let results = try_recover(&cluster, &ALL, "--wait 60");
+    assert_refused(&results[1..2], 1, "the recovery is incomplete");
+    assert_eq!(run(cluster.home(2), &["state", "trust-disk"], "trust\n").0, 3);
+    for line in ["state raise --height 20", "state export", "state reset"] {
+        let result = run(cluster.home(1), &Vec::from_iter(line.split(' ')), "");
+        assert_refused(&[result], 3, "a cluster recovery has stopped the key");
+    }
+
+    fs::remove_dir(obstacle).unwrap();
+    let id = recover(&mut cluster, &ALL, "");
+    changes_all(&cluster, &begin(CHAIN, id, 20));
+    signs(&mut node, 21);
+}

@@ -11,7 +11,8 @@
 //! 2. `liveness` repairs the faults, and checks that every member signs again.
 //! 3. In some schedules, `availability` checks that one realistic node gets its votes.
 //!
-//! `playbook` replaces the first phase with random sequences of operator commands.
+//! `playbook` replaces the first phase with random sequences of operator commands. `disaster`
+//! interrupts it, and recovers the cluster from what is left.
 //!
 //! `checks` and `oracle` check safety throughout. Start reading at `world` and `plan`.
 
@@ -25,6 +26,7 @@ mod begin;
 mod checks;
 mod command_line;
 mod commands;
+mod disaster;
 mod disk;
 mod effects;
 mod faults;
@@ -65,6 +67,7 @@ mod writer;
 
 use std::env;
 
+use crate::disaster::DISASTER_OFFSET;
 use crate::plan::FIRST_PLAYBOOK_SEED;
 use crate::run::ScheduleResult;
 
@@ -74,6 +77,9 @@ const DEFAULT_RUNS: u64 = 1_000;
 
 /// One playbook is run for this many other schedules.
 const PLAYBOOK_COST: u64 = 10;
+
+/// One disaster is run for this many other schedules.
+const DISASTER_COST: u64 = 4;
 
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -100,6 +106,14 @@ fn commands_keep_their_promises() {
     let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(PLAYBOOK_COST);
     let first = FIRST_PLAYBOOK_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
     println!("{}", run::run_schedules(first, runs));
+}
+
+#[test]
+fn threshold_of_shares_leads_back_to_signing() {
+    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(DISASTER_COST);
+    let first = DISASTER_OFFSET + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+    println!("{}", run::run_schedules(first, runs));
+    println!("{}", run::run_schedules(FIRST_PLAYBOOK_SEED + first, runs.div_ceil(PLAYBOOK_COST)));
 }
 
 #[test]

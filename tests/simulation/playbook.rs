@@ -79,7 +79,7 @@ pub async fn run(handle: WorldHandle, plan: Plan) {
 }
 
 /// Only a command that reads its height from the chain gets an RPC.
-fn request(command: &Command, is_interactive: bool) -> Request {
+pub fn request(command: &Command, is_interactive: bool) -> Request {
     let needs_rpc = matches!(
         command,
         Command::Begin(StartingPoint::Chain) | Command::Resume(SignedSince::Unknown)
@@ -354,7 +354,7 @@ impl Playbook {
     }
 }
 
-fn is_done(outcome: &Outcome) -> bool {
+pub fn is_done(outcome: &Outcome) -> bool {
     !matches!(outcome, Err(_) | Ok(Conclusion::Pending(_)))
 }
 

@@ -71,6 +71,7 @@ counters! {
     damages: "slots damaged",
     replaced: "machines replaced",
     rejoined: "rejoins after lost state",
+    recovered_clusters: "clusters recovered after a disaster",
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
     removed_chains: "chains taken out of a member's settings",

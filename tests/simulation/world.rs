@@ -387,6 +387,10 @@ impl World {
         self.after(delay, QueuedEvent::Do(Box::new(action)));
     }
 
+    pub fn clear_queue(&mut self) {
+        self.queue.clear();
+    }
+
     /// Runs until the last check passes or a property is violated.
     pub fn run(&mut self) -> Result<(), Violation> {
         while let Some((key, event)) = self.queue.pop_first() {

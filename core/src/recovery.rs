@@ -69,7 +69,7 @@ pub fn known_signers(participant: &Participant, unserved: &UnservedChains) -> Kn
 }
 
 /// Decides whether a stopping cosigner writes a stop record. `online` are the connected peers with
-/// proven disks, and `able` are those of them whose release can confirm a stop.
+/// proven disks, and `able` are the peers that it may name as confirmers.
 pub fn plan_stop(
     participant: &Participant,
     unserved: &UnservedChains,

@@ -381,6 +381,9 @@ impl RunningCosigner {
         }
 
         if outcome.is_ok() {
+            // The network may stop during the leader transfer. An engine that has ended needs no
+            // notice.
+            let _ = self.events.send(EngineEvent::BeginShutdown);
             try_to_give_up_leadership(raft).await;
         }
 

@@ -985,6 +985,11 @@ impl<R: TryCryptoRng> Engine<R> {
         self.cx.mismatches.current(chain, self.cx.now).cloned().or_else(from_peer)
     }
 
+    /// Chooses the confirmers for [`Self::stop`] while the links to the peers are still up.
+    pub fn begin_shutdown(&mut self) {
+        self.recovery.begin_shutdown(&self.cx);
+    }
+
     /// Ends the engine. Returns the stop record to write once all other writes have finished, if the
     /// next start would otherwise have to wait for peers that are offline.
     pub fn stop(self) -> Option<PlannedStop> {

@@ -62,6 +62,8 @@ pub(crate) struct StateRecovery {
     /// Whether to announce this incarnation to each peer that connects.
     announces_incarnation: bool,
     pending: Vec<PendingAnswer>,
+    /// The stop record that was needed when the shutdown began.
+    stop_at_signal: Option<PlannedStop>,
 }
 
 enum Phase {
@@ -156,6 +158,7 @@ impl StateRecovery {
             stop_waiting_at,
             announces_incarnation: options.announces_incarnation,
             pending: Vec::new(),
+            stop_at_signal: None,
         }
     }
 
@@ -200,12 +203,20 @@ impl StateRecovery {
         self.pending.retain(|pending| !members.contains(&pending.peer));
     }
 
-    /// The stop record that this cosigner needs if it stops now, given the peers that are online.
+    pub(crate) fn begin_shutdown(&mut self, cx: &Context) {
+        self.stop_at_signal = self.plan_stop(cx);
+    }
+
+    /// The stop record that this cosigner needs if it stops now. If too few peers are left to
+    /// confirm it, it names those from the beginning of the shutdown, because this machine's own
+    /// network may have stopped since.
     pub(crate) fn plan_stop(&self, cx: &Context) -> Option<PlannedStop> {
         let online = || cx.peers.iter().filter(|(_, peer)| peer.status.state_current);
         let able = online().filter(|(_, peer)| peer.confirms_stops).map(|(member, _)| *member);
         let online = online().map(|(member, _)| *member).collect();
-        plan_stop(&cx.participant, &self.unserved, &online, &able.collect())
+
+        let naming = |able| plan_stop(&cx.participant, &self.unserved, &online, &able);
+        naming(able.collect()).or_else(|| naming(self.stop_at_signal?.confirmers()))
     }
 
     const fn is_state_current(&self) -> bool {

@@ -96,7 +96,13 @@ impl World {
         let delay = self.rng.between(5, 300) * MS;
         self.run_after(delay, |world| {
             if let Some(pid) = world.random_process().filter(|_| !world.faults_ended) {
-                world.stop_gracefully(pid);
+                world.processes.get_mut(&pid).unwrap().engine.begin_shutdown();
+                let transfer = world.rng.between(0, 50) * MS;
+                world.run_after(transfer, move |world| {
+                    if !world.faults_ended {
+                        world.stop_gracefully(pid);
+                    }
+                });
             }
         });
     }

@@ -277,6 +277,7 @@ impl EngineThread {
             EngineEvent::CountHomeChange(counted) => {
                 self.send_to_incarnation_keeper(Task::CountChange(counted))
             }
+            EngineEvent::BeginShutdown => self.engine.begin_shutdown(),
             EngineEvent::Stop { .. } => {}
         }
     }

@@ -37,6 +37,8 @@ pub(in crate::node) enum EngineEvent {
     /// The shares or the member list are about to change. The change must be counted first, so that
     /// an earlier copy of this disk is detected as rolled back.
     CountHomeChange(oneshot::Sender<()>),
+    /// The cosigner was asked to stop. The engine keeps signing until [`Self::Stop`].
+    BeginShutdown,
     /// Stops the engine, and replies once its writes have finished.
     Stop {
         /// Whether the machine may reboot before the next start.

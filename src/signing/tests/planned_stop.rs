@@ -108,6 +108,25 @@ fn stop_record_is_planned_only_if_it_is_needed_and_can_be_confirmed() {
 }
 
 #[test]
+fn peers_that_vanish_during_the_shutdown_do_not_prevent_a_stop_record() {
+    let [a, b, c] = members();
+    let confirmers = |offline_at_signal: &[MemberId], offline_at_exit: &[MemberId]| {
+        let mut cluster = Cluster::all_leaders(2, 3);
+        offline_at_signal.iter().for_each(|peer| cluster.cut(b, *peer));
+        cluster.at(b).engine.begin_shutdown();
+        cluster.join(b, offline_at_signal);
+        offline_at_exit.iter().for_each(|peer| cluster.cut(b, *peer));
+        cluster.stop(b).map(|stop| Vec::from_iter(stop.confirmers()))
+    };
+
+    assert_eq!(confirmers(&[c], &[a, c]), Some(vec![a]));
+    assert_eq!(confirmers(&[], &[c]), Some(vec![a]));
+    assert_eq!(confirmers(&[c], &[a]), Some(vec![c]));
+    assert_eq!(confirmers(&[c], &[]), None);
+    assert_eq!(confirmers(&[], &[a, c]), None);
+}
+
+#[test]
 fn cosigner_in_state_recovery_plans_no_stop() {
     let [a, b, _] = members();
     let mut cluster = Cluster::all_leaders(2, 3);

@@ -24,6 +24,9 @@ const OWN: &[u8] = b"own";
 const INCARNATION_BYTES: usize = 8 + 16;
 /// The key prefix for a peer's incarnation. The member ID (2 bytes, big-endian) follows it.
 const RECORDED: &[u8] = b"recorded:";
+/// Like [`RECORDED`], for a peer's incarnation followed by the one that it has replaced. It applies
+/// only while the first is the recorded one, because not every write or release updates it.
+const PREDECESSOR: &[u8] = b"predecessor:";
 /// A random value that ties the disk to its boot record. It is replaced whenever the disk is
 /// proven.
 const TAG: &[u8] = b"tag";
@@ -59,6 +62,8 @@ pub struct StoredIncarnations {
     /// The highest recorded incarnation of each peer. Share requests that name a lower one are
     /// refused.
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
+    /// The incarnation that each recorded one has replaced, where that is known.
+    pub predecessors: BTreeMap<MemberId, Incarnation>,
     /// The tag that the boot record must also hold. It is `None` before the first state recovery,
     /// after the proof was invalidated, and after an older release has run.
     pub tag: Option<Tag>,
@@ -134,6 +139,20 @@ impl IncarnationStore {
     /// Durably stores incarnations of peers.
     pub fn record(&mut self, incarnations: &[SignedIncarnation]) -> Result<(), StoreError> {
         self.write(incarnations.iter().fold(Batch::new(), put_recorded))
+    }
+
+    /// Durably stores a peer's incarnation, together with the one that it replaces.
+    pub fn record_next(
+        &mut self,
+        signed: &SignedIncarnation,
+        predecessor: Option<Incarnation>,
+    ) -> Result<(), StoreError> {
+        let mut batch = put_recorded(Batch::new(), signed);
+        if let Some(predecessor) = predecessor {
+            let value = [signed.incarnation(), predecessor].map(encode).concat();
+            batch = batch.put(NAMESPACE, &predecessor_key(signed.member()), &value);
+        }
+        self.write(batch)
     }
 
     /// Deletes the incarnations of members that have left, or whose ID was reused. A new member
@@ -332,6 +351,24 @@ fn recorded_key(member: MemberId) -> Vec<u8> {
     [RECORDED, &member.get().to_be_bytes()].concat()
 }
 
+fn predecessor_key(member: MemberId) -> Vec<u8> {
+    [PREDECESSOR, &member.get().to_be_bytes()].concat()
+}
+
+fn read_predecessors(
+    state: &Store,
+    recorded: &BTreeMap<MemberId, SignedIncarnation>,
+) -> Result<BTreeMap<MemberId, Incarnation>, IncarnationError> {
+    let mut predecessors = BTreeMap::new();
+    for (&member, signed) in recorded {
+        let bytes = state.get(NAMESPACE, &predecessor_key(member))?.unwrap_or_default();
+        if let Some(rest) = bytes.strip_prefix(encode(signed.incarnation()).as_slice()) {
+            predecessors.insert(member, decode(PEER_INCARNATION_LABEL, rest)?);
+        }
+    }
+    Ok(predecessors)
+}
+
 /// Reads this cosigner's incarnation and the recorded incarnations of its peers. Its own
 /// incarnation is required, because it is written when the home is created.
 pub fn read_incarnations(
@@ -380,6 +417,7 @@ pub fn read_incarnations(
     let refuted = exists(ROLLED_BACK)?;
     Ok(StoredIncarnations {
         own,
+        predecessors: read_predecessors(state, &recorded)?,
         recorded,
         tag,
         stop_record,
@@ -471,6 +509,7 @@ mod tests {
         let incarnations = StoredIncarnations {
             own,
             recorded,
+            predecessors: BTreeMap::new(),
             tag: None,
             stop_record: None,
             seq: 0,
@@ -507,6 +546,7 @@ mod tests {
         let incarnations = StoredIncarnations {
             own: later,
             recorded,
+            predecessors: BTreeMap::new(),
             tag,
             stop_record: None,
             seq: 5,
@@ -531,6 +571,39 @@ mod tests {
 
         store.commit_blocking(Batch::new().put(NAMESPACE, OWN, &[0; 23])).unwrap();
         assert!(matches!(read(), Err(IncarnationError::Damaged { found: 23, .. })));
+    }
+
+    /// A new database of cosigner 2, the certificates of its cluster, and its peer's identity.
+    fn new_state(directory: &tempfile::TempDir) -> (Store, Certificates, Identity) {
+        let store = Store::create(&directory.path().join("db")).unwrap();
+        store.commit_blocking(put_incarnation(Batch::new(), incarnation(1))).unwrap();
+        let [theirs, ours] = [(); 2].map(|()| Identity::generate().unwrap());
+        let members = [(1, &theirs), (2, &ours)].map(|(id, identity)| Member {
+            id: MemberId::new(id).unwrap(),
+            address: format!("10.0.0.{id}:2222"),
+            certificate: identity.pin(),
+        });
+        let cluster = Cluster::new(1, members.into(), Vec::new()).unwrap();
+        (store, Certificates::from_cluster(&cluster), theirs)
+    }
+
+    const fn incarnation(number: u64) -> Incarnation {
+        Incarnation { number, id: [3; 16] }
+    }
+
+    #[test]
+    fn predecessor_applies_only_to_the_incarnation_that_it_was_stored_with() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, certificates, peer) = new_state(&directory);
+        let read = || read_incarnations(&store, &certificates).unwrap();
+        let signed =
+            |number| SignedIncarnation::sign(&peer, MemberId::FIRST, incarnation(number)).unwrap();
+        let mut writer = IncarnationStore::new(store.clone(), &read());
+
+        writer.record_next(&signed(5), Some(incarnation(4))).unwrap();
+        assert_eq!(read().predecessors, [(MemberId::FIRST, incarnation(4))].into());
+        writer.record(&[signed(6)]).unwrap();
+        assert_eq!(read().predecessors, BTreeMap::new());
     }
 
     #[test]

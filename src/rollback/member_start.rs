@@ -406,6 +406,7 @@ pub(super) mod tests {
         let incarnations = StoredIncarnations {
             own,
             recorded,
+            predecessors: BTreeMap::new(),
             tag: None,
             stop_record: None,
             seq: 0,

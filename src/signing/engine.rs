@@ -139,6 +139,9 @@ impl<R: TryCryptoRng> Engine<R> {
         if let Start::StateRecovery(plan) = options.start {
             participant.begin_recovery(plan);
         }
+        for (member, predecessor) in options.predecessors {
+            participant.recall_predecessor(member, predecessor);
+        }
 
         let whole = keys.values().filter(|key| key.is_whole()).map(|key| key.chain.clone());
         let has_shares = keys.values().any(|key| key.has_nonces());

@@ -713,7 +713,8 @@ impl StateRecovery {
         let Some(signed) = cx.incarnations.get(&member) else { return };
         let stored = self.stored.get(&member);
         if stored < Some(&signed.incarnation()) && self.storing.insert(member) {
-            cx.effects.push(Effect::StoreIncarnation(signed.clone()));
+            let predecessor = cx.participant.predecessor(member).map(|known| known.incarnation);
+            cx.effects.push(Effect::StoreIncarnation { signed: signed.clone(), predecessor });
         }
     }
 

@@ -100,8 +100,8 @@ impl World {
                 process.writer.queue.push_back(WriterCommand::Write(transition));
                 self.begin_write(pid);
             }
-            Effect::StoreIncarnation(signed_incarnation) => {
-                self.queue_persist(pid, PersistRequest::Store(signed_incarnation))
+            Effect::StoreIncarnation { signed, predecessor } => {
+                self.queue_persist(pid, PersistRequest::Store(signed, predecessor))
             }
             Effect::BeginIncarnation { number } => {
                 self.queue_persist(pid, PersistRequest::Begin(number))

@@ -23,6 +23,8 @@ pub struct StoredIncarnations {
     pub own: Incarnation,
     /// The highest known incarnation of each peer.
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
+    /// The incarnation that each incarnation of a peer has replaced.
+    pub replaced: BTreeMap<Incarnation, Incarnation>,
     /// The random ID that ties this disk to a boot record. `None` forces a state recovery.
     pub tag: Option<Tag>,
     pub stop_record: Option<StopRecord>,
@@ -42,6 +44,7 @@ impl StoredIncarnations {
         Self {
             own,
             recorded,
+            replaced: BTreeMap::new(),
             tag: None,
             stop_record: None,
             seq: 0,
@@ -64,6 +67,14 @@ impl StoredIncarnations {
         (self.own, self.stop_record) = (own, None);
         (self.trusted, self.unannounced) = (false, true);
         self.seq += 1;
+    }
+
+    /// Mirrors `incarnation_store::read_predecessors`.
+    pub fn predecessors(&self) -> BTreeMap<MemberId, Incarnation> {
+        let find = |signed: &SignedIncarnation| {
+            Some((signed.member(), *self.replaced.get(&signed.incarnation())?))
+        };
+        self.recorded.values().filter_map(find).collect()
     }
 
     /// Mirrors `IncarnationStore::record`.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use cosigner::protocol::SignedIncarnation;
 use cosigner::signing::{Input, PlannedStop};
-use cosigner::types::{ChainId, KeyId, MemberId};
+use cosigner::types::{ChainId, Incarnation, KeyId, MemberId};
 use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Tag, Transition};
 
 use super::home::Home;
@@ -19,8 +19,8 @@ pub const INCARNATIONS_ENTRY: &str = "incarnations";
 /// A request from the engine to store something.
 #[derive(Clone, Debug)]
 pub enum PersistRequest {
-    /// Records a peer's incarnation.
-    Store(SignedIncarnation),
+    /// Records a peer's incarnation, and the one that it replaces.
+    Store(SignedIncarnation, Option<Incarnation>),
     /// Starts a local incarnation with this number.
     Begin(u64),
     /// Stores what state recovery found: incarnations, and watermarks of unconfigured chains.
@@ -122,7 +122,9 @@ impl Keeper {
         }
 
         match request {
-            PersistRequest::Store(signed_incarnation) => {
+            PersistRequest::Store(signed_incarnation, predecessor) => {
+                let replaced = predecessor.map(|old| (signed_incarnation.incarnation(), old));
+                home.incarnations.replaced.extend(replaced);
                 home.incarnations.record(std::slice::from_ref(&signed_incarnation));
                 if !reaches_step(1) {
                     return None;

@@ -138,6 +138,7 @@ impl Startup<'_> {
                 .collect(),
             members: self.home.keys.cluster.members().keys().copied().collect(),
             incarnations: self.home.incarnations.recorded.clone(),
+            predecessors: self.home.incarnations.predecessors(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: starting.map(|state| (state, self.give_up_after)).into_iter().collect(),
             session_base: rng.next(),

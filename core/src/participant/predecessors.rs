@@ -1,5 +1,6 @@
 //! Remembers, for each peer, the incarnation that this cosigner had recorded directly before the
-//! current one. This is kept only in memory.
+//! current one. It is stored with that incarnation. Whether it was seen running is kept only in
+//! memory.
 //!
 //! A peer that starts with a [`StopRecord`](crate::state_current::StopRecord) asks for that
 //! predecessor. If it is the incarnation that stopped, no other copy of the peer has been recorded
@@ -57,6 +58,11 @@ impl Participant {
     pub fn begin_recovery(&mut self, plan: RecoveryPlan) {
         let has_boot_record = plan.resumption.is_some_and(|resumption| resumption.has_boot_record);
         self.predecessors = Predecessors { has_boot_record, ..Predecessors::default() };
+    }
+
+    /// Takes the predecessor that an earlier process has stored with a peer's recorded incarnation.
+    pub fn recall_predecessor(&mut self, member: MemberId, predecessor: Incarnation) {
+        self.predecessors.replace(member, predecessor, self.is_state_current());
     }
 
     /// The predecessor of the highest incarnation that is recorded for a peer.

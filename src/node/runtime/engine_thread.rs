@@ -392,8 +392,8 @@ impl EngineThread {
                     }
                 }
                 Effect::Write { chain, transition } => self.writes.push((chain, transition)),
-                Effect::StoreIncarnation(incarnation) => {
-                    self.send_to_incarnation_keeper(Task::Store(incarnation))
+                Effect::StoreIncarnation { signed, predecessor } => {
+                    self.send_to_incarnation_keeper(Task::Store(signed, predecessor))
                 }
                 Effect::BeginIncarnation { number } => {
                     self.send_to_incarnation_keeper(Task::Begin { number })

@@ -29,8 +29,8 @@ use crate::watermark::{Tag, Transition};
 
 /// What the engine asks this thread to store.
 pub(in crate::node) enum Task {
-    /// Record a peer's new incarnation.
-    Store(SignedIncarnation),
+    /// Record a peer's new incarnation, and the one that it replaces.
+    Store(SignedIncarnation, Option<Incarnation>),
     /// Begin a new incarnation of this cosigner.
     Begin { number: u64 },
     /// Store what state recovery has learned from the peers.
@@ -155,11 +155,11 @@ impl KeeperStorage {
                 }
                 return None;
             }
-            Task::Store(signed_incarnation) => self.store(&signed_incarnation).or_else(|error| {
-                error!(why = %error, member = %signed_incarnation.member(),
+            Task::Store(signed, predecessor) => self.store(&signed, predecessor).or_else(|error| {
+                error!(why = %error, member = %signed.member(),
                     "could not record another cosigner's new incarnation, so this cosigner will \
                      not answer its state recovery");
-                Ok(Input::IncarnationNotStored(signed_incarnation.member()))
+                Ok(Input::IncarnationNotStored(signed.member()))
             }),
             Task::Begin { number } => self.begin(number).map(Input::IncarnationBegun),
             Task::Adopt { incarnations, unconfigured_chains } => {
@@ -176,8 +176,12 @@ impl KeeperStorage {
 
     /// Stores a peer's incarnation on disk, and then counts the write in the boot record. Only then
     /// may the engine answer the peer (I8).
-    fn store(&mut self, signed_incarnation: &SignedIncarnation) -> Result<Input, PersistError> {
-        self.incarnation_store.record(std::slice::from_ref(signed_incarnation))?;
+    fn store(
+        &mut self,
+        signed_incarnation: &SignedIncarnation,
+        predecessor: Option<Incarnation>,
+    ) -> Result<Input, PersistError> {
+        self.incarnation_store.record_next(signed_incarnation, predecessor)?;
         let noted = self.boot_record.record_incarnation_count(self.incarnation_store.seq());
         noted.map_err(|error| format!("cannot write the boot record: {error}"))?;
 

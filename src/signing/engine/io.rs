@@ -49,6 +49,8 @@ pub struct EngineOptions {
     pub members: BTreeSet<MemberId>,
     /// The peers' incarnations, as recorded during state recoveries (I8).
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
+    /// The incarnation that each of those has replaced, where that is known.
+    pub predecessors: BTreeMap<MemberId, Incarnation>,
     /// A secret that is mixed into nonce generation, in addition to the random numbers.
     pub hedge: HedgeSecret,
     /// The chains, each with its record and its `give_up_after`.
@@ -200,7 +202,11 @@ pub enum Effect {
     },
     /// Store a peer's new incarnation: on disk, then in the boot record. Answered by
     /// [`Input::IncarnationStored`] or [`Input::IncarnationNotStored`].
-    StoreIncarnation(SignedIncarnation),
+    StoreIncarnation {
+        signed: SignedIncarnation,
+        /// The incarnation that it replaces, if that is known.
+        predecessor: Option<Incarnation>,
+    },
     /// Sign and store a new incarnation of this cosigner, with this number and a random ID.
     /// Answered by [`Input::IncarnationBegun`].
     BeginIncarnation {

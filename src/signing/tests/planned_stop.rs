@@ -181,6 +181,25 @@ fn restarted_peer_confirms_a_stop_only_with_the_boot_record() {
 }
 
 #[test]
+fn peer_whose_answer_was_lost_confirms_again_only_from_a_current_disk() {
+    for (after, expected) in [(After::Restart, true), (After::Reboot, false)] {
+        let [a, b, c] = members();
+        let mut cluster = Cluster::all_leaders(2, 3);
+        let image = cluster.stop_without(b, &[c]);
+        cluster.hold_back(|_, _, message| matches!(message, Message::RecoveryAnswer(_)));
+        assert!(!cluster.resumes(b, &image, After::Restart, &[a]));
+        assert!(!cluster.take_held().is_empty());
+
+        match after {
+            After::Restart => cluster.restart(a),
+            After::Reboot => cluster.reboot(a),
+        }
+        cluster.join(b, &[a]);
+        assert_eq!(cluster.is_state_current(b), expected);
+    }
+}
+
+#[test]
 fn two_cosigners_that_stop_at_once_confirm_each_other() {
     let [a, b, c] = members();
     let mut cluster = Cluster::all_leaders(2, 3);

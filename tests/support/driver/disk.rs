@@ -18,6 +18,8 @@ pub struct Disk {
     /// The incarnation of the latest state recovery.
     pub own: Incarnation,
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
+    /// The incarnation that each incarnation of a peer has replaced.
+    pub replaced: BTreeMap<Incarnation, Incarnation>,
     /// The watermarks of chains that are not in this cosigner's settings.
     pub unconfigured_chains: BTreeMap<(ChainId, KeyId), Record>,
 }
@@ -32,6 +34,14 @@ pub enum Damage {
 }
 
 impl Disk {
+    /// Mirrors `incarnation_store::read_predecessors`.
+    pub fn predecessors(&self) -> BTreeMap<MemberId, Incarnation> {
+        let find = |signed: &SignedIncarnation| {
+            Some((signed.member(), *self.replaced.get(&signed.incarnation())?))
+        };
+        self.incarnations.values().filter_map(find).collect()
+    }
+
     pub fn new(key: &ChainKey, record: &Record, own: Incarnation) -> Self {
         let slot = |seq| {
             let stored =
@@ -45,7 +55,14 @@ impl Disk {
         let watermark = [slot(2), slot(1)].concat();
         let incarnations = BTreeMap::new();
         let unconfigured_chains = BTreeMap::new();
-        Self { watermark, damage: None, own, incarnations, unconfigured_chains }
+        Self {
+            watermark,
+            damage: None,
+            replaced: BTreeMap::new(),
+            own,
+            incarnations,
+            unconfigured_chains,
+        }
     }
 
     /// Stores these incarnations, keeping the highest for each member.

@@ -12,7 +12,7 @@ use super::{Driver, Observer, seat_behind};
 
 /// A pending write of an incarnation, of the results of state recovery, or of the boot record.
 pub enum RecoveryWrite {
-    SignedIncarnation(SignedIncarnation),
+    SignedIncarnation(SignedIncarnation, Option<Incarnation>),
     /// Starts an own incarnation with this number.
     Begin(u64),
     Adopt {
@@ -81,9 +81,9 @@ impl<O: Observer> Driver<O> {
                 Effect::CommandReply { result, .. } => cosigner.command_replies.push(result),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
                 Effect::Leave { address, .. } => cosigner.left.push(address),
-                Effect::StoreIncarnation(signed_incarnation) => cosigner
+                Effect::StoreIncarnation { signed, predecessor } => cosigner
                     .recovery_writes
-                    .push_back(RecoveryWrite::SignedIncarnation(signed_incarnation)),
+                    .push_back(RecoveryWrite::SignedIncarnation(signed, predecessor)),
                 Effect::BeginIncarnation { number } => {
                     cosigner.recovery_writes.push_back(RecoveryWrite::Begin(number))
                 }
@@ -135,10 +135,11 @@ impl<O: Observer> Driver<O> {
         let id = self.new_id();
         let cosigner = self.cosigners.get_mut(&seat).unwrap();
         let input = match write {
-            RecoveryWrite::SignedIncarnation(signed_incarnation) => {
+            RecoveryWrite::SignedIncarnation(signed_incarnation, predecessor) => {
                 let member = signed_incarnation.member();
                 let incarnation = signed_incarnation.incarnation();
                 cosigner.disk.record(&[signed_incarnation]);
+                cosigner.disk.replaced.extend(predecessor.map(|old| (incarnation, old)));
                 Input::IncarnationStored { member, incarnation }
             }
             RecoveryWrite::Begin(number) => {

@@ -138,6 +138,7 @@ impl<O> Driver<O> {
             unserved_keys: Vec::new(),
             members: self.members.clone(),
             incarnations: disk.incarnations.clone(),
+            predecessors: disk.predecessors(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(initial_state, give_up_after)],
             session_base: seed,

@@ -236,7 +236,7 @@ impl EffectChecker {
                 self.oracle.check_settled(settled);
                 self.replicate(settled);
             }
-            Effect::StoreIncarnation(signed) => {
+            Effect::StoreIncarnation { signed, .. } => {
                 let member = signed.member();
                 let is_first = signed.incarnation() == incarnation(member, 1);
                 assert!(is_first || member == id(ATTACKER), "{member} has never restarted");

@@ -1,6 +1,7 @@
 //! Models a cosigner that stops while peers are offline, and resumes with too few answers for a
 //! normal state recovery. When it stops, it writes a stop record that names some peers as
-//! confirmers. Their answers are enough for its next start.
+//! confirmers. Their answers are enough for its next start. The record stays on the disk until that
+//! recovery ends, so the waiting process may be restarted.
 //!
 //! That cosigner may crash, reboot, be restored wholly or in part, and run as a copy on a second
 //! machine. Its peers may restart, be restored or removed, run an earlier release, or be malicious.
@@ -12,6 +13,7 @@
 
 mod cases;
 mod steps;
+mod symmetry;
 
 use std::fmt;
 
@@ -42,6 +44,16 @@ pub enum Condition {
     AllLimitedOrStopped,
     /// After `state trust-disk`, the peers restart or reconnect before a disk is restored.
     PeersRestartAfterTrustDisk,
+    /// A start continues the incarnation that was waiting only if the boot record matches its disk.
+    ContinuesOnlyWithBootRecord,
+    /// The boot record of a waiting process does not show that the disk was never restored.
+    WaitingProvesNoDisk,
+    /// What a boot record has shown to one waiting process does not outlast that boot record.
+    ProofEndsWithBootRecord,
+    /// Liveness: the stop record stays on the disk until the recovery ends.
+    KeepsRecordWhileWaiting,
+    /// Liveness: a peer stores which incarnation the recorded one has replaced.
+    StoresPredecessor,
     /// Liveness: a peer that runs an earlier release is never named.
     EarlierReleaseNeverNamed,
 }
@@ -91,6 +103,8 @@ struct StopRecord {
     incarnation: u8,
     confirmers: Peers,
     watermark: Watermark,
+    /// Whether every start since the stop has found a matching boot record.
+    is_unbroken: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -104,7 +118,7 @@ struct Disk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Machine {
     disk: Disk,
-    /// Whether the machine's boot record proves this disk.
+    /// Whether the machine's boot record matches this disk.
     has_boot_record: bool,
     /// Whether the disk was restored, or a copy of it has taken over.
     is_stale: bool,
@@ -138,12 +152,14 @@ struct Peer {
     peers: Peers,
     /// The highest incarnation that the peer has recorded.
     recorded: u8,
+    /// The incarnation that `recorded` has replaced, or 0 if that is unknown.
+    predecessor: u8,
     /// The incarnation that this process has seen signing, or 0.
     seen_running: u8,
     is_proven: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     /// The cosigner's own machine, and the one that runs its copy.
     machines: [Option<Machine>; 2],
@@ -157,6 +173,10 @@ pub struct State {
     /// A restored or copied disk has not finished its state recovery.
     is_faulty: bool,
     was_disturbed: bool,
+    /// The peers that are malicious or run an earlier release.
+    affected: Peers,
+    /// The confirmers whose answers must be enough, whatever the disk holds by now.
+    promised: Option<Peers>,
 }
 
 /// An action of the model. Its first number is an index into `State::machines`, except in

@@ -34,6 +34,8 @@ const RESTORED: Case<PlannedStop> = case("2-of-3, stops and restores", TWO_OF_TH
 const RESTORED_FIVE: Case<PlannedStop> = case("3-of-5, stops and a restore", THREE_OF_FIVE);
 const PEER_RESTORED: Case<PlannedStop> =
     with("2-of-3, stops, a copy, a peer is restored", WITH_COPY, Disturbance::PeerRestore);
+const PEER_RESTARTED: Case<PlannedStop> =
+    with("2-of-3, stops, a copy, a peer restarts", WITH_COPY, Disturbance::PeerRestart);
 const LIMIT: Case<PlannedStop> =
     with("2-of-3, stops, restores and a limit", TWO_OF_THREE, Disturbance::Limit);
 const TRUSTED: Case<PlannedStop> =
@@ -54,7 +56,7 @@ impl Cases for PlannedStop {
             TRUSTED,
             MIXED_RELEASES,
             case("3-of-5, stops and a copy", Self { copies: true, ..THREE_OF_FIVE }),
-            with("2-of-3, stops, a copy, a peer restarts", WITH_COPY, Disturbance::PeerRestart),
+            PEER_RESTARTED,
             with("2-of-3, stops, a copy, a peer is removed", WITH_COPY, Disturbance::Removal),
             with("3-of-5, stops, a restore and a limit", THREE_OF_FIVE, Disturbance::Limit),
             with(
@@ -88,6 +90,11 @@ impl Cases for PlannedStop {
             (Condition::NoResumeWithNewLimit, LIMIT),
             (Condition::AllLimitedOrStopped, LIMIT),
             (Condition::PeersRestartAfterTrustDisk, TRUSTED),
+            (Condition::ContinuesOnlyWithBootRecord, RESTORED),
+            (Condition::WaitingProvesNoDisk, LIMIT),
+            (Condition::ProofEndsWithBootRecord, LIMIT),
+            (Condition::KeepsRecordWhileWaiting, RESTORED),
+            (Condition::StoresPredecessor, PEER_RESTARTED),
             (Condition::EarlierReleaseNeverNamed, MIXED_RELEASES),
         ]
     }

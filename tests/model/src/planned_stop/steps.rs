@@ -34,7 +34,48 @@ impl Watermark {
     }
 }
 
+impl Peer {
+    fn record(&mut self, incarnation: u8, model: &PlannedStop) {
+        if incarnation > self.recorded {
+            let knows = self.is_proven || !model.enforces(Condition::ConfirmerDiskIsCurrent);
+            self.predecessor = if knows { self.recorded } else { 0 };
+            self.recorded = incarnation;
+        }
+    }
+}
+
 impl State {
+    /// Clears what can no longer matter, so that states that differ only in it are merged.
+    fn normalize(&mut self, model: &PlannedStop) {
+        self.image.take_if(|_| self.disk_faults == model.disk_faults);
+        self.promised.take_if(|_| self.disk_faults > 0);
+        if model.enforces(Condition::ProofEndsWithBootRecord) {
+            let rebooted = self.machines.iter_mut().flatten().filter(|it| !it.has_boot_record);
+            let disks = rebooted.map(|machine| &mut machine.disk).chain(&mut self.image);
+            disks.filter_map(|disk| disk.stop.as_mut()).for_each(|stop| stop.is_unbroken = false);
+        }
+
+        // Bit masks of the incarnations that have or may get a stop record, and of those that wait.
+        let (mut stopped, mut waiting) = (0_u8, 0_u8);
+        for disk in self.machines().map(|(_, machine)| machine.disk).chain(self.image) {
+            stopped |= 1 << disk.incarnation | disk.stop.map_or(0, |stop| 1 << stop.incarnation);
+            waiting |= u8::from(disk.stop.is_some()) << disk.incarnation;
+        }
+        for (_, machine) in self.machines() {
+            if let Process::Recovering(Recovery { stop: Some(stop), .. }) = machine.process {
+                stopped |= 1 << stop.incarnation;
+            }
+        }
+        for peer in &mut self.peers {
+            if stopped & 1 << peer.predecessor == 0 || waiting & 1 << peer.recorded == 0 {
+                peer.predecessor = 0;
+            }
+            if stopped & 1 << peer.seen_running == 0 {
+                peer.seen_running = 0;
+            }
+        }
+    }
+
     fn machines(&self) -> impl Iterator<Item = (usize, Machine)> + '_ {
         self.machines.iter().enumerate().filter_map(|(at, machine)| Some((at, (*machine)?)))
     }
@@ -117,12 +158,11 @@ impl PlannedStop {
         })
     }
 
-    fn stop_steps(&self, state: &State, at: usize, disk: Disk, steps: &mut Vec<Step>) {
+    /// The confirmers may be chosen some time before the stop, so their present state is ignored.
+    fn stop_steps(&self, at: usize, disk: Disk, steps: &mut Vec<Step>) {
         let can_confirm = |peer: usize| {
-            let is_earlier = self.is_affected_peer(peer, Disturbance::EarlierRelease);
-            state.peers[peer].is_proven
-                && state.peers[peer].recorded <= disk.incarnation
-                && !(is_earlier && self.enforces(Condition::EarlierReleaseNeverNamed))
+            !self.is_affected_peer(peer, Disturbance::EarlierRelease)
+                || !self.enforces(Condition::EarlierReleaseNeverNamed)
         };
         // With an even number of members, any peers that can sign are also enough for a recovery.
         if size(disk.peers).is_multiple_of(2) {
@@ -134,7 +174,7 @@ impl PlannedStop {
     }
 
     fn machine_steps(&self, state: &State, at: usize, machine: Machine, steps: &mut Vec<Step>) {
-        let Machine { disk, has_boot_record, process, .. } = machine;
+        let Machine { disk, process, .. } = machine;
         let unused = (disk.incarnation + 1..=self.incarnations)
             .filter(|number| state.incarnations & 1 << number == 0);
 
@@ -142,9 +182,7 @@ impl PlannedStop {
             Process::Stopped => {
                 steps.push(Step::Reboot(at));
                 steps.extend(unused.clone().map(|number| Step::Start(at, number)));
-                if has_boot_record {
-                    steps.push(Step::Start(at, disk.incarnation));
-                }
+                steps.push(Step::Start(at, disk.incarnation));
                 if self.may_happen(state, Disturbance::TrustDisk) && state.disk_faults == 0 {
                     steps.extend(unused.map(|number| Step::TrustDisk(at, number)));
                 }
@@ -154,12 +192,12 @@ impl PlannedStop {
                 let unanswered = members(disk.peers & !recovery.answered);
                 steps.extend(unanswered.map(|peer| Step::Answer(at, peer)));
                 if !self.enforces(Condition::NoStopRecordDuringRecovery) {
-                    self.stop_steps(state, at, disk, steps);
+                    self.stop_steps(at, disk, steps);
                 }
             }
             Process::Signing => {
                 steps.push(Step::Crash(at));
-                self.stop_steps(state, at, disk, steps);
+                self.stop_steps(at, disk, steps);
                 if self.may_happen(state, Disturbance::Removal) {
                     steps.extend(members(disk.peers).map(|peer| Step::Remove(at, peer)));
                 }
@@ -187,16 +225,22 @@ impl PlannedStop {
     }
 
     /// Starts a process. The boot record lets it sign at once, unless the disk has a stop record.
-    /// Otherwise it begins state recovery as incarnation `number`.
+    /// Otherwise it begins state recovery as incarnation `number`, or continues one that was
+    /// waiting for its confirmers.
     fn start(&self, state: &mut State, machine: &mut Machine, number: u8) -> Option<()> {
         let Machine { disk, has_boot_record, .. } = *machine;
+        let was_waiting = disk.stop.is_some_and(|stop| stop.incarnation != disk.incarnation);
         let has_ended = disk.stop.is_some() && self.enforces(Condition::StopEndsIncarnation);
-        if has_boot_record && !has_ended {
+        if has_boot_record && !has_ended && !was_waiting {
             machine.disk.stop = None;
+            state.promised = None;
             machine.process = Process::Signing;
             return Some(());
         }
-        if number == disk.incarnation {
+
+        let continues = was_waiting
+            && (has_boot_record || !self.enforces(Condition::ContinuesOnlyWithBootRecord));
+        if continues != (number == disk.incarnation) {
             return None;
         }
 
@@ -205,11 +249,23 @@ impl PlannedStop {
                 || has_boot_record
                 || !self.enforces(Condition::WatermarksUnchanged)
         };
-        let stop = disk.stop.filter(applies);
+        let stop = disk.stop.filter(applies).map(|stop| {
+            let is_unbroken = if has_boot_record {
+                stop.is_unbroken || !self.enforces(Condition::WaitingProvesNoDisk)
+            } else {
+                stop.is_unbroken
+                    && was_waiting
+                    && !self.enforces(Condition::ProofEndsWithBootRecord)
+            };
+            StopRecord { is_unbroken, watermark: disk.watermark, ..stop }
+        });
+        let has_boot_record = stop.is_some_and(|stop| stop.is_unbroken);
+        let kept = stop.filter(|_| self.enforces(Condition::KeepsRecordWhileWaiting));
+
         state.incarnations |= 1 << number;
         *machine = Machine {
-            disk: Disk { incarnation: number, stop: None, ..disk },
-            has_boot_record: false,
+            disk: Disk { incarnation: number, stop: kept, ..disk },
+            has_boot_record: kept.is_some(),
             process: Process::Recovering(Recovery { stop, has_boot_record, ..Recovery::default() }),
             ..*machine
         };
@@ -223,17 +279,16 @@ impl PlannedStop {
             return None;
         }
 
+        peer.record(machine.disk.incarnation, self);
         let confirms = recovery.stop.is_some_and(|stop| {
-            let is_next = peer.recorded == stop.incarnation;
+            let is_next = peer.predecessor == stop.incarnation;
             let was_running = peer.seen_running == stop.incarnation || recovery.has_boot_record;
             (is_next || !self.enforces(Condition::OnlyNextIncarnation))
                 && (was_running || !self.enforces(Condition::ConfirmerRunningSinceStop))
-                && (peer.is_proven || !self.enforces(Condition::ConfirmerDiskIsCurrent))
                 && !self.is_affected_peer(from, Disturbance::EarlierRelease)
         });
         let confirms = confirms || self.is_affected_peer(from, Disturbance::Malicious);
 
-        peer.recorded = machine.disk.incarnation;
         recovery.answered |= 1 << from;
         recovery.agreed |= u8::from(peer.peers == machine.disk.peers) << from;
         recovery.confirmed |= u8::from(confirms) << from;
@@ -268,6 +323,8 @@ impl PlannedStop {
         state.machines.iter_mut().flatten().for_each(|other| other.is_stale |= is_newest);
         machine.is_stale &= !is_newest;
         machine.has_boot_record = true;
+        machine.disk.stop = None;
+        state.promised = None;
         machine.process = Process::Signing;
         Some(())
     }
@@ -293,7 +350,7 @@ impl PlannedStop {
         let peer = &mut state.peers[at];
         peer.watermark =
             others.iter().fold(disk.watermark, |all, other| all.merge(other.watermark));
-        peer.recorded = if process == Process::Signing { disk.incarnation } else { recorded };
+        peer.record(if process == Process::Signing { disk.incarnation } else { recorded }, self);
         peer.is_proven = true;
         Some(())
     }
@@ -330,15 +387,27 @@ impl PlannedStop {
             }
             Step::Stop(_, confirmers) => {
                 let Disk { incarnation, watermark, .. } = machine.disk;
-                machine.disk.stop = Some(StopRecord { incarnation, confirmers, watermark });
+                machine.disk.stop =
+                    Some(StopRecord { incarnation, confirmers, watermark, is_unbroken: true });
+                state.promised = Some(confirmers);
                 machine.process = Process::Stopped;
                 for peer in members(confirmers) {
-                    state.peers[peer].recorded = incarnation;
-                    state.peers[peer].seen_running = incarnation;
+                    let peer = &mut state.peers[peer];
+                    if peer.is_proven && peer.recorded <= incarnation {
+                        peer.record(incarnation, self);
+                        peer.seen_running = incarnation;
+                    }
                 }
             }
             Step::Crash(_) => machine.process = Process::Stopped,
-            Step::Reboot(_) => machine.has_boot_record = false,
+            Step::Reboot(_) => {
+                machine.has_boot_record = false;
+                // Once a confirmer has answered, this disk looks like an image of one that has signed.
+                let has_answered = |stop: StopRecord| {
+                    members(stop.confirmers).any(|at| state.peers[at].recorded > stop.incarnation)
+                };
+                state.promised.take_if(|_| machine.disk.stop.is_some_and(has_answered));
+            }
             Step::Start(_, number) => self.start(state, machine, number)?,
             Step::TrustDisk(_, incarnation) => {
                 state.incarnations |= 1 << incarnation;
@@ -364,7 +433,12 @@ impl PlannedStop {
                 state.is_faulty = true;
             }
             Step::TakeImage => state.image = Some(machine.disk),
-            Step::RestartPeer(peer) => state.restart(1 << peer),
+            Step::RestartPeer(peer) => {
+                state.restart(1 << peer);
+                if !self.enforces(Condition::StoresPredecessor) {
+                    state.peers[peer].predecessor = 0;
+                }
+            }
             Step::RestorePeer(peer) => state.peers[peer] = self.initial_peer(false),
         }
         Some(())
@@ -372,7 +446,14 @@ impl PlannedStop {
 
     fn initial_peer(&self, is_proven: bool) -> Peer {
         let (watermark, peers) = (Watermark::default(), self.all());
-        Peer { watermark, peers, recorded: 1, seen_running: is_proven.into(), is_proven }
+        Peer {
+            watermark,
+            peers,
+            recorded: 1,
+            predecessor: 0,
+            seen_running: is_proven.into(),
+            is_proven,
+        }
     }
 
     fn initial_machine(&self, process: Process) -> Machine {
@@ -392,8 +473,7 @@ impl PlannedStop {
         let is_restart =
             self.disturbance == Some(Disturbance::PeerRestart) && recovery.has_boot_record;
         let is_undisturbed = state.disk_faults == 0 && (!state.was_disturbed || is_restart);
-        let is_answered =
-            recovery.stop.is_some_and(|stop| stop.confirmers & !recovery.answered == 0);
+        let is_answered = state.promised.is_some_and(|peers| peers & !recovery.answered == 0);
         !is_undisturbed || !is_answered || self.is_confirmed(disk, recovery)
     }
 }
@@ -412,6 +492,12 @@ impl Model for PlannedStop {
             disk_faults: 0,
             is_faulty: false,
             was_disturbed: false,
+            affected: matches!(
+                self.disturbance,
+                Some(Disturbance::EarlierRelease | Disturbance::Malicious)
+            )
+            .into(),
+            promised: None,
         }]
     }
 
@@ -472,8 +558,7 @@ impl Model for PlannedStop {
         self.apply_to(&mut state, &mut machine, step)?;
         state.machines[at] = Some(machine);
 
-        // The image no longer matters, so states that differ only in it are merged.
-        state.image.take_if(|_| state.disk_faults == self.disk_faults);
+        state.normalize(self);
         Some(state)
     }
 

@@ -17,6 +17,7 @@
 mod standalone;
 mod stop_record;
 mod verdict;
+mod waiting_record;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,7 @@ pub use standalone::{StandaloneDisk, WriteCounts};
 pub(crate) use stop_record::Resumption;
 pub use stop_record::{PlannedStop, StopRecord};
 pub use verdict::{DiskVerdict, Rollback};
+pub use waiting_record::{ContentHash, WaitingRecord, WaitingStart};
 
 /// The name under which a boot record counts the writes of a cosigner's incarnation records.
 pub const INCARNATIONS: &str = "incarnations";
@@ -166,8 +168,9 @@ pub struct DiskAtStart<'a> {
     pub current: Option<&'a BootRecordContent>,
     /// The boot record of the previous start, if that used another location.
     pub previous: Option<&'a BootRecordContent>,
-    /// The tag that the previous start left on the disk. It is removed by a start without proof, by
-    /// a command that writes to the disk, and by a later process that uses another location.
+    /// The tag that the previous start left on the disk. It is removed or replaced by a start
+    /// without proof, by a command that writes to the disk, and by a later process that uses
+    /// another location.
     pub tag: Option<Tag>,
     /// The sequence number of each watermark file that can be read, and of the [`INCARNATIONS`].
     pub writes: BTreeMap<String, u64>,
@@ -187,6 +190,10 @@ pub struct DiskAtStart<'a> {
     pub never_restored_since: Option<BootId>,
     /// Present if this disk's incarnation has ended with a planned stop.
     pub stop_record: Option<StopRecord>,
+    /// Present if this disk's incarnation is still waiting for the confirmers of a planned stop.
+    pub waiting_record: Option<WaitingRecord>,
+    /// The hash of the watermark files that can be read.
+    pub contents: ContentHash,
 }
 
 impl DiskAtStart<'_> {
@@ -198,7 +205,7 @@ impl DiskAtStart<'_> {
             DiskVerdict::RolledBack(Rollback::Contradicted(reason))
         } else if self.is_lost {
             DiskVerdict::Lost
-        } else if self.matches_boot_record() {
+        } else if self.matches_boot_record() && self.waiting_record.is_none() {
             DiskVerdict::Current
         } else {
             DiskVerdict::Unverified { except: BTreeSet::new() }
@@ -217,7 +224,7 @@ impl DiskAtStart<'_> {
                 (false, self.never_restored_since.is_some())
             }
             DiskVerdict::Current => return Start::StateCurrent(StateCurrent::CLUSTER_MEMBER),
-            DiskVerdict::Unverified { .. } => (false, self.is_trusted_after_reboot()),
+            DiskVerdict::Unverified { .. } => (false, self.is_trusted_by_setting()),
             DiskVerdict::Lost | DiskVerdict::RolledBack(_) => (true, false),
         };
 
@@ -234,12 +241,30 @@ impl DiskAtStart<'_> {
     }
 
     /// The planned stop that this start may resume from with fewer answers. That needs a stop
-    /// record, a disk that still has its tag, and state that is not lost.
+    /// record or a waiting record, a disk that still has its tag, and state that is not lost.
     fn resumption(&self, is_lost: bool) -> Option<Resumption> {
-        let Self { tag, stop_record, is_vouched_for, .. } = *self;
-        let record = tag.and(stop_record).filter(|_| !is_lost)?;
+        let Self { tag, is_vouched_for, .. } = *self;
+        let is_intact = tag.is_some() && !is_lost;
+        let resumption = match self.waiting_record {
+            Some(record) => record.resume(self.contents, self.matches_boot_record()),
+            None => self.stop_record?.resume(&self.writes, self.is_proven()),
+        };
         // The boot record that `state trust-disk` writes does not rule out a restored disk.
-        record.resume(&self.writes, self.is_proven()).filter(|_| !is_vouched_for)
+        resumption.filter(|_| is_intact && !is_vouched_for)
+    }
+
+    /// What the result of [`Self::start`] must store, if it resumes from a planned stop.
+    pub fn waiting_start(&self, start: Start) -> Option<WaitingStart> {
+        let Start::StateRecovery(RecoveryPlan { resumption, is_operator_trusted, .. }) = start
+        else {
+            return None;
+        };
+        let record =
+            WaitingRecord { resumption: resumption?, contents: self.contents, is_operator_trusted };
+
+        let kept_tag = self.tag.filter(|_| self.matches_boot_record());
+        let keeps_incarnation = kept_tag.is_some() && self.waiting_record.is_some();
+        Some(WaitingStart { record, kept_tag, keeps_incarnation })
     }
 
     /// Whether the verdict is [`DiskVerdict::Current`].
@@ -264,6 +289,15 @@ impl DiskAtStart<'_> {
     pub fn foreign_file(&self, boot_record: &BootRecordContent) -> Option<&String> {
         let mut watermarks = self.writes.iter().filter(|(name, _)| *name != INCARNATIONS);
         watermarks.find(|(name, seq)| boot_record.is_far_behind(name, **seq)).map(|(name, _)| name)
+    }
+
+    /// Whether `disk_is_never_restored` applies to an unverified disk. If the previous start was
+    /// waiting for confirmers, it must also have applied to that start.
+    fn is_trusted_by_setting(&self) -> bool {
+        let is_continued =
+            self.never_restored_since.is_some() && self.matches_boot_record() && !self.has_damaged;
+        (is_continued || self.is_trusted_after_reboot())
+            && self.waiting_record.is_none_or(|record| record.is_operator_trusted)
     }
 
     /// Whether `disk_is_never_restored` applies: the disk is intact, was current in an earlier

@@ -363,12 +363,14 @@ pub(in crate::cli) fn open_disk<'t>(
 /// Otherwise an earlier image of this disk could pass state recovery with their answers, and sign
 /// without the limit that the command is setting.
 fn warn_of_confirmers(locked: &LockedState) {
-    if let Some(record) = locked.incarnations.as_ref().and_then(|stored| stored.stop_record) {
+    let Some(stored) = &locked.incarnations else { return };
+    let awaited = stored.waiting_record.map(|record| record.stop().confirmers());
+    if let Some(confirmers) = stored.stop_record.map(|record| record.confirmers()).or(awaited) {
         crate::cli::note(format_args!(
             "cosigner: also stop {} and run this command there. This cosigner was stopped while \
              others were offline, so an earlier image of its disk could otherwise sign what this \
              command forbids.",
-            crate::types::name_members(&record.confirmers())
+            crate::types::name_members(&confirmers)
         ));
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cosigner_core::state_current::StopRecord;
+use cosigner_core::state_current::{StopRecord, WaitingRecord};
 
 use crate::protocol::{
     Certificates, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
@@ -28,7 +28,7 @@ const RECORDED: &[u8] = b"recorded:";
 /// only while the first is the recorded one, because not every write or release updates it.
 const PREDECESSOR: &[u8] = b"predecessor:";
 /// A random value that ties the disk to its boot record. It is replaced whenever the disk is
-/// proven.
+/// proven, except at the end of a wait for confirmers.
 const TAG: &[u8] = b"tag";
 /// A copy of the tag that older releases do not write. Their state recovery can drop a handover, so
 /// their tag proves nothing here, and the first start after an upgrade asks the peers. A release
@@ -37,6 +37,10 @@ const TAG_COPY: &[u8] = b"tag 2";
 /// The [`StopRecord`] with which the current incarnation has ended. The tag is then only in
 /// [`TAG_COPY`], so that an older release does not continue that incarnation.
 const STOP_RECORD: &[u8] = b"stopped";
+/// An incarnation, a tag and a [`WaitingRecord`]. Older releases leave it in place, so it applies
+/// only while that incarnation and tag do. The tag is only in [`TAG_COPY`], so those releases run a
+/// normal state recovery.
+const WAITING_RECORD: &[u8] = b"waiting";
 /// The number of writes to these records (8 bytes, big-endian). The boot record tracks it.
 const SEQ: &[u8] = b"seq";
 /// The ID of the boot in which the operator ran `state trust-disk`. It is valid for one start in
@@ -69,6 +73,9 @@ pub struct StoredIncarnations {
     pub tag: Option<Tag>,
     /// Present if the incarnation has ended with a planned stop, and must never sign again.
     pub stop_record: Option<StopRecord>,
+    /// Present if the incarnation is waiting for the confirmers of a planned stop. The tag then
+    /// does not prove the disk.
+    pub waiting_record: Option<WaitingRecord>,
     /// How often these records were written.
     pub seq: u64,
     /// The boot in which the operator vouched for this disk, for one start.
@@ -119,6 +126,23 @@ impl IncarnationStore {
     pub fn begin_operator_trusted(&mut self, own: Incarnation) -> Result<(), StoreError> {
         let batch = self.put_next(own).put(NAMESPACE, UNANNOUNCED, &[1]);
         self.write(batch.delete(NAMESPACE, TRUSTED))
+    }
+
+    /// Like [`Self::begin`], for a new or continued incarnation that resumes from a planned stop.
+    pub fn begin_waiting(
+        &mut self,
+        own: Incarnation,
+        tag: &Tag,
+        record: &WaitingRecord,
+    ) -> Result<(), StoreError> {
+        let value = [waiting_prefix(own, tag), record.to_bytes()].concat();
+        let batch = self.put_next(own).put(NAMESPACE, WAITING_RECORD, &value);
+        let batch = batch.put(NAMESPACE, TAG_COPY, &tag.0).delete(NAMESPACE, TAG);
+        self.write(if record.is_operator_trusted() {
+            batch.put(NAMESPACE, UNANNOUNCED, &[1])
+        } else {
+            batch.delete(NAMESPACE, UNANNOUNCED)
+        })
     }
 
     fn put_next(&mut self, own: Incarnation) -> Batch {
@@ -173,7 +197,7 @@ impl IncarnationStore {
             // Without a boot ID, no later start can know that it is the first since a reboot.
             Err(_) => batch.delete(NAMESPACE, PROVEN_IN),
         };
-        let batch = batch.delete(NAMESPACE, ROLLED_BACK);
+        let batch = batch.delete(NAMESPACE, ROLLED_BACK).delete(NAMESPACE, WAITING_RECORD);
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, LOST))
     }
 
@@ -351,6 +375,10 @@ fn recorded_key(member: MemberId) -> Vec<u8> {
     [RECORDED, &member.get().to_be_bytes()].concat()
 }
 
+fn waiting_prefix(own: Incarnation, tag: &Tag) -> Vec<u8> {
+    [&encode(own)[..], &tag.0].concat()
+}
+
 fn predecessor_key(member: MemberId) -> Vec<u8> {
     [PREDECESSOR, &member.get().to_be_bytes()].concat()
 }
@@ -402,8 +430,14 @@ pub fn read_incarnations(
 
     let tag_copy = read_fixed(state, TAG_COPY, "this disk's tag")?;
     let tag = read_fixed(state, TAG, "this disk's tag")?;
+    let waiting = state.get(NAMESPACE, WAITING_RECORD)?.filter(|_| tag.is_none());
+    let waiting_record = waiting.zip(tag_copy).and_then(|(bytes, tag)| {
+        WaitingRecord::from_bytes(bytes.strip_prefix(waiting_prefix(own, &Tag(tag)).as_slice())?)
+    });
+
     let tag = tag.filter(|tag| Some(*tag) == tag_copy);
-    let tag = if stop_record.is_some() { tag_copy } else { tag }.map(Tag);
+    let tag =
+        if stop_record.is_some() || waiting_record.is_some() { tag_copy } else { tag }.map(Tag);
     let seq = read_fixed(state, SEQ, "the incarnation write counter")?;
     let seq = seq.map_or(0, u64::from_be_bytes);
 
@@ -421,6 +455,7 @@ pub fn read_incarnations(
         recorded,
         tag,
         stop_record,
+        waiting_record,
         seq,
         trusted,
         proven_in,
@@ -512,6 +547,7 @@ mod tests {
             predecessors: BTreeMap::new(),
             tag: None,
             stop_record: None,
+            waiting_record: None,
             seq: 0,
             trusted,
             proven_in: None,
@@ -549,6 +585,7 @@ mod tests {
             predecessors: BTreeMap::new(),
             tag,
             stop_record: None,
+            waiting_record: None,
             seq: 5,
             trusted: None,
             proven_in,
@@ -604,6 +641,36 @@ mod tests {
         assert_eq!(read().predecessors, [(MemberId::FIRST, incarnation(4))].into());
         writer.record(&[signed(6)]).unwrap();
         assert_eq!(read().predecessors, BTreeMap::new());
+    }
+
+    #[test]
+    fn waiting_record_ends_with_any_other_start_proof_or_command() {
+        let record = WaitingRecord::from_bytes(&[0; 60]).unwrap();
+        let tag = Tag([6; 16]);
+        let after = |change: &dyn Fn(&mut IncarnationStore) -> Result<(), StoreError>| {
+            let directory = tempfile::tempdir().unwrap();
+            let (store, certificates, _) = new_state(&directory);
+            let read = || read_incarnations(&store, &certificates).unwrap();
+            let mut writer = IncarnationStore::new(store.clone(), &read());
+            writer.prove(&tag).unwrap();
+            writer.begin_waiting(incarnation(2), &tag, &record).unwrap();
+            for key in [TAG, STOP_RECORD] {
+                assert_eq!(store.get(NAMESPACE, key).unwrap(), None, "0.3.0 must find no proof");
+            }
+
+            change(&mut writer).unwrap();
+            (read().waiting_record, read().tag)
+        };
+
+        assert_eq!(after(&|writer| writer.record(&[])), (Some(record), Some(tag)));
+        assert_eq!(after(&|writer| writer.prove(&tag)), (None, Some(tag)));
+        assert_eq!(after(&|writer| writer.prove(&tag).and_then(|()| writer.end())), (None, None));
+        assert_eq!(after(&|writer| writer.begin(incarnation(3))), (None, None));
+        assert_eq!(after(&|writer| writer.write(put_unproven(Batch::new()))), (None, None));
+        for key in [TAG, TAG_COPY] {
+            let by_earlier_release = || Batch::new().put(NAMESPACE, key, &[7; 16]);
+            assert_eq!(after(&|writer| writer.write(by_earlier_release())), (None, None));
+        }
     }
 
     #[test]

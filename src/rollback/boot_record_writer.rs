@@ -9,6 +9,9 @@
 //! A cluster member's record also has the [tag](crate::watermark::Tag) of this start, which must
 //! match the one on the disk. A standalone signer uses a fixed tag. One more slot counts the writes
 //! to the stored [incarnations](crate::types::Incarnation).
+//!
+//! A cosigner with a [waiting record](cosigner_core::state_current::WaitingRecord) also keeps a boot
+//! record during its state recovery.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,6 +46,7 @@ pub struct BootRecordWriter {
     incarnation_slot: Option<BootRecordSlot>,
     /// The slots of files without a writer thread, because their chains are not configured.
     unconfigured_slots: Vec<BootRecordSlot>,
+    waiting_tag: Option<Tag>,
 }
 
 impl BootRecordWriter {
@@ -59,7 +63,43 @@ impl BootRecordWriter {
             locks: Vec::new(),
             incarnation_slot: None,
             unconfigured_slots: Vec::new(),
+            waiting_tag: None,
         }
+    }
+
+    pub(super) const fn with_waiting_tag(mut self, tag: Option<Tag>) -> Self {
+        self.waiting_tag = tag;
+        self
+    }
+
+    /// The tag that this start has stored with its waiting record, if it has one.
+    pub const fn waiting_tag(&self) -> Option<Tag> {
+        self.waiting_tag
+    }
+
+    /// Writes the boot record if this start has a waiting record. The watermark writers get their
+    /// slots only from [`Self::begin`], because nothing is signed until then.
+    pub fn begin_waiting(&mut self, incarnation_write_count: u64) -> Result<(), PersistError> {
+        let Some((boot_record, tag)) = self.boot_record.as_mut().zip(self.waiting_tag) else {
+            return Ok(());
+        };
+        let files = Inventory::read(&self.watermarks)?;
+        if files.has_damaged() {
+            return boot_record.disown().map_err(Into::into);
+        }
+
+        match boot_record.begin_waiting(&tag, &files.counts(incarnation_write_count)) {
+            Ok(mut slots) => {
+                self.incarnation_slot = slots.remove(INCARNATIONS);
+                slots.retain(|name, _| !self.writers.contains_key(name));
+                self.unconfigured_slots = slots.into_values().collect();
+            }
+            Err(fatal @ BootRecordError::StillProves { .. }) => return Err(fatal.into()),
+            Err(error) => {
+                warn!(why = %error, "cannot write the boot record, so do not restart this cosigner until it is ready")
+            }
+        }
+        Ok(())
     }
 
     /// Registers the writer of the file with this name.
@@ -79,6 +119,8 @@ impl BootRecordWriter {
         // handle is dropped.
         let mut writers = std::mem::take(&mut self.writers);
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
+        self.incarnation_slot = None;
+        self.unconfigured_slots.clear();
 
         let files = Inventory::read(&self.watermarks)?;
         let mut disk = files.counts(incarnation_write_count);
@@ -146,6 +188,10 @@ impl BootRecordWriter {
     /// created. After many unrecorded writes, the next start would mistake the files for another
     /// cosigner's.
     pub fn record_idle_counts(&mut self) -> Result<(), PersistError> {
+        if self.unconfigured_slots.is_empty() {
+            return Ok(());
+        }
+
         let write_counts = Inventory::read(&self.watermarks)?.counts(0);
         for slot in &mut self.unconfigured_slots {
             if let Some(write_count) = write_counts.get(slot.name()) {

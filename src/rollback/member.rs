@@ -9,7 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
-use cosigner_core::state_current::DiskAtStart;
+use cosigner_core::state_current::{ContentHash, DiskAtStart};
 use tracing::info;
 
 use super::error::RollbackError;
@@ -64,6 +64,8 @@ impl MemberEvidence {
             has_recorded_rollback: incarnations.refuted,
             is_vouched_for: incarnations.trusted.is_some(),
             stop_record: incarnations.stop_record,
+            waiting_record: incarnations.waiting_record,
+            contents: ContentHash::new(&self.files.readable),
             ..DiskAtStart::default()
         }
     }

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use cosigner_core::recovery::UnservedWatermark;
-use cosigner_core::state_current::{DiskAtStart, DiskVerdict, Holders, Start};
+use cosigner_core::state_current::{DiskAtStart, DiskVerdict, Holders, Start, WaitingStart};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
@@ -30,7 +30,7 @@ use crate::home::{
     Home, IncarnationStore, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
 };
 use crate::types::{ChainId, Incarnation, Threshold, name_members};
-use crate::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Unproven};
+use crate::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Tag, Unproven};
 
 /// The disk of a starting cosigner, after the verdict and before the first write.
 pub struct MemberStart {
@@ -38,6 +38,7 @@ pub struct MemberStart {
     places: BootRecordPlaces,
     evidence: MemberEvidence,
     start: Start,
+    waiting: Option<WaitingStart>,
     /// Whether a boot record shows that the disk was rolled back.
     is_rolled_back: bool,
     unconfigured_chains: Vec<UnservedWatermark>,
@@ -86,6 +87,7 @@ impl MemberStart {
             ..evidence.disk(incarnations)
         };
         let start = disk.start(&holders(membership));
+        let waiting = disk.waiting_start(start);
         let is_rolled_back = disk.contradiction().is_some();
 
         if let Start::StateRecovery(plan) = start
@@ -106,7 +108,7 @@ impl MemberStart {
 
         let unconfigured_chains = evidence.files.unconfigured_chains(&keys_of(chains));
         let home = home.clone();
-        Ok(Self { home, places, evidence, start, is_rolled_back, unconfigured_chains })
+        Ok(Self { home, places, evidence, start, waiting, is_rolled_back, unconfigured_chains })
     }
 
     /// Records the verdict, then deactivates ("leaves out") the keys of unconfigured chains, which
@@ -116,23 +118,40 @@ impl MemberStart {
         membership: &Membership,
         store: &mut IncarnationStore,
     ) -> Result<(OpenDisk, Incarnation), RollbackError> {
-        let Self { home, places, evidence, start, is_rolled_back, mut unconfigured_chains } = self;
+        let Self {
+            home,
+            places,
+            evidence,
+            start,
+            waiting,
+            is_rolled_back,
+            mut unconfigured_chains,
+        } = self;
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;
         }
 
         // A boot record in another directory will miss every write from now on. The current boot
-        // record will also miss them until state recovery has ended.
+        // record will also miss them until state recovery has ended, unless this start keeps it.
+        let keeps_boot_record = waiting.is_some_and(|waiting| waiting.kept_tag.is_some());
         disown(previous.as_ref())?;
-        if matches!(start, Start::StateRecovery(_)) {
+        if matches!(start, Start::StateRecovery(_)) && !keeps_boot_record {
             disown(current.as_ref())?;
         }
-        let incarnation = begin_incarnation(start, membership.incarnations.own, store)?;
 
+        let own = membership.incarnations.own;
+        let (incarnation, waiting_tag) = match waiting {
+            Some(waiting) => {
+                begin_waiting(waiting, own, store).map(|(own, tag)| (own, Some(tag)))?
+            }
+            None => (begin_incarnation(start, own, store)?, None),
+        };
+
+        // Write counts that jump would no longer match the boot record.
         let watermarks = match start {
-            Start::StateCurrent(_) => Watermarks::for_proven_disk(&home),
-            Start::StateRecovery(_) => Watermarks::after_verdict(&home),
+            Start::StateRecovery(_) if !keeps_boot_record => Watermarks::after_verdict(&home),
+            _ => Watermarks::for_proven_disk(&home),
         };
         for file in &mut unconfigured_chains {
             if file.record.state().is_active() && has_key(membership, file) {
@@ -143,7 +162,8 @@ impl MemberStart {
             }
         }
 
-        let boot_record = BootRecordWriter::new(current, None, home.watermarks());
+        let boot_record =
+            BootRecordWriter::new(current, None, home.watermarks()).with_waiting_tag(waiting_tag);
         Ok((OpenDisk { start, watermarks, unconfigured_chains, boot_record, places }, incarnation))
     }
 }
@@ -194,6 +214,21 @@ fn begin_incarnation(
     stored.map_err(RollbackError::persist)?;
 
     Ok(next)
+}
+
+/// Stores the waiting record, and returns the incarnation and the tag of this process.
+fn begin_waiting(
+    waiting: WaitingStart,
+    own: Incarnation,
+    store: &mut IncarnationStore,
+) -> Result<(Incarnation, Tag), RollbackError> {
+    let WaitingStart { record, kept_tag, keeps_incarnation } = waiting;
+    let next_number = own.number.saturating_add(1);
+    let incarnation = if keeps_incarnation { own } else { next_incarnation(next_number)? };
+    let tag = kept_tag.map_or_else(Tag::random, Ok).map_err(RollbackError::persist)?;
+
+    store.begin_waiting(incarnation, &tag, &record).map_err(RollbackError::persist)?;
+    Ok((incarnation, tag))
 }
 
 /// Whether this cosigner could sign with the key of a watermark. It also stores watermarks for its
@@ -384,7 +419,7 @@ pub(super) mod tests {
     use crate::store::Store;
     use crate::types::{Cluster, KeyId, Member, MemberId, UnixMillis};
     use crate::watermark::WatermarkFile;
-    use crate::watermark::{Record, Tag, file_name};
+    use crate::watermark::{Record, file_name};
 
     pub(crate) fn membership(dir: &Path) -> Membership {
         let [me, other] = [1, 2].map(|id| MemberId::new(id).unwrap());
@@ -409,6 +444,7 @@ pub(super) mod tests {
             predecessors: BTreeMap::new(),
             tag: None,
             stop_record: None,
+            waiting_record: None,
             seq: 0,
             trusted: None,
             proven_in: None,

@@ -32,7 +32,7 @@ use crate::watermark::{
 #[derive(Clone, Debug)]
 pub struct Watermarks {
     dir: PathBuf,
-    /// Whether a boot record has shown every file to be current.
+    /// Whether a boot record matches every file.
     is_proven: bool,
 }
 
@@ -71,7 +71,7 @@ impl Watermarks {
         Self::after_verdict(home)
     }
 
-    /// Write access to files that are known to be current.
+    /// Write access to files that match a boot record.
     pub(super) fn for_proven_disk(home: &Home) -> Self {
         Self { dir: home.watermarks(), is_proven: true }
     }

@@ -97,9 +97,8 @@ const STALE_SHARES_REASON: &str = "it answered, but its shares are stale, so it 
 const UNCONFIRMED_REASON: &str = "its answer is also needed, because the other cosigners disagree about a \
     ceiling, a handover, a replaced machine or the share generation in use";
 
-/// Why a peer is awaited after a planned stop. Another start would need a normal state recovery.
-const CONFIRMER_REASON: &str =
-    "it must confirm the planned stop; do not restart the cosigner that is waiting for it";
+/// Why a peer is awaited after a planned stop.
+const CONFIRMER_REASON: &str = "it must confirm the planned stop";
 
 /// Status text for a peer whose answer is needed because the share holders have changed, and this
 /// disk has no record of the change.

@@ -12,6 +12,7 @@ use cosigner::watermark::{
     self, KeyEvent, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
     transition,
 };
+use cosigner_core::state_current::WaitingRecord;
 
 use super::keeper::INCARNATIONS_ENTRY;
 use super::key_shares::KeyShares;
@@ -28,6 +29,7 @@ pub struct StoredIncarnations {
     /// The random ID that ties this disk to a boot record. `None` forces a state recovery.
     pub tag: Option<Tag>,
     pub stop_record: Option<StopRecord>,
+    pub waiting_record: Option<WaitingRecord>,
     /// The write count.
     pub seq: u64,
     /// The operator has confirmed that this disk is current. Valid for one start.
@@ -47,6 +49,7 @@ impl StoredIncarnations {
             replaced: BTreeMap::new(),
             tag: None,
             stop_record: None,
+            waiting_record: None,
             seq: 0,
             trusted: false,
             unannounced: false,
@@ -57,8 +60,16 @@ impl StoredIncarnations {
     /// Mirrors `IncarnationStore::begin`.
     pub fn begin(&mut self, own: Incarnation) {
         (self.own, self.tag, self.stop_record) = (own, None, None);
+        self.waiting_record = None;
         (self.trusted, self.unannounced) = (false, false);
         self.seq += 1;
+    }
+
+    /// Mirrors `IncarnationStore::begin_waiting`.
+    pub fn begin_waiting(&mut self, own: Incarnation, tag: Tag, record: WaitingRecord) {
+        self.begin(own);
+        (self.tag, self.waiting_record) = (Some(tag), Some(record));
+        self.unannounced = record.is_operator_trusted();
     }
 
     /// Starts an incarnation after `state trust-disk`, which uses up that confirmation. Mirrors
@@ -89,7 +100,7 @@ impl StoredIncarnations {
 
     /// Marks the disk as current by tying it to a boot record. Mirrors `IncarnationStore::prove`.
     pub fn prove(&mut self, tag: Tag) {
-        self.tag = Some(tag);
+        (self.tag, self.waiting_record) = (Some(tag), None);
         (self.trusted, self.lost) = (false, false);
         self.seq += 1;
     }
@@ -103,7 +114,7 @@ impl StoredIncarnations {
 
 impl DiskCopy {
     pub const fn has_stop_record(&self) -> bool {
-        self.incarnations.stop_record.is_some()
+        self.incarnations.stop_record.is_some() || self.incarnations.waiting_record.is_some()
     }
 
     /// Whether both copies hold the same signing state.

@@ -41,6 +41,7 @@ pub struct Keeper {
     incarnations: Option<BootRecordSlot>,
     /// The boot record's entries for files that this process does not write.
     unused_slots: Vec<BootRecordSlot>,
+    waiting_tag: Option<Tag>,
 }
 
 impl Keeper {
@@ -55,12 +56,22 @@ impl Keeper {
             lock: None,
             incarnations: None,
             unused_slots: Vec::new(),
+            waiting_tag: None,
         }
     }
 
     /// Whether this process maintains a boot record that can prove its disk current at a restart.
     pub fn has_boot_record(&self) -> bool {
         self.lock.is_some()
+    }
+
+    /// Mirrors `BootRecordWriter::begin_waiting`.
+    pub fn begin_waiting(&mut self, home: &Home) {
+        self.waiting_tag = home.incarnations.tag;
+        if let Some((boot_record, tag)) = self.boot_record.as_mut().zip(self.waiting_tag) {
+            let slots = boot_record.begin_waiting(&tag, &home.sequences(home.incarnations.seq));
+            self.incarnations = slots.unwrap().remove(INCARNATIONS_ENTRY);
+        }
     }
 
     /// Mirrors `BootRecordLock::begin`.
@@ -92,6 +103,10 @@ impl Keeper {
     /// `KeeperStorage::count_change`.
     pub fn count_change(&mut self, home: &mut Home) {
         home.incarnations.record(&[]);
+        self.record_incarnation_count(home);
+    }
+
+    fn record_incarnation_count(&mut self, home: &Home) {
         if let Some(slot) = &mut self.incarnations {
             slot.note(home.incarnations.seq).unwrap();
         }
@@ -129,9 +144,7 @@ impl Keeper {
                 if !reaches_step(1) {
                     return None;
                 }
-                if let Some(slot) = &mut self.incarnations {
-                    slot.note(home.incarnations.seq).unwrap();
-                }
+                self.record_incarnation_count(home);
                 let member = signed_incarnation.member();
                 let incarnation = signed_incarnation.incarnation();
                 Some(Input::IncarnationStored { member, incarnation })
@@ -139,6 +152,7 @@ impl Keeper {
             PersistRequest::Begin(number) => {
                 let incarnation = rng.incarnation(number);
                 home.incarnations.begin(incarnation);
+                reaches_step(1).then(|| self.record_incarnation_count(home))?;
                 let signed_incarnation =
                     SignedIncarnation::sign(identity(self.member), self.member, incarnation)
                         .unwrap();
@@ -147,10 +161,11 @@ impl Keeper {
             PersistRequest::Adopt(incarnations, unconfigured) => {
                 home.adopt(&unconfigured);
                 home.incarnations.record(&incarnations);
+                reaches_step(1).then(|| self.record_incarnation_count(home))?;
                 Some(Input::Adopted)
             }
             PersistRequest::Prove => {
-                let tag = Tag(rng.bytes());
+                let tag = self.waiting_tag.unwrap_or_else(|| Tag(rng.bytes()));
                 home.incarnations.prove(tag);
                 if !reaches_step(1) {
                     return None;

@@ -3,6 +3,7 @@
 //!
 //! If the boot record shows that the disk is current, the start writes a new tag to both. Otherwise
 //! the start clears the disk's tag, raises the cosigner's incarnation, and begins a state recovery.
+//! After a planned stop, it stores a waiting record and keeps a boot record during that recovery.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -22,6 +23,7 @@ use cosigner::watermark::{
     self, BootId, BootRecord, Fault, FileDisk, JumpLimit, Opened, Record, Stored, Tag,
     WatermarkFile, Watermarked,
 };
+use cosigner_core::state_current::{ContentHash, WaitingStart};
 
 use super::disk::{FaultInjector, SimulatedDisk};
 use super::home::{Home, boot_record_path};
@@ -73,18 +75,11 @@ impl Startup<'_> {
         let (key, shares) = self.chain_key()?;
         let opened = self.read_watermark(key.is_some()).map_err(refused)?;
         let boot_record = BootRecord::open(self.boot_records, &owner(self.home.member)).ok();
-        let start = self.check_disk(boot_record.as_ref(), opened.as_ref())?;
+        let (start, waiting) = self.check_disk(boot_record.as_ref(), opened.as_ref())?;
         let is_state_current = matches!(start, Start::StateCurrent(_));
 
-        let mut own = self.home.incarnations.own;
-        if let Start::StateRecovery(recovery_plan) = start {
-            boot_record.iter().for_each(|record| record.disown().unwrap());
-            own = self.rng.incarnation(own.number + 1);
-            if recovery_plan.is_operator_trusted() {
-                self.home.incarnations.begin_operator_trusted(own)
-            } else {
-                self.home.incarnations.begin(own)
-            }
+        if let Start::StateRecovery(plan) = start {
+            self.begin_recovery(plan.is_operator_trusted(), waiting, boot_record.as_ref());
             self.maybe_die()?;
         }
 
@@ -105,6 +100,11 @@ impl Startup<'_> {
             }
         }
 
+        if waiting.is_some() {
+            keeper.begin_waiting(self.home);
+        }
+
+        let own = self.home.incarnations.own;
         let signed_incarnation =
             SignedIncarnation::sign(identity(self.home.member), self.home.member, own).unwrap();
         let replica = Arc::new(Mutex::new(None::<SettledSignature>));
@@ -155,6 +155,30 @@ impl Startup<'_> {
             has_chain_loaded,
             shares,
         })
+    }
+
+    /// Mirrors `MemberStart::open`.
+    fn begin_recovery(
+        &mut self,
+        is_operator_trusted: bool,
+        waiting: Option<WaitingStart>,
+        boot_record: Option<&BootRecord>,
+    ) {
+        if waiting.is_none_or(|waiting| waiting.kept_tag.is_none()) {
+            boot_record.iter().for_each(|record| record.disown().unwrap());
+        }
+
+        let stored = &mut self.home.incarnations;
+        let next = self.rng.incarnation(stored.own.number + 1);
+        match waiting {
+            Some(WaitingStart { record, kept_tag, keeps_incarnation }) => {
+                let own = if keeps_incarnation { stored.own } else { next };
+                let tag = kept_tag.unwrap_or_else(|| Tag(self.rng.bytes()));
+                stored.begin_waiting(own, tag, record);
+            }
+            None if is_operator_trusted => stored.begin_operator_trusted(next),
+            None => stored.begin(next),
+        }
     }
 
     fn is_standalone(&self) -> bool {
@@ -231,7 +255,7 @@ impl Startup<'_> {
         &self,
         boot_record: Option<&BootRecord>,
         opened: Option<&Opened>,
-    ) -> Result<Start, StartError> {
+    ) -> Result<(Start, Option<WaitingStart>), StartError> {
         if self.is_standalone() {
             let recorded_writes =
                 BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
@@ -241,7 +265,7 @@ impl Startup<'_> {
                 &self.home.sequences(0),
             );
             return verdict
-                .map(Start::StateCurrent)
+                .map(|receipt| (Start::StateCurrent(receipt), None))
                 .map_err(|lost| StartError::Refused(format!("{lost:?}")));
         }
 
@@ -254,11 +278,14 @@ impl Startup<'_> {
             is_lost: incarnations.lost || matches!(opened, Some(Opened::Damaged { .. })),
             is_vouched_for: incarnations.trusted,
             stop_record: incarnations.stop_record,
+            waiting_record: incarnations.waiting_record,
+            contents: ContentHash::new(self.home.watermark().as_slice()),
             ..DiskAtStart::default()
         };
-        Ok(disk.start(
+        let start = disk.start(
             &self.holders(self.home.keys.is_chain_configured || self.initial_key.is_whole()),
-        ))
+        );
+        Ok((start, disk.waiting_start(start)))
     }
 
     /// Mirrors `Watermarks::open`: an intact file is rewritten, and a damaged one waits for state

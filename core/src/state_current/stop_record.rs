@@ -65,6 +65,21 @@ impl PlannedStop {
     pub fn record(self, writes: &WriteCounts) -> StopRecord {
         StopRecord { stop: self, watermarks: digest(writes) }
     }
+
+    pub(super) fn to_bytes(self) -> Vec<u8> {
+        let Self { incarnation: Incarnation { number, id }, confirmers } = self;
+        [&number.to_be_bytes()[..], &id, &confirmers.to_be_bytes()].concat()
+    }
+
+    /// Decodes the beginning of `bytes`, and also returns the rest.
+    pub(super) fn split_from(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (number, rest) = bytes.split_first_chunk()?;
+        let (id, rest) = rest.split_first_chunk()?;
+        let (confirmers, rest) = rest.split_first_chunk()?;
+
+        let incarnation = Incarnation { number: u64::from_be_bytes(*number), id: *id };
+        Some((Self { incarnation, confirmers: u16::from_be_bytes(*confirmers) }, rest))
+    }
 }
 
 /// What a planned stop leaves on the disk.
@@ -89,18 +104,12 @@ impl StopRecord {
     /// The layout is the incarnation's number and ID, the confirmers and the hash. Numbers are
     /// big-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let PlannedStop { incarnation: Incarnation { number, id }, confirmers } = self.stop;
-        [&number.to_be_bytes()[..], &id, &confirmers.to_be_bytes(), &self.watermarks].concat()
+        [&self.stop.to_bytes()[..], &self.watermarks].concat()
     }
 
     /// Returns `None` if the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (number, rest) = bytes.split_first_chunk()?;
-        let (id, rest) = rest.split_first_chunk()?;
-        let (confirmers, watermarks) = rest.split_first_chunk()?;
-
-        let incarnation = Incarnation { number: u64::from_be_bytes(*number), id: *id };
-        let stop = PlannedStop { incarnation, confirmers: u16::from_be_bytes(*confirmers) };
+        let (stop, watermarks) = PlannedStop::split_from(bytes)?;
         Some(Self { stop, watermarks: watermarks.try_into().ok()? })
     }
 
@@ -113,7 +122,7 @@ impl StopRecord {
 }
 
 /// A start on the disk that a planned stop has left.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Resumption {
     pub(crate) stop: PlannedStop,
     /// Whether a boot record shows that the disk was not restored.

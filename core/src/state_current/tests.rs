@@ -5,7 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DiskAtStart, Holders, INCARNATIONS, PlannedStop, Start, StateCurrent, StopRecord};
+use super::{
+    ContentHash, DiskAtStart, Holders, INCARNATIONS, PlannedStop, Start, StateCurrent, StopRecord,
+    WaitingRecord, WaitingStart,
+};
 use crate::key::{ChainKey, WholeKeyInfo};
 use crate::protocol::KnownSigners;
 use crate::types::{ChainId, Incarnation, MemberId, PublicKey, SetupHash, Threshold};
@@ -213,4 +216,87 @@ fn stop_record_survives_its_encoding() {
     let bytes = stop_record().unwrap().to_bytes();
     assert_eq!(StopRecord::from_bytes(&bytes), stop_record());
     assert_eq!(StopRecord::from_bytes(&bytes[1..]), None);
+}
+
+/// What a start after a planned stop stores, if its disk matches its boot record apart from
+/// `change`. `previous` is the start before it, if that was already waiting.
+fn wait(
+    previous: Option<WaitingStart>,
+    change: impl FnOnce(&mut DiskAtStart<'_>),
+) -> Option<WaitingStart> {
+    let mut waiting = None;
+    let outcome = start(|disk| {
+        match previous {
+            Some(start) => {
+                disk.waiting_record = WaitingRecord::from_bytes(&start.record.to_bytes())
+            }
+            None => disk.stop_record = stop_record(),
+        }
+        change(disk);
+        waiting = disk.waiting_start(disk.start(&three_holders()));
+    });
+    assert_ne!(outcome, "signs");
+    waiting
+}
+
+fn restart(_: &mut DiskAtStart<'_>) {}
+
+fn reboot(disk: &mut DiskAtStart<'_>) {
+    disk.current = None;
+}
+
+#[test]
+fn waiting_incarnation_continues_only_with_its_boot_record() {
+    let kept = |start: Option<WaitingStart>| start.map(|it| (it.keeps_incarnation, it.kept_tag));
+    assert_eq!(kept(wait(None, restart)), Some((false, Some(TAG))));
+    assert_eq!(kept(wait(None, reboot)), Some((false, None)));
+
+    let first = wait(None, reboot);
+    assert_eq!(kept(wait(first, restart)), Some((true, Some(TAG))));
+    assert_eq!(kept(wait(first, reboot)), Some((false, None)));
+    assert_eq!(kept(wait(first, |disk| disk.tag = Some(Tag([9; 16])))), Some((false, None)));
+    assert_eq!(kept(wait(first, |disk| disk.writes = writes(99))), None);
+}
+
+#[test]
+fn restored_disk_is_ruled_out_only_if_every_waiting_start_had_a_boot_record() {
+    let is_ruled_out = |starts: [fn(&mut DiskAtStart<'_>); 3]| {
+        starts.into_iter().fold(None, wait).unwrap().record.resumption.has_boot_record
+    };
+    assert!(is_ruled_out([restart, restart, restart]));
+    assert!(!is_ruled_out([reboot, restart, restart]));
+    assert!(!is_ruled_out([restart, reboot, restart]));
+}
+
+#[test]
+fn waiting_record_survives_a_reboot_only_with_the_same_watermarks() {
+    use crate::types::{KeyId, UnixMillis};
+    use crate::watermark::{Record, Stored};
+
+    let hash = |seq, time| {
+        let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+        ContentHash::new(&[Stored {
+            chain,
+            key,
+            seq,
+            record: Record::never_signed(UnixMillis(time)),
+        }])
+    };
+    let first = wait(None, |disk| disk.contents = hash(1, 1));
+    assert!(wait(first, |disk| (disk.current, disk.contents) = (None, hash(9, 1))).is_some());
+    assert!(wait(first, |disk| (disk.current, disk.contents) = (None, hash(1, 2))).is_none());
+    assert!(wait(first, |disk| disk.contents = hash(2, 2)).is_some(), "killed while adopting");
+}
+
+#[test]
+fn waiting_disk_is_trusted_only_if_the_setting_has_applied_to_every_start() {
+    fn set(disk: &mut DiskAtStart<'_>) {
+        disk.never_restored_since = Some(BootId([9; 16]));
+    }
+    let is_trusted = |starts: [fn(&mut DiskAtStart<'_>); 2]| {
+        starts.into_iter().fold(None, wait).unwrap().record.is_operator_trusted
+    };
+    assert!(is_trusted([set, set]));
+    assert!(!is_trusted([set, restart]));
+    assert!(!is_trusted([reboot, set]));
 }

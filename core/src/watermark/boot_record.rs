@@ -6,8 +6,9 @@
 //!
 //! The boot record proves that a disk is current if three conditions hold: it was written in this
 //! boot, it has the tag of the last start from this disk, and no file on the disk is older than it
-//! records. Only a process whose disk is known to be current may write it. Any other process
-//! *disowns* it: it clears the tag and keeps the sequence numbers.
+//! records. Only a process whose disk is known to be current may write it, or one whose disk has a
+//! [waiting record](crate::state_current::WaitingRecord). Any other process *disowns* it: it clears
+//! the tag and keeps the sequence numbers.
 //!
 //! A reboot erases the boot record, and a VM snapshot with memory rolls it back with the disk.
 //! Without proof, a cosigner in a cluster runs state recovery. A standalone signer has no peers, so
@@ -259,7 +260,7 @@ impl BootRecord {
     }
 
     /// Starts the boot record of this process. The disk must be known to be current, from the old
-    /// boot record, the peers or the operator. `tag` is new and already on the disk. `disk` has
+    /// boot record, the peers or the operator. `tag` is already on the disk. `disk` has
     /// every file that will be written. Each gets a slot: the handle that updates its entry.
     ///
     /// If this fails, the process has no boot record. The old one is [disowned](Self::disown),
@@ -273,11 +274,48 @@ impl BootRecord {
         tag: &Tag,
         disk: &BTreeMap<String, u64>,
     ) -> Result<(BootRecordLock, BTreeMap<String, BootRecordSlot>), BootRecordError> {
+        let slots = self.replace(tag, disk)?;
+        Ok((BootRecordLock { locked: self.file }, slots))
+    }
+
+    /// Like [`Self::begin`], for a disk that has a waiting record, and so is not proven by a match.
+    /// Drop the slots before calling [`Self::begin`].
+    ///
+    /// # Errors
+    /// As for [`Self::begin`].
+    #[doc(hidden)]
+    pub fn begin_waiting(
+        &mut self,
+        tag: &Tag,
+        disk: &BTreeMap<String, u64>,
+    ) -> Result<BTreeMap<String, BootRecordSlot>, BootRecordError> {
+        let slots = self.replace(tag, disk)?;
+        self.previous = Some(BootRecordContent::new(self.boot, *tag, disk.clone()));
+        Ok(slots)
+    }
+
+    fn replace(
+        &self,
+        tag: &Tag,
+        disk: &BTreeMap<String, u64>,
+    ) -> Result<BTreeMap<String, BootRecordSlot>, BootRecordError> {
+        // A cosigner that keeps its tag must still find it if it is killed here.
+        if *tag != Tag::STANDALONE && *tag == self.preserved_tag() {
+            return self.write(tag, disk).or_else(|error| self.disown().and(Err(error)));
+        }
         self.disown()?;
+        self.write(tag, disk)
+    }
+
+    fn write(
+        &self,
+        tag: &Tag,
+        disk: &BTreeMap<String, u64>,
+    ) -> Result<BTreeMap<String, BootRecordSlot>, BootRecordError> {
         let header = self.header(tag, disk)?;
         let slots = self.write_entries(disk)?;
         self.file.write_at(&header, 0).map_err(BootRecordError::io(&self.path, "write"))?;
-        Ok((BootRecordLock { locked: self.file }, slots))
+        Ok(slots)
     }
 
     fn header(

@@ -64,8 +64,9 @@ pub(in crate::node) struct IncarnationKeeper {
 }
 
 impl IncarnationKeeper {
-    /// Starts the thread. If the disk is already known to be current, begins a new boot record
-    /// first. Sends on `disk_is_current` as soon as the disk is known to be current.
+    /// Starts the thread. If the disk is already known to be current, or has a waiting record,
+    /// begins the boot record first. Sends on `disk_is_current` as soon as the disk is known to be
+    /// current.
     pub(in crate::node) fn start(
         mut storage: KeeperStorage,
         start: &Start,
@@ -80,6 +81,8 @@ impl IncarnationKeeper {
         if matches!(start, Start::StateCurrent(_)) {
             storage.prove()?;
             report_current();
+        } else {
+            storage.boot_record.begin_waiting(storage.incarnation_store.seq())?;
         }
 
         let (tasks, queue) = mpsc::channel();
@@ -205,6 +208,7 @@ impl KeeperStorage {
         let incarnation = next_incarnation(number)?;
         self.incarnation_store.refute()?;
         self.incarnation_store.begin(incarnation)?;
+        self.boot_record.record_incarnation_count(self.incarnation_store.seq())?;
         sign_incarnation(&self.setup.identity, self.setup.me, incarnation)
     }
 
@@ -217,13 +221,16 @@ impl KeeperStorage {
         for (chain, key, transition) in unconfigured_chains {
             self.watermarks.store_recovered(&chain, &key, &transition)?;
         }
-        Ok(self.incarnation_store.record(incarnations)?)
+        self.boot_record.record_idle_counts()?;
+        self.incarnation_store.record(incarnations)?;
+        self.boot_record.record_incarnation_count(self.incarnation_store.seq()).map_err(Into::into)
     }
 
     /// Records that the disk is current. Writes a new random tag to the disk, and then begins a
-    /// boot record with the same tag for every state file.
+    /// boot record with the same tag for every state file. A process that was waiting for
+    /// confirmers keeps its tag, so that a kill between the two writes loses nothing.
     fn prove(&mut self) -> Result<(), PersistError> {
-        let tag = Tag::random().map_err(|error| {
+        let tag = self.boot_record.waiting_tag().map_or_else(Tag::random, Ok).map_err(|error| {
             format!("cannot get random numbers from the operating system: {error}")
         })?;
         self.incarnation_store.prove(&tag)?;

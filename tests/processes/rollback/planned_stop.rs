@@ -187,3 +187,110 @@ fn export_works_after_a_planned_stop_and_does_not_revive_its_incarnation() {
     cluster.start(2);
     wait_recovered(&cluster, 2);
 }
+
+fn wait_for_confirmer(cluster: &Cluster, id: usize, progress: &str) {
+    let expected =
+        format!("{progress} responses received, waiting for cosigner 1 (it must confirm");
+    let is_waiting = || cluster.recovery_status(id).is_some_and(|line| line.contains(&expected));
+    wait::until(TIMEOUT, || cluster.log(id), is_waiting);
+}
+
+/// A 3-of-5 cluster whose cosigner 2 has stopped. Of its confirmers, 3 is running and 1 is paused.
+fn stopped_with_one_of_two_confirmers() -> (Cluster, MockNode) {
+    let (mut cluster, node) = started(ClusterSpec::new(3, 5).give_up_after("never"));
+    cluster.wait_peers_connected();
+    [4, 5].into_iter().for_each(|id| cluster.kill(id));
+    cluster.wait_offline(2, &[4, 5]);
+    cluster.terminate(2);
+    cluster.pause(1);
+    (cluster, node)
+}
+
+#[test]
+fn rebooted_cosigner_resumes_after_restarts_that_a_confirmer_has_answered() {
+    let (mut cluster, mut node) = stopped_with_one_of_two_confirmers();
+    cluster.reboot(2);
+    for stop in [Cluster::kill, Cluster::terminate].repeat(5) {
+        cluster.start(2);
+        wait_for_confirmer(&cluster, 2, "1 of 2");
+        stop(&mut cluster, 2);
+    }
+
+    cluster.resume(1);
+    cluster.start(2);
+    wait_recovered(&cluster, 2);
+    signs(&mut node, 2);
+}
+
+#[test]
+fn confirmer_that_has_answered_can_be_restarted() {
+    let (mut cluster, mut node) = stopped_with_one_of_two_confirmers();
+    cluster.start(2);
+    wait_for_confirmer(&cluster, 2, "1 of 2");
+
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.resume(1);
+    [2, 3].into_iter().for_each(|id| cluster.start(id));
+    wait_recovered(&cluster, 2);
+    signs(&mut node, 2);
+}
+
+#[test]
+fn waiting_cosigner_resumes_after_a_reboot_but_its_image_does_not_resume_again() {
+    for reboots in [false, true] {
+        let (mut cluster, _node) = degraded();
+        cluster.terminate(2);
+        cluster.pause(1);
+        for _ in 0..2 {
+            cluster.reboot(2);
+            cluster.start(2);
+            wait_for_confirmer(&cluster, 2, "0 of 1");
+            cluster.kill(2);
+        }
+        let image = image_of_second(&cluster);
+        cluster.resume(1);
+        cluster.start(2);
+        wait_recovered(&cluster, 2);
+
+        cluster.kill(2);
+        disk::restore_state(&cluster, 2, &image);
+        if reboots {
+            cluster.reboot(2);
+        }
+        cluster.start(2);
+        cluster.wait_recovery_blocked_on(2, &[3]);
+    }
+}
+
+#[test]
+fn image_from_before_a_waiting_cosigner_answered_a_peer_is_detected() {
+    let (mut cluster, _node) = degraded();
+    cluster.terminate(2);
+    cluster.kill(1);
+    cluster.start(2);
+    wait_for_confirmer(&cluster, 2, "0 of 1");
+    let image = disk::snapshot(&mut cluster, 2, "state", "waiting");
+    cluster.reboot(3);
+    cluster.start(3);
+    cluster.wait_recovery_blocked_on(3, &[1]);
+
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    disk::restore_state(&cluster, 2, &image);
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_recovery_blocked_on(2, &[3]);
+}
+
+#[test]
+fn leader_that_loses_its_peer_during_the_shutdown_resumes_after_a_reboot() {
+    let (mut cluster, mut node) = degraded();
+    let leader = cluster.wait_leader();
+    let peer = 3 - leader;
+    cluster.pause(peer);
+    cluster.terminate(leader);
+
+    cluster.resume(peer);
+    cluster.reboot(leader);
+    cluster.start(leader);
+    wait_recovered(&cluster, leader);
+    signs(&mut node, 2);
+}

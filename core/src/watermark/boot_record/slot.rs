@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::file::BootRecordFile;
 use super::format::{EncodedName, entry};
 
-/// Notes the writes to one file. Only [`super::BootRecord::begin`] creates it.
+/// Notes the writes to one file. Only a [`super::BootRecord`] creates it.
 #[derive(Debug)]
 pub struct BootRecordSlot {
     file: Arc<BootRecordFile>,

@@ -217,7 +217,7 @@ fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
     let is_creating =
         matches!(cli.command, Command::Init(_) | Command::Join(_) | Command::Restore(_));
     let home = || {
-        let home = home_or_default(home, is_creating)?;
+        let home = home_or_default(home.clone(), is_creating)?;
         if script::writes_home(name) {
             common::files::become_owner(&home, matches)?;
         }
@@ -239,7 +239,7 @@ fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
         Command::Resume(args) => chains::resume::run(&home()?, &args),
         Command::Backup(args) => keys::backup::run(&home()?, &args),
         Command::Restore(args) => keys::backup::restore::run(&home()?, &args),
-        Command::Start(args) => run::start::run(&home()?, &args).map(read_only),
+        Command::Start(args) => run::start::run(&home, &args).map(read_only),
         Command::Status(args) => inspect::status::run(&home()?, &args).map(read_only),
         Command::Doctor(args) => inspect::doctor::run(&home()?, &args).map(read_only),
         Command::Explain(args) => inspect::explain::run(&home()?, &args).map(read_only),

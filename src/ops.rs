@@ -37,7 +37,7 @@ pub use metrics::{CONTENT_TYPE as METRICS_CONTENT_TYPE, Metric, Sample, descript
 pub use overview::headline;
 pub use recovery_advice::{RECOVERED_KEY, key_state_code, recovery_advice};
 pub use request_stats::{RequestStats, RequestSummary};
-pub use server::serve;
+pub use server::{STOPPED_PREFIX, serve, serve_stopped};
 pub use source::Source;
 pub use status::{
     BottleneckStatus, ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code,

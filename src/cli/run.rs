@@ -5,3 +5,4 @@ pub(super) mod leader;
 pub(super) mod relay;
 pub(super) mod reload;
 pub(super) mod start;
+pub(super) mod supervisor;

@@ -29,6 +29,9 @@ use crate::types::ChainId;
 /// A signing engine that does not respond within this time is reported as not alive.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Begins the reason that is served for a stopped cosigner.
+pub const STOPPED_PREFIX: &str = "stopped: ";
+
 type Unavailable = (StatusCode, &'static str);
 const UNAVAILABLE: Unavailable =
     (StatusCode::SERVICE_UNAVAILABLE, "the signing engine is not responding\n");
@@ -66,6 +69,16 @@ pub async fn serve<S: Source>(
         () = connections::serve(listener, router, shutdown) => (),
         never = live.sample(source) => match never {},
     }
+}
+
+/// Stands in for a stopped cosigner until it is dropped. `/livez` succeeds, and every other path
+/// fails with `reason`.
+pub async fn serve_stopped(listener: TcpListener, hosts: Option<Vec<String>>, reason: String) {
+    let router = Router::new()
+        .route("/livez", get(|| async { "ok\n" }))
+        .fallback(|| async { (StatusCode::SERVICE_UNAVAILABLE, reason) })
+        .layer(from_fn_with_state(Arc::new(hosts), check_host));
+    connections::serve(listener, router, std::future::pending()).await;
 }
 
 /// Blocks DNS rebinding. If a website points its name at this address, a browser treats both as the

@@ -12,7 +12,7 @@ use crate::cli::{Failure, note};
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
 use crate::node::control::{Changed, ReportChain, ask_cosigner};
-use crate::ops::Status;
+use crate::ops::{STOPPED_PREFIX, Status};
 use crate::rpc::{LocalError, get_local};
 use crate::types::ChainId;
 
@@ -165,6 +165,9 @@ impl StatusClient {
                 "the running cosigner rejected the request: {}",
                 refusal.trim_end()
             )),
+            LocalError::Status { body, .. } if body.starts_with(STOPPED_PREFIX) => {
+                Failure::failed(body.trim_end())
+            }
             other => self.no_answer(&other),
         })
     }

@@ -7,6 +7,7 @@ use std::{fmt, io};
 use crate::backend::KeyFault;
 use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::values::now;
+use crate::cli::run::supervisor;
 use crate::config::{KeySource, Settings};
 use crate::home::{Loaded, LoadedKey};
 use crate::node::NodeError;
@@ -96,6 +97,9 @@ fn check_port((setting, address): (&'static str, SocketAddr)) -> Port {
             "{setting} = \"{address}\": {} is not an address of this machine (yet)",
             address.ip()
         )),
+        Err(_) if setting == "[ops] listen" && supervisor::is_listening_at(address) => {
+            Port::Free(format!("{setting} = \"{address}\" is reserved for this cosigner"))
+        }
         Err(source) => Port::Unusable(NodeError::Listen { what: setting, address, source }),
     }
 }

@@ -19,7 +19,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// Run this before an upgrade or a reboot, as the user that runs the cosigner. The cosigner
 /// transfers leadership, finishes the requests in progress, and disconnects from its nodes, which
-/// switch to another cosigner. It exits with code 0, and systemd does not restart it.
+/// switch to another cosigner. It exits with code 0, and systemd does not restart it. With
+/// `start --supervise`, it stays stopped until you run `cosigner start`.
 ///
 /// If the other cosigners cannot sign without it, or cannot reach a chain's node, the command fails
 /// and the cosigner keeps running. `systemctl stop` performs the same shutdown without that check.

@@ -1,5 +1,6 @@
 //! `start`: sets up logging and process limits, loads the home directory, and runs the cosigner.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -9,6 +10,7 @@ use rustix::process::{
 };
 use tracing::warn;
 
+use super::supervisor::{self, FindHome};
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::{Failure, common::variables};
 use crate::config::{ConfigError, LogFormat, LogLevel, Settings};
@@ -28,11 +30,21 @@ const MAX_OPEN_FILES: u64 = 4096;
 /// How long a start waits for another process to unlock the home directory.
 const HOME_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The same wait under a supervisor. A pod that was deleted by force can hold the lock for its grace
+/// period, and its successor would otherwise stay stopped.
+const SUPERVISED_HOME_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+
+const HOME_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Run the cosigner until SIGTERM or SIGINT
 ///
 /// Checks the home directory, connects to the nodes and the other cosigners, and signs. On
 /// shutdown, it first finishes the signatures in progress. SIGHUP has the same effect as `cosigner
 /// reload`.
+///
+/// With --supervise, a container keeps running while its cosigner is stopped: after `cosigner
+/// drain`, or an error with exit code 2 or 3. Run `restore` or `state` commands in the container,
+/// and then this command again. It starts the cosigner with the original flags, and returns.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -43,6 +55,12 @@ Flags override COSIGNER_… environment variables, which override cosigner.toml.
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     overrides: OverrideArgs,
+    /// Keep running and answer /livez while the cosigner is stopped (for Kubernetes)
+    #[arg(long, env = supervisor::VARIABLE)]
+    supervise: bool,
+    /// Also write the error message to this file, for the supervisor
+    #[arg(long, value_name = "FILE", hide = true)]
+    failure_file: Option<PathBuf>,
     /// Exit immediately when the parent process with this PID exits
     #[arg(long, value_name = "PID", hide = true)]
     ends_with_parent: Option<i32>,
@@ -51,8 +69,22 @@ pub(in crate::cli) struct Args {
     try_keys: Vec<String>,
 }
 
-pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+pub(in crate::cli) fn run(find_home: FindHome<'_>, args: &Args) -> Result<(), Failure> {
     survive_hangup();
+    // Child processes inherit the flag or its variable.
+    let is_child = args.ends_with_parent.is_some() || !args.try_keys.is_empty();
+    if args.supervise && !is_child {
+        return supervisor::run(find_home, &args.overrides.overrides());
+    }
+
+    let result = find_home().and_then(|home| run_cosigner(&home, args));
+    if let (Err(failure), Some(file)) = (&result, &args.failure_file) {
+        supervisor::report_failure(file, failure);
+    }
+    result
+}
+
+fn run_cosigner(home: &Home, args: &Args) -> Result<(), Failure> {
     if !args.try_keys.is_empty() {
         let settings = Origin::read(home, args.overrides.overrides())?.settings()?;
         return node::try_keys(home, &settings, &args.try_keys).map_err(Failure::failed);
@@ -67,11 +99,14 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         }
     }
 
+    let lock_timeout =
+        if args.supervise { SUPERVISED_HOME_LOCK_TIMEOUT } else { HOME_LOCK_TIMEOUT };
+
     // Record a rollback however this start fails. The operator might reboot to fix the failure,
     // which would erase the evidence.
     let origin = Origin::read(home, args.overrides.overrides());
     let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
-    start(home, &mut origin).inspect_err(|failure| {
+    start(home, &mut origin, lock_timeout).inspect_err(|failure| {
         record_rollback(home);
         origin.fall_back(&failure.message);
     })
@@ -88,7 +123,7 @@ pub(super) fn start_log(level: &LogLevel, format: LogFormat) -> Result<(), Failu
     })
 }
 
-fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
+fn start(home: &Home, origin: &mut Origin, lock_timeout: Duration) -> Result<(), Failure> {
     let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
     let mut warnings = variables::unknown_variable_warnings(&settings);
     warnings.extend(crate::cli::common::network::setting_warnings(&settings.chains));
@@ -114,7 +149,7 @@ fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
         );
     }
 
-    let loaded = load_when_free(home, &settings)?;
+    let loaded = load_when_free(home, &settings, lock_timeout)?;
     // This is safe only after loading, which shows that keys/ is intact and locks the home
     // directory.
     if let Err(error) = remove_spare(&home.keys()) {
@@ -125,14 +160,16 @@ fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
 
 /// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`
 /// hold the lock for a moment, and a start that failed because of them would not be retried.
-fn load_when_free(home: &Home, settings: &Settings) -> Result<Loaded, LoadError> {
+fn load_when_free(
+    home: &Home,
+    settings: &Settings,
+    timeout: Duration,
+) -> Result<Loaded, LoadError> {
     let started_at = Instant::now();
     loop {
         match load_with(home, settings.clone()) {
-            Err(LoadError::Home(HomeError::InUse { .. }))
-                if started_at.elapsed() < HOME_LOCK_TIMEOUT =>
-            {
-                std::thread::sleep(HOME_LOCK_TIMEOUT / 40);
+            Err(LoadError::Home(HomeError::InUse { .. })) if started_at.elapsed() < timeout => {
+                std::thread::sleep(HOME_LOCK_POLL_INTERVAL);
             }
             loaded => return loaded,
         }

@@ -100,6 +100,7 @@ mod ops {
     pub mod reload;
     pub mod reporting;
     pub mod several_chains;
+    pub mod supervisor;
     pub mod systemd;
 }
 

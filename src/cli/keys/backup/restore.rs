@@ -12,8 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
 
 use super::{Manifest, external_requirements, is_restorable};
 use crate::cli::Outcome;
@@ -24,6 +28,7 @@ use crate::cli::provision::{
     StagedOutput, check_absent, check_home_unused, give_to_service, write_empty_state, write_file,
     write_standalone_state,
 };
+use crate::cli::run::supervisor::start_command;
 use crate::cli::state::confirm;
 use crate::cli::{Failure, note};
 use crate::config::{NodeSettings, Overrides};
@@ -35,10 +40,13 @@ use crate::keystore::{
 use crate::node::{BackupRecord, ask_statuses};
 use crate::ops::{Inventory, InventoryChanges};
 use crate::protocol::Identity;
-use crate::types::{ChainId, Height, KeyId, Refusal};
+use crate::types::{ChainId, Height, KeyId, Refusal, text_of};
 use crate::watermark::Record;
 
 const CONFIRMATION_WORD: &str = "restore";
+
+/// Room for the lines that precede a backup on standard input.
+const MAX_PREAMBLE_BYTES: usize = 2048;
 
 /// Restore a home directory from a backup
 ///
@@ -51,6 +59,9 @@ const CONFIRMATION_WORD: &str = "restore";
 ///
 /// A standalone signer has no peers to recover from. For each chain, set --state-height to a height
 /// that the chain has not reached, or use --state-later.
+///
+/// If FILE is `-`, standard input must contain a line with the word `restore` as your confirmation,
+/// a line with the passphrase (unless you use --passphrase-file), and then the backup.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -61,7 +72,7 @@ Examples:
 Exit codes: 0 restored; 1 disk error; 2 wrong file or passphrase, or a height is missing; 3 the home
 directory is in use, or you did not confirm. With codes 2 and 3, nothing is written.")]
 pub(in crate::cli) struct Args {
-    /// Read this file, written by `cosigner backup`
+    /// Read this file, written by `cosigner backup`, or `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
     /// Sign nothing at or below this height (standalone signer only). Give one per chain, and use a
@@ -87,7 +98,8 @@ fn chain_height(text: &str) -> Result<(Option<ChainId>, Height), String> {
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     check_home_unused(home)?;
-    let (manifest, entries) = read(args)?;
+    let is_piped = args.file == Path::new("-");
+    let (manifest, entries) = if is_piped { read_piped(args)? } else { read_file(args)? };
     let watermarks = match &manifest.standalone_keys {
         Some(keys) => initial_watermarks(keys, args)?,
         None if args.state_later || !args.state_heights.is_empty() => {
@@ -110,10 +122,14 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
              machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back."
         }
     };
-    confirm(
-        format_args!("{question}\nAre both true? Type {CONFIRMATION_WORD} to confirm: "),
-        CONFIRMATION_WORD,
-    )?;
+    if is_piped {
+        note(format_args!("{question}\nYou confirmed both on standard input."));
+    } else {
+        confirm(
+            format_args!("{question}\nAre both true? Type {CONFIRMATION_WORD} to confirm: "),
+            CONFIRMATION_WORD,
+        )?;
+    }
     write_home(home, &manifest.record, &entries, &watermarks)?;
 
     let settings = home.settings(&Overrides::default())?;
@@ -129,18 +145,62 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     Outcome::Changed.report(&next_step)
 }
 
-fn read(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
-    let invalid = |error: &dyn std::fmt::Display| {
-        Failure::usage(format!("{}: {error}. Nothing was written", args.file.display()))
-    };
-    let file = File::open(&args.file).and_then(|file| read_up_to(file, MAX_BACKUP_BYTES));
-    let file = file
-        .map_err(|error| invalid(&error))?
-        .ok_or_else(|| invalid(&BackupFileError::NotABackup))?;
+fn invalid(source: &str, error: impl std::fmt::Display) -> Failure {
+    Failure::usage(format!("{source}: {error}. Nothing was written"))
+}
 
-    let sealed = SealedBackup::parse(&file).map_err(|error| invalid(&error))?;
-    let entries =
-        sealed.open(&args.passphrase.read_existing()?).map_err(|error| invalid(&error))?;
+fn read_file(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+    let source = args.file.display().to_string();
+    let backup = read_all(&source, File::open(&args.file), MAX_BACKUP_BYTES)?;
+    decrypt(&source, &backup, || args.passphrase.read_existing())
+}
+
+/// Reads the confirmation, the passphrase and the backup from standard input, which is the only
+/// stream that `kubectl exec` passes in. The backup's checksum detects truncated input.
+fn read_piped(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+    const SOURCE: &str = "standard input";
+    // `Stdin` would keep a copy of the passphrase in its buffer.
+    let stdin = io::stdin().as_fd().try_clone_to_owned().map(File::from);
+    let input = read_all(SOURCE, stdin, MAX_PREAMBLE_BYTES + MAX_BACKUP_BYTES)?;
+
+    let Some((CONFIRMATION_WORD, rest)) = split_line(&input) else {
+        return Err(Failure::refused(format!(
+            "the first line of {SOURCE} was not `{CONFIRMATION_WORD}`. See `cosigner restore \
+             --help`. Nothing was written"
+        )));
+    };
+    if args.passphrase.has_file() {
+        return decrypt(SOURCE, rest, || args.passphrase.read_existing());
+    }
+
+    let (passphrase, backup) = split_line(rest)
+        .ok_or_else(|| invalid(SOURCE, "the second line must be the passphrase"))?;
+    decrypt(SOURCE, backup, || Ok(Zeroizing::new(passphrase.to_owned())))
+}
+
+/// Returns the first line as text, and the bytes that follow it.
+fn split_line(input: &[u8]) -> Option<(&str, &[u8])> {
+    let mut parts = input.splitn(2, |byte| *byte == b'\n');
+    Some((text_of(parts.next()?).ok()?.trim_end_matches('\r'), parts.next()?))
+}
+
+fn read_all(
+    source: &str,
+    file: io::Result<File>,
+    limit: usize,
+) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    file.and_then(|file| read_up_to(file, limit))
+        .map_err(|error| invalid(source, error))?
+        .ok_or_else(|| invalid(source, BackupFileError::NotABackup))
+}
+
+fn decrypt(
+    source: &str,
+    backup: &[u8],
+    passphrase: impl FnOnce() -> Result<Zeroizing<String>, Failure>,
+) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+    let sealed = SealedBackup::parse(backup).map_err(|error| invalid(source, error))?;
+    let entries = sealed.open(&passphrase()?).map_err(|error| invalid(source, error))?;
 
     let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);
     let manifest = manifest.and_then(|entry| serde_json::from_slice(&entry.value).ok());
@@ -148,7 +208,7 @@ fn read(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
         Some(manifest) if files(&entries).all(|(name, _)| is_restorable(name)) => {
             Ok((manifest, entries))
         }
-        _ => Err(invalid(&BackupFileError::Damaged)),
+        _ => Err(invalid(source, BackupFileError::Damaged)),
     }
 }
 
@@ -256,21 +316,21 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
     format!(
         "{lines}Restored. The backup does not include ceilings, or chains that were added after it \
          was made.\n\
-         Start the cosigner: systemctl enable --now cosigner\n"
+         Start the cosigner: {}\n",
+        start_command()
     )
 }
 
 fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) -> String {
-    const START: &str =
-        "Start it to recover its state from its peers: systemctl enable --now cosigner";
+    let start = format!("Start it to recover its state from its peers: {}", start_command());
     let me = node.id;
 
     match compare_with_peers(home, node, inventory) {
         Ok(BackupAge::Current) => {
-            format!("Cosigner {me} is restored, and the backup is current. {START}\n")
+            format!("Cosigner {me} is restored, and the backup is current. {start}\n")
         }
         Ok(BackupAge::HasRemovedChains(chains)) => {
-            chains.iter().fold(format!("Cosigner {me} is restored. {START}\n"), |text, chain| {
+            chains.iter().fold(format!("Cosigner {me} is restored. {start}\n"), |text, chain| {
                 format!(
                     "{text}The other cosigners no longer serve chain {chain}. After the start, run \
                      `cosigner chain remove --chain-id {quoted_chain}` here.\n",
@@ -286,7 +346,7 @@ fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) 
         ),
         Err(Failure { message, .. }) => format!(
             "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
-             {START}\n\
+             {start}\n\
              Then check `cosigner status`.\n"
         ),
     }

@@ -42,6 +42,10 @@ impl PassphraseArgs {
         Ok(passphrase)
     }
 
+    pub(in crate::cli) const fn has_file(&self) -> bool {
+        self.passphrase_file.is_some()
+    }
+
     /// Reads the passphrase of an existing file.
     pub(in crate::cli) fn read_existing(&self) -> Result<Zeroizing<String>, Failure> {
         match &self.passphrase_file {

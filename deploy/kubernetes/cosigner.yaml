@@ -1,4 +1,4 @@
-# Three cosigners, each on a separate host. To build the image and load the home directories, see docs/install.md.
+# Three cosigners, each on a separate host. To load the home directories, see docs/kubernetes.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -80,6 +80,8 @@ spec:
             # is a home directory, cosigner uses that instead.
             - { name: COSIGNER_HOME, value: /var/lib/cosigner/home }
             - { name: COSIGNER_OPS_LISTEN, value: "0.0.0.0:2223" }
+            # Keeps the pod running while its cosigner is stopped, so that recovery commands work with kubectl exec.
+            - { name: COSIGNER_SUPERVISE, value: "true" }
           ports:
             - { name: peers, containerPort: 2222 }
             - { name: ops, containerPort: 2223 }

@@ -3,7 +3,9 @@
 use super::*;
 use crate::types::{Height, SetupHash};
 use crate::watermark::ledger::Occasion;
-use crate::watermark::{FileCondition, InactiveReason, JumpLimit, KeyEvent, Refusal, transition};
+use crate::watermark::{
+    FileCondition, InactiveReason, JumpLimit, KeyEvent, Refusal, renamed_key, transition,
+};
 
 const NOW: UnixMillis = UnixMillis(1);
 
@@ -160,4 +162,17 @@ fn no_other_command_activates_or_exports_a_recovered_key() {
 
     let added = after(&record, KeyEvent::AddChain { first: Some(&later), min_generation: 0 });
     assert_eq!(added.unwrap().recovery_stop(), record.recovery_stop());
+}
+
+#[test]
+fn new_chain_id_inherits_a_recovery_stop_until_that_is_lifted() {
+    for surviving in [floor(5), Record::staged(NOW)] {
+        let (_, old) = recovered([None, Some(surviving)]);
+        let new = renamed_key(Some(&old), NOW);
+        assert_eq!((new.recovery_stop(), new.hrs()), (old.recovery_stop(), floor(1).hrs()));
+
+        let last = floor(9);
+        let active = after(&old, KeyEvent::Activate { last: last.mark().unwrap(), active: &[] });
+        assert!(renamed_key(Some(&active.unwrap()), NOW).is_staged_at_genesis());
+    }
 }

@@ -25,7 +25,7 @@ use crate::rollback::Watermarks;
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, quorums_intersect,
 };
-use crate::watermark::{Fault, KeyEvent, Record, Stored, peek, transition};
+use crate::watermark::{Fault, KeyEvent, Record, Stored, peek, renamed_key, transition};
 
 /// This cosigner's shares of one chain's key.
 pub(in crate::node) struct ChainShares {
@@ -242,8 +242,8 @@ impl KeyShares<'_> {
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
-    /// Adds the key of chain `from` under another ID, as a staged key. If the ID has had this key
-    /// before, it keeps its watermark and its share.
+    /// Adds the key of chain `from` under another ID, as an inactive key. If the ID has had this
+    /// key before, it keeps its watermark and its share.
     pub(in crate::node) fn copy_key(
         &self,
         from: &ChainId,
@@ -253,7 +253,10 @@ impl KeyShares<'_> {
         let cluster = self.home.cluster()?;
         let next = cluster.with_key(key.clone())?;
         let to = &key.chain;
-        self.init_watermark(&cluster, key, &Record::staged_at_genesis(now), now)?;
+        let read = |chain| read_watermark(self.home, chain, &key.public_key.id());
+        let old = if read(to)?.is_none() { read(from)? } else { None };
+        let first = renamed_key(old.as_ref().map(|stored| &stored.record), now);
+        self.init_watermark(&cluster, key, &first, now)?;
 
         let public_share = key.verifying_shares.get(&self.keystore.me());
         if let Some(public_share) = public_share

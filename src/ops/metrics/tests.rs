@@ -57,6 +57,7 @@ fn status(chain: &str, validator: &str) -> Status {
             chain_check: crate::ops::ChainCheckStatus::default(),
             standing: None,
             suspended_height: None,
+            recovery: None,
             compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
             key_state: None,

@@ -249,7 +249,7 @@ fn ledger_is_bounded() {
         }
     }
     let (pauses, handovers) = (largest(i64::MAX), largest(InactiveReason::HandedOver));
-    let recovery = Some(RecoveryStop { id: u64::MAX, was_stopped: false });
+    let recovery = Some(super::RecoveryStop { id: u64::MAX, was_stopped: false });
     let mut ledger =
         Ledger { pauses, handovers, left_out: Some(u64::MAX), first_uses: [None; 3], recovery };
     let record = ledger

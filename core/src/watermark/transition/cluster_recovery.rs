@@ -2,7 +2,7 @@
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
 use crate::types::UnixMillis;
-use crate::watermark::ledger::SurvivingState;
+use crate::watermark::ledger::{RecoveryStop, SurvivingState};
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
 /// The record that all participants of the recovery `id` write. `surviving` must include the
@@ -25,6 +25,18 @@ pub fn recover_key(
     let record = record.with_min_generation(min_generation).with_epochs(epochs);
     let record = surviving.ledger(id).applied_to(record);
     Transition { record, lifts: LiftedLimits::Generation, revision: 0 }
+}
+
+/// The first record of a chain's new ID. `old` is that of its previous ID.
+///
+/// The backups may predate the same rename, and the key may then have signed for the new ID. So a
+/// recovery stop passes to the new ID (I2).
+pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
+    let inherit = |RecoveryStop { id, was_stopped }| {
+        let surviving = SurvivingState { is_stopped: was_stopped, ..SurvivingState::default() };
+        recover_key(surviving, id.saturating_sub(was_stopped.into()), 0, now).record
+    };
+    old.and_then(Record::recovery_stop).map_or_else(|| Record::staged_at_genesis(now), inherit)
 }
 
 /// Checks `next`, the result of a local event, against the recovery stop of `own`.

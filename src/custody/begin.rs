@@ -90,6 +90,12 @@ impl ApprovedStates {
         threshold: u16,
     ) -> Option<Mark> {
         let last = self.unused(chain)?;
+        // After a cluster recovery, operators agree on its ID. Each reads a later height from the
+        // chain, and the lifting carries the highest.
+        if own.and_then(Record::recovery_stop).is_some() {
+            return (replies.approvers().len() + 1 >= threshold.into()).then(|| last.mark(chain));
+        }
+
         let supporters_with_self = replies.count_current_supporters(last, own) + 1;
         let has_quorum = supporters_with_self >= usize::from(threshold);
         let is_highest = replies.approval_above(last).is_none();

@@ -231,7 +231,7 @@ async fn activate(handle: WorldHandle, holders: Vec<MemberId>, key: KeyPlan) {
         (Request { recovery_id: Some(id), ..begin }, true),
     ];
     if key.surviving.ceiling.is_some() {
-        steps.push((request(&Command::Resume(SignedSince::Unknown), true), true));
+        steps.push((request(&Command::Resume(SignedSince::Nothing), true), true));
     }
 
     handle.sleep(SECOND).await;

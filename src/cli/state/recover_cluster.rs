@@ -91,7 +91,7 @@ fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
     };
     format!(
         "The cluster is recovered. Recovery ID: {}\n\
-         Check that all cosigners show this ID, and start them: systemctl enable --now cosigner\n\
+         Check that all cosigners show this ID, and start them.\n\
          Then activate each chain that no other signer has. Run its command on each cosigner:\n\
          {chains}\
          Finally, run `cosigner backup` on each cosigner.{replace}\n",

@@ -126,6 +126,11 @@ impl BeginReplies {
         self.members(|reply| reply.supports(last))
     }
 
+    /// The cosigners that have approved any state or are already signing.
+    pub fn approvers(&self) -> Vec<MemberId> {
+        self.members(|reply| reply.is_signing() || reply.approved.is_some())
+    }
+
     /// Counts the [`Self::supporters`], except those that show `last` to be from an earlier
     /// activation.
     pub(super) fn count_current_supporters(

@@ -59,9 +59,9 @@ impl Session<'_> {
         let refuse =
             |reason| Refused(format!("chain {}: {reason}. Nothing was changed", self.chain));
         let Some(id) = self.request.recovery_id else {
-            return own.recovery_stop().map_or(Ok(None), |_| Err(refuse(
-    "a cluster recovery has stopped the key, so only `cosigner begin --recovery ID` \
-                     can activate it. `cosigner status` shows the command")));
+            let reason = "a cluster recovery has stopped the key, so only `cosigner begin --recovery \
+                          ID` can activate it. `cosigner status` shows the command";
+            return own.recovery_stop().map_or(Ok(None), |_| Err(refuse(reason)));
         };
 
         let named = Occasion::from_recovery_id(own, id).filter(|named| named.permits_begin(own));

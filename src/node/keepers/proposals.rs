@@ -9,6 +9,7 @@ use crate::key_state::Withdrawal;
 use crate::node::control::Caller;
 use crate::node::keepers::Keepers;
 use crate::ops::PendingAction;
+use crate::types::ChainId;
 
 impl Keepers {
     /// What this cosigner's operator could approve.
@@ -57,11 +58,18 @@ impl Keepers {
 
     /// The status entries of this cosigner's approvals. A membership change reports its progress in
     /// a released field of its own.
-    pub(in crate::node) fn pending_approvals(&self) -> Vec<PendingAction> {
+    pub(in crate::node) fn pending_approvals(
+        &self,
+        is_recovered: impl Fn(&ChainId) -> bool,
+    ) -> Vec<PendingAction> {
         let entry = |action: Action| {
             let command = match action {
                 Action::Membership(_) => return None,
                 Action::Reshare(_) => "the same command".to_owned(),
+                // `approve` names no recovery ID.
+                Action::Activate(ref chain, _) if is_recovered(chain) => {
+                    "the same command".to_owned()
+                }
                 Action::Activate(..) | Action::Chain(_) | Action::Rename(_) => {
                     format!("`cosigner approve --chain-id {}`", shell_quote(action.chain()?))
                 }

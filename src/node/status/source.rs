@@ -171,7 +171,7 @@ impl StatusSource {
             peer_id: self.peer_id.clone(),
             disk_free_bytes: *self.disk_free.borrow(),
             change: self.keepers.changes.as_ref().and_then(|keeper| keeper.status.borrow().clone()),
-            pending: self.pending(),
+            pending: self.pending(engine),
             inventory,
             backup_obsolete: obsolete,
             has_backup,
@@ -187,7 +187,7 @@ impl StatusSource {
     }
 
     /// The unfinished actions that an operator has started on this cosigner.
-    fn pending(&self) -> Vec<PendingAction> {
+    fn pending(&self, engine: &EngineStatus) -> Vec<PendingAction> {
         let Keepers { shares, reloader, .. } = &self.keepers;
         let imports = shares.iter().flat_map(|shares| shares.maker.chains_with_shard());
         let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| {
@@ -200,7 +200,10 @@ impl StatusSource {
         }
         });
 
-        imports.chain(self.keepers.pending_approvals()).chain(reloader.pending_action()).collect()
+        let recovery_stop =
+            |chain: &ChainId| engine.snapshot.chains.get(chain)?.record.as_ref()?.recovery_stop();
+        let approvals = self.keepers.pending_approvals(|chain| recovery_stop(chain).is_some());
+        imports.chain(approvals).chain(reloader.pending_action()).collect()
     }
 
     fn is_removed(&self) -> bool {

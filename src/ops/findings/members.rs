@@ -77,7 +77,8 @@ pub fn refusal_status(
             format!(
                 "run `cosigner certificate show` on cosigner {peer}. If the fingerprint matches, \
                  run `cosigner certificate accept {peer} {found}` on cosigner {me}. Otherwise the \
-                 address belongs to another cluster, so correct it"
+                 address belongs to another cluster, so correct it. If cosigner {me} has missed a \
+                 cluster recovery, accept nothing, and stop it permanently"
             ),
         ),
         Refusal::UnknownThere(own) => (

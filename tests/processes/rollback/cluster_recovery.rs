@@ -133,10 +133,17 @@ fn previous_machines_are_refused_and_the_same_backups_work_again() {
     cluster.kill(3);
     lose_and_restore(&mut cluster, &[1, 2]);
     let first = recover(&mut cluster, &[1, 2], "--destroyed 3");
-    changes_all(&cluster, &begin(CHAIN, first, 21_000_000));
+    // The operators run the command one after the other, so their heights differ.
+    assert_eq!(script(cluster.home(1), &begin(CHAIN, first, 20_999_990)).state, "pending");
+    assert!(wait_finding(&cluster, 1, "action_pending").contains("the same command"));
+    assert_eq!(disk::watermark(cluster.home(1)).0, 1);
+    let last = script(cluster.home(2), &format!("{} --wait 60", begin(CHAIN, first, 21_000_000)));
+    assert!(last.is(0, "done", Some(true)), "{last:?}");
+    assert_eq!(disk::watermark(cluster.home(1)).0, 21_000_000);
     signs(&mut node, 21_000_001);
 
     cluster.start(3);
+    assert!(wait_finding(&cluster, 1, "link_refused").contains("previous certificate"));
     assert!(wait_finding(&cluster, 3, "link_refused").contains("cluster recovery"));
     lose_and_restore(&mut cluster, &[2, 3]);
     cluster.start(2);
@@ -175,7 +182,7 @@ fn recovery_is_refused_beside_a_running_or_missing_peer_or_newer_shares() {
         "fewer matching shares",
     );
     assert_refused(&try_recover(&cluster, &ALL, "--wait 60"), 3, "cosigner 3 holds newer shares");
-    assert!(ALL.iter().all(|id| !cluster.home(*id).join("certificates.toml").exists()));
+    assert!(ALL.iter().all(|id| !cluster.home(*id).join("certificate.key").exists()));
 
     let id = recover(&mut cluster, &[1, 2], "--destroyed 3");
     let unchecked = script(cluster.home(1), &format!("begin --recovery {id} --state-height 20"));
@@ -191,7 +198,7 @@ fn each_chain_keeps_the_stops_of_a_surviving_disk() {
     cluster.start_all();
     back_up(&cluster, &[1]);
     nodes.iter_mut().for_each(|node| signs(node, 5));
-    changes_all(&cluster, "chain pause --chain-id paused-1 --height 30");
+    changes_all(&cluster, "chain pause --chain-id paused-1 --at-height 30");
     changes_all(
         &cluster,
         &format!(
@@ -216,6 +223,23 @@ fn each_chain_keeps_the_stops_of_a_surviving_disk() {
 }
 
 #[test]
+fn repeated_rename_passes_the_stop_to_the_new_chain_id() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    back_up(&cluster, &ALL);
+    let rename = format!("chain rename --chain-id {CHAIN} --to next-2");
+    let from_genesis = "begin --chain-id next-2 --state-height 0";
+    changes_all(&cluster, &rename);
+    changes_all(&cluster, from_genesis);
+
+    lose_and_restore(&mut cluster, &ALL);
+    let id = recover(&mut cluster, &ALL, "");
+    changes_all(&cluster, &rename);
+    let reports = at_once(&cluster, from_genesis);
+    assert!(reports.iter().all(|report| report.code == 3), "{reports:#?}");
+    changes_all(&cluster, &begin("next-2", id, 20));
+}
+
+#[test]
 fn interrupted_recovery_of_a_whole_key_proves_nothing_and_can_be_repeated() {
     let (mut cluster, mut node) = started(ClusterSpec::file(3));
     signs(&mut node, 10);
@@ -229,7 +253,8 @@ fn interrupted_recovery_of_a_whole_key_proves_nothing_and_can_be_repeated() {
     assert_refused(&results[1..2], 1, "the recovery is incomplete");
     assert_eq!(run(cluster.home(2), &["state", "trust-disk"], "trust\n").0, 3);
     for line in ["state raise --height 20", "state export", "state reset"] {
-        let result = run(cluster.home(1), &Vec::from_iter(line.split(' ')), "");
+        let result =
+            run(cluster.home(1), &Vec::from_iter(line.split(' ').chain(["--chain-id", CHAIN])), "");
         assert_refused(&[result], 3, "a cluster recovery has stopped the key");
     }
 

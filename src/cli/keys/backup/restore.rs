@@ -54,8 +54,8 @@ const MAX_PREAMBLE_BYTES: usize = 2048;
 /// contain settings, keys or state.
 ///
 /// A cosigner in a cluster gets an empty signing state and recovers it from its peers when it
-/// starts. Restore one cosigner at a time. This command asks the peers whether the backup is
-/// obsolete, and prints the next steps if it is.
+/// starts. If several cosigners have lost their state, run `cosigner state recover-cluster` first.
+/// This command asks the peers whether the backup is obsolete, and prints the next steps if it is.
 ///
 /// A standalone signer has no peers to recover from. For each chain, set --state-height to a height
 /// that the chain has not reached, or use --state-later.
@@ -119,7 +119,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         }
         None => {
             "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
-             machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back."
+             machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back, \
+             or you will run `cosigner state recover-cluster` next."
         }
     };
     if is_piped {
@@ -347,7 +348,8 @@ fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) 
         Err(Failure { message, .. }) => format!(
             "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
              {start}\n\
-             Then check `cosigner status`.\n"
+             Then check `cosigner status`. If several cosigners were lost, start none of them, and \
+             see `cosigner state recover-cluster --help`.\n"
         ),
     }
 }

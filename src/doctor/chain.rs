@@ -136,27 +136,6 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         return handed_over(id, *height, record);
     }
 
-    fn handed_over(id: &ChainId, height: Height, record: &Record) -> Finding {
-        if let Some(stop) = record.recovery_stop() {
-            let text = format!("chain {id} is at height {height}, but {RECOVERED_KEY}");
-            return Finding::problem(Check::Chain, text, recovery_advice(id.as_str(), stop));
-        }
-
-        Finding::problem(
-            Check::Chain,
-            format!(
-                "chain {id} is at height {height}, but nothing is signed because its key was \
-                 handed over to another signer"
-            ),
-            format!(
-                "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
-                     stop the other signer permanently and pass its final state to `cosigner \
-                     begin`",
-                id = shell_quote(&id)
-            ),
-        )
-    }
-
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(
@@ -209,6 +188,27 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
     }
 
     Finding::ok(Check::Chain, text)
+}
+
+fn handed_over(id: &ChainId, height: Height, record: &Record) -> Finding {
+    if let Some(stop) = record.recovery_stop() {
+        let text = format!("chain {id} is at height {height}, but {RECOVERED_KEY}");
+        return Finding::problem(Check::Chain, text, recovery_advice(id.as_str(), stop));
+    }
+
+    Finding::problem(
+        Check::Chain,
+        format!(
+            "chain {id} is at height {height}, but nothing is signed because its key was \
+                 handed over to another signer"
+        ),
+        format!(
+            "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
+                     stop the other signer permanently and pass its final state to `cosigner \
+                     begin`",
+            id = shell_quote(&id)
+        ),
+    )
 }
 
 fn query_node(rpc: &RpcUrl) -> Result<Node, String> {

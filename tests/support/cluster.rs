@@ -415,12 +415,12 @@ impl Cluster {
     /// peers.
     pub fn wait_recovery_blocked_on(&self, id: usize, missing: &[usize]) {
         let names: Vec<String> = missing.iter().map(|id| format!("cosigner {id}")).collect();
-        let suffix =
+        let expected =
             format!("waiting for {}; start any cosigner that is offline", names.join(", "));
-        let is_waiting = || self.recovery_status(id).is_some_and(|line| line.ends_with(&suffix));
+        let is_waiting = || self.recovery_status(id).is_some_and(|line| line.contains(&expected));
         wait::until(
             TIMEOUT,
-            || format!("cosigner {id} to be in state recovery, {suffix}"),
+            || format!("cosigner {id} to be in state recovery, {expected}"),
             is_waiting,
         );
     }

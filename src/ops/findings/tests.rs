@@ -117,7 +117,9 @@ fn every_not_ready_reason_has_a_line_and_a_finding() {
         (
             |status| (status.recovery, status.leader_id) = (from(fence()), None),
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
-             that is offline\n",
+             that is offline. If you cannot and the waiting cosigner's disk was never restored or \
+             copied, stop that cosigner and run `cosigner state trust-disk`. Otherwise stop all \
+             cosigners, and run `cosigner state recover-cluster` on each (see docs/recovery.md)\n",
         ),
         (|status| status.chains[0].key_state = Some("handed_over".into()), "ceiling_reached\n"),
         (

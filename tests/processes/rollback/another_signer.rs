@@ -1254,8 +1254,12 @@ fn rolled_back_cosigner_does_not_count_toward_recovery_of_a_lost_disk() {
 
     // The boot record shows the rollback at first, and the recorded verdict does after a reboot.
     for _ in 0..2 {
-        cluster.wait_recovery_blocked_on(1, &[3]);
-        cluster.wait_recovery_blocked_on(3, &[1]);
+        for (id, other) in [(1, 3), (3, 1)] {
+            let expected =
+                format!("waiting for cosigner {other}; 2 cosigners have lost their state");
+            let status = || cluster.recovery_status(id).unwrap_or_default();
+            wait::until(TIMEOUT, status, || status().contains(&expected));
+        }
         assert_refuses(&cluster, &mut mock_node, 10, 2);
         cluster.terminate(1);
         cluster.reboot(1);

@@ -1,10 +1,11 @@
 //! Tests which shares and stops a cluster recovery continues with.
 
 use super::*;
-use crate::types::{Height, SetupHash};
+use crate::types::{Height, Hrs, Round, SetupHash};
 use crate::watermark::ledger::Occasion;
 use crate::watermark::{
-    FileCondition, InactiveReason, JumpLimit, KeyEvent, Refusal, renamed_key, transition,
+    FileCondition, InactiveReason, JumpLimit, KeyEvent, Mark, Refusal, merge, renamed_key,
+    transition,
 };
 
 const NOW: UnixMillis = UnixMillis(1);
@@ -165,7 +166,7 @@ fn no_other_command_activates_or_exports_a_recovered_key() {
 }
 
 #[test]
-fn new_chain_id_inherits_a_recovery_stop_until_that_is_lifted() {
+fn new_chain_id_inherits_a_recovery_stop_and_no_height_0_before_a_signature() {
     for surviving in [floor(5), Record::staged(NOW)] {
         let (_, old) = recovered([None, Some(surviving)]);
         let new = renamed_key(Some(&old), NOW);
@@ -173,6 +174,12 @@ fn new_chain_id_inherits_a_recovery_stop_until_that_is_lifted() {
 
         let last = floor(9);
         let active = after(&old, KeyEvent::Activate { last: last.mark().unwrap(), active: &[] });
-        assert!(renamed_key(Some(&active.unwrap()), NOW).is_staged_at_genesis());
+        let active = active.unwrap();
+        assert_eq!(renamed_key(Some(&active), NOW), Record::staged(NOW));
+
+        let vote =
+            Mark::bytes_unknown(Hrs { round: Round::new(0).unwrap(), ..floor(10).hrs().unwrap() });
+        let signed = merge(Some(&active), [Some(&vote)], NOW);
+        assert!(renamed_key(signed.as_ref(), NOW).is_staged_at_genesis());
     }
 }

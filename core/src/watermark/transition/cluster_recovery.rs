@@ -1,7 +1,7 @@
 //! Stops a key in a cluster recovery, and keeps every command but `begin` from activating it.
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
-use crate::types::UnixMillis;
+use crate::types::{Round, UnixMillis};
 use crate::watermark::ledger::{RecoveryStop, SurvivingState};
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
@@ -30,13 +30,22 @@ pub fn recover_key(
 /// The first record of a chain's new ID. `old` is that of its previous ID.
 ///
 /// The backups may predate the same rename, and the key may then have signed for the new ID. So a
-/// recovery stop passes to the new ID (I2).
+/// recovery stop passes to the new ID (I2). If it is already lifted, height 0 stays unavailable until
+/// a signature shows that the previous ID is still in use.
 pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
     let inherit = |RecoveryStop { id, was_stopped }| {
         let surviving = SurvivingState { is_stopped: was_stopped, ..SurvivingState::default() };
         recover_key(surviving, id.saturating_sub(was_stopped.into()), 0, now).record
     };
-    old.and_then(Record::recovery_stop).map_or_else(|| Record::staged_at_genesis(now), inherit)
+    let is_idle_since_recovery = |old: &Record| {
+        old.ledger().recovery.is_some() && old.hrs().is_none_or(|hrs| hrs.round == Round::MAX)
+    };
+    let staged = if old.is_some_and(is_idle_since_recovery) {
+        Record::staged
+    } else {
+        Record::staged_at_genesis
+    };
+    old.and_then(Record::recovery_stop).map_or_else(|| staged(now), inherit)
 }
 
 /// Checks `next`, the result of a local event, against the recovery stop of `own`.

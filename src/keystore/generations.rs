@@ -200,6 +200,17 @@ impl Keystore {
         batch = batch.delete(super::PREVIOUS_KEYS, &previous_key_name(chain, &current.public_key));
         self.records.commit(batch)
     }
+
+    /// Ends an interrupted reshare with the generation in `cluster`. Only a cluster recovery may do
+    /// that, because its stop covers whatever the other generations have signed.
+    pub fn end_reshare(&self, cluster: &Cluster, chain: &ChainId) -> Result<(), KeystoreError> {
+        let current = self.checked_share(cluster, chain)?;
+        let mut batch = self.put_current(cluster, chain, &current.share)?;
+        for held in self.all_generations(chain)? {
+            batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
+        }
+        self.records.commit(batch.delete(UNSETTLED, chain.as_str().as_bytes()))
+    }
 }
 
 impl std::fmt::Debug for HeldGeneration {

@@ -263,6 +263,24 @@ mod tests {
     }
 
     #[test]
+    fn interrupted_reshare_can_end_with_either_generation() {
+        let key = ClusterKey { generation: 2, ..cluster().keys()[&chain()].clone() };
+        let (previous, next) = (cluster(), cluster().with_key(key).unwrap());
+
+        for (kept, deleted) in [(&previous, &next), (&next, &previous)] {
+            let (_home, path) = keys();
+            let keystore = Keystore::open(&path).unwrap();
+            keystore.hold(&previous, &next, &chain(), &share(2)).unwrap();
+            keystore.set_unsettled(&chain(), Some(&previous.signers())).unwrap();
+
+            keystore.end_reshare(kept, &chain()).unwrap();
+            keystore.check_finished(kept).unwrap();
+            assert!(keystore.keys(kept, [&chain()]).is_ok());
+            assert!(keystore.keys(deleted, [&chain()]).is_err());
+        }
+    }
+
+    #[test]
     fn purge_erases_removed_shares_from_the_disk() {
         let reshared = || {
             let previous = cluster();

@@ -11,9 +11,8 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 
 use self::keys::HomeKeys;
-use crate::config::render_cluster;
 use crate::custody::cluster_recovery::{Offer, Plan, PlanError};
-use crate::fs::{remove_secret, replace, replace_private};
+use crate::fs::{remove_secret, replace_private};
 use crate::home::{
     Home, KnownMembers, LoadError, LockedState, known_members, open_keys, write_approval,
     write_certificates,
@@ -115,8 +114,8 @@ impl<'h> ClusterRecovery<'h> {
         let listener = listen::open("[node] listen", node.listen).map_err(RecoveryError::failed)?;
 
         let keystore = open_keys(home, node)?;
-        let keys = HomeKeys::read(home, &keystore)?;
         let identity = keystore.identity().map_err(LoadError::from)?;
+        let keys = HomeKeys::read(home, keystore)?;
         let identity = Identity::from_bytes(&identity).map_err(RecoveryError::failed)?;
         members.certificates.set_own(node.id, identity.pin(), []).map_err(RecoveryError::failed)?;
 
@@ -153,15 +152,12 @@ impl<'h> ClusterRecovery<'h> {
                 (plan.certificate(member), plan.previous_certificates(member));
             certificates.replace_all(member, current, previous).map_err(RecoveryError::failed)?;
         }
-        let next_list = keys.next_list(&plan).map_err(RecoveryError::failed)?;
 
         let stopped = plan.keys.iter().map(|key| (&key.chain, key.key, key.record(wall())));
         let isolate = || -> Result<(), PersistError> {
             // Between these two writes of certificates, neither previous nor recovered peers connect.
             write_certificates(home, &cluster, &certificates)?;
-            if let Some(list) = &next_list {
-                replace(&home.cluster_toml(), render_cluster(list).as_bytes())?;
-            }
+            keys.keep_planned_shares(home, &plan)?;
             recreate_cluster(state, &plan.participants())?;
             write_approval(home, None)?;
             remove_secret(&home.next_certificate_key())?;

@@ -1,37 +1,39 @@
-//! Reads the shares and watermarks that a home directory still has.
+//! Reads the shares and watermarks that a home directory still has, and selects among the shares.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::RecoveryError;
-use crate::config::Settings;
+use crate::config::{Settings, render_cluster};
 use crate::custody::Generation;
 use crate::custody::cluster_recovery::{KeyOffer, OfferedShares, Plan};
-use crate::home::{Home, LoadError, generation_of, known_shares};
+use crate::fs::replace;
+use crate::home::{Home, LoadError, known_shares};
 use crate::keystore::Keystore;
 use crate::node::clock::wall;
 use crate::raft::read_settled_signatures;
-use crate::rollback::RollbackError;
+use crate::rollback::{PersistError, RollbackError};
 use crate::store::Store;
-use crate::types::{ChainId, Cluster, ClusterError, ClusterKey, KeyId, Threshold, Verifier};
+use crate::types::{ChainId, Cluster, ClusterKey, KeyId, Threshold, Verifier};
 use crate::watermark::{Fault, FileError, Mark, Opened, Record, WatermarkFile, list, merge};
 
 pub(super) struct HomeKeys {
     list: Cluster,
+    keystore: Keystore,
     /// For each split key, the generations of which this cosigner has a share.
     held: BTreeMap<ChainId, BTreeMap<Generation, ClusterKey>>,
 }
 
 impl HomeKeys {
-    pub(super) fn read(home: &Home, keystore: &Keystore) -> Result<Self, LoadError> {
+    pub(super) fn read(home: &Home, keystore: Keystore) -> Result<Self, LoadError> {
         let list = home.cluster()?;
         // I6: an edited member list must not lower a threshold or hide a member.
         keystore.keys(&list, [])?;
 
         let mut held = BTreeMap::new();
         for key in list.keys().values().filter(|key| key.threshold.is_some()) {
-            held.insert(key.chain.clone(), known_shares(keystore, &list, &key.chain)?.held);
+            held.insert(key.chain.clone(), known_shares(&keystore, &list, &key.chain)?.held);
         }
-        Ok(Self { list, held })
+        Ok(Self { list, keystore, held })
     }
 
     /// One offer for each key that has a watermark here, or is in the member list.
@@ -72,14 +74,18 @@ impl HomeKeys {
         Some(OfferedShares { listed: Some(listed), held })
     }
 
-    /// The member list with the planned generations, if a reshare has left others active here.
-    pub(super) fn next_list(&self, plan: &Plan) -> Result<Option<Cluster>, ClusterError> {
-        let changed =
-            plan.keys.iter().filter(|it| generation_of(&self.list, &it.chain) != it.generation);
-        let mut keys = changed.filter_map(|it| self.held.get(&it.chain)?.get(&it.generation?));
-        keys.try_fold(None, |next: Option<Cluster>, key| {
-            next.as_ref().unwrap_or(&self.list).with_key(key.clone()).map(Some)
-        })
+    /// Activates the planned generations, and deletes the others. An interrupted reshare would wait
+    /// for the destroyed members, and so block their replacement.
+    pub(super) fn keep_planned_shares(self, home: &Home, plan: &Plan) -> Result<(), PersistError> {
+        let Self { mut list, keystore, held } = self;
+        for key in plan.keys.iter().filter_map(|it| held.get(&it.chain)?.get(&it.generation?)) {
+            if list.keys().get(&key.chain) != Some(key) {
+                list = list.with_key(key.clone())?;
+                replace(&home.cluster_toml(), render_cluster(&list).as_bytes())?;
+            }
+            keystore.end_reshare(&list, &key.chain)?;
+        }
+        Ok(())
     }
 }
 

@@ -93,7 +93,8 @@ impl ApprovedStates {
         // After a cluster recovery, operators agree on its ID. Each reads a later height from the
         // chain, and the lifting carries the highest.
         if own.and_then(Record::recovery_stop).is_some() {
-            return (replies.approvers().len() + 1 >= threshold.into()).then(|| last.mark(chain));
+            let is_agreed = replies.approvers_near(last).len() + 1 >= threshold.into();
+            return is_agreed.then(|| last.mark(chain));
         }
 
         let supporters_with_self = replies.count_current_supporters(last, own) + 1;

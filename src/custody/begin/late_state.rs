@@ -7,7 +7,7 @@ use crate::watermark::{Mark, Record, is_floor, merge};
 
 /// How far above the watermark a state without sign bytes may be, and still be assumed to belong to
 /// this chain.
-const MAX_HEIGHT_GAP: i64 = 1000;
+pub(super) const MAX_HEIGHT_GAP: i64 = 1000;
 
 /// The effect of a state that arrives after the key was activated here.
 #[derive(Debug, PartialEq, Eq)]

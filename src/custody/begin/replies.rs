@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::late_state::MAX_HEIGHT_GAP;
 use super::late_state::covers;
 use crate::custody::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
@@ -126,9 +127,13 @@ impl BeginReplies {
         self.members(|reply| reply.supports(last))
     }
 
-    /// The cosigners that have approved any state or are already signing.
-    pub fn approvers(&self) -> Vec<MemberId> {
-        self.members(|reply| reply.is_signing() || reply.approved.is_some())
+    /// The cosigners that have approved a height near this one, or are already signing. One
+    /// operator's typing error thus cannot raise everyone's watermark.
+    pub fn approvers_near(&self, last: &LastSigned) -> Vec<MemberId> {
+        let is_near = |other: &LastSigned| {
+            (other.hrs.height.get() - last.hrs.height.get()).abs() <= MAX_HEIGHT_GAP
+        };
+        self.members(|reply| reply.is_signing() || reply.approved.as_ref().is_some_and(is_near))
     }
 
     /// Counts the [`Self::supporters`], except those that show `last` to be from an earlier

@@ -316,7 +316,8 @@ impl KeyKeeper {
         replies: &BeginReplies,
     ) -> ActivationProgress {
         let is_recovered = own.record.as_ref().is_some_and(|own| own.recovery_stop().is_some());
-        let by = if is_recovered { replies.approvers() } else { replies.supporters(&last) };
+        let by =
+            if is_recovered { replies.approvers_near(&last) } else { replies.supporters(&last) };
         let needed = required_approvals(own);
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
         let unresponsive = others.filter(|member| !replies.0.contains_key(member)).collect();

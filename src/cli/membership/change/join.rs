@@ -5,6 +5,7 @@
 //! member cannot substitute its own. The invitation itself is protected only by the verification
 //! code that the operators enter.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -240,21 +241,30 @@ fn list_to_dial(
 
 /// Returns the admission that more than half of the members report, with their welcomes. A single
 /// malicious member must not be able to supply a list with its own machines.
+///
+/// Equal lists can have different serials after a restore. The result has their median.
 fn majority_admission(
     invitation: &Invitation,
     request: &JoinRequest,
     welcomes: BTreeMap<MemberId, Welcome>,
 ) -> Option<(Admission, BTreeMap<MemberId, Welcome>)> {
     let mut groups: Vec<(Admission, BTreeMap<MemberId, Welcome>)> = Vec::new();
+    let mut serials = Vec::new();
     for (member, welcome) in welcomes {
-        let Some(admission) = parse_welcome(invitation, request, &welcome) else { continue };
+        let Some(mut admission) = parse_welcome(invitation, request, &welcome) else { continue };
+        serials.push(Reverse(admission.list.serial()));
+        admission.list = admission.list.as_edition(0);
         match groups.iter_mut().find(|(known, _)| *known == admission) {
             Some((_, agreeing)) => drop(agreeing.insert(member, welcome)),
             None => groups.push((admission, BTreeMap::from([(member, welcome)]))),
         }
     }
 
-    groups.into_iter().find(|(_, agreeing)| agreeing.len() > invitation.addresses.len() / 2)
+    let (admission, agreeing) =
+        groups.into_iter().find(|(_, agreeing)| agreeing.len() > invitation.addresses.len() / 2)?;
+    serials.sort_unstable();
+    let Reverse(serial) = *serials.get(serials.len() / 2)?;
+    Some((Admission { list: admission.list.as_edition(serial), ..admission }, agreeing))
 }
 
 /// Extracts the admission from one member's welcome. Members may know each other by different

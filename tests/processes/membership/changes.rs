@@ -24,14 +24,14 @@ use crate::support::{disk, ports, wait};
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running `cosigner join` on a new machine, and what it has printed.
-struct JoinProcess {
+pub struct JoinProcess {
     process: Child,
-    request: String,
-    code: String,
+    pub request: String,
+    pub code: String,
 }
 
 impl JoinProcess {
-    fn spawn(cluster: &Cluster, home: &Path) -> Self {
+    pub fn spawn(cluster: &Cluster, home: &Path) -> Self {
         let invitation = run_ok(cluster.home(1), &["invite"], "");
         let address = format!("127.0.0.1:{}", ports::free());
 
@@ -48,7 +48,7 @@ impl JoinProcess {
     }
 
     /// Waits until `join` has created the home directory, and starts it as cosigner `id`.
-    fn start(mut self, cluster: &mut Cluster, id: usize) {
+    pub fn start(mut self, cluster: &mut Cluster, id: usize) {
         let exit_status =
             wait::some(CHANGE_TIMEOUT, || cluster.log(1), || self.process.try_wait().unwrap());
         assert!(exit_status.success());
@@ -72,7 +72,7 @@ impl Drop for JoinProcess {
     }
 }
 
-fn wait_change_complete(cluster: &Cluster, ids: &[usize]) {
+pub fn wait_change_complete(cluster: &Cluster, ids: &[usize]) {
     for id in ids {
         let is_done = || cluster.log(*id).contains("the approved change is complete");
         wait::until(CHANGE_TIMEOUT, || cluster.log(*id), is_done);

@@ -106,14 +106,15 @@ pub struct KeyPlan {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     #[error(
-        "cosigner {0} is recovering with {expected}. Pass the same --destroyed flags on all cosigners",
+        "cosigner {0} is recovering with {expected}. On each cosigner, pass --destroyed for every \
+         member in its cluster.toml that does not take part",
         expected = name_members(.1)
     )]
     OtherParticipants(MemberId, BTreeSet<MemberId>),
     #[error(
         "cosigner {0} holds newer shares of chain {1}, so the other cosigners' backups are \
-         obsolete. Restore newer ones. If there are none, destroy every machine that has the newer \
-         shares, and pass --destroyed {0}"
+         obsolete. Restore newer ones. If there are none, see \"A chain is newer than a backup\" in \
+         docs/recovery.md. Destroy nothing yet, because other chains may need that cosigner"
     )]
     NewerShares(MemberId, ChainId),
     #[error(

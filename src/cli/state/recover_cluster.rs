@@ -94,6 +94,7 @@ fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
          Check that all cosigners show this ID, and start them.\n\
          Then activate each chain that no other signer has. Run its command on each cosigner:\n\
          {chains}\
+         Add any missing chain with --state-later, never with its original state.\n\
          Finally, run `cosigner backup` on each cosigner.{replace}\n",
         plan.id
     )
@@ -103,7 +104,8 @@ fn describe_key(key: &KeyPlan) -> String {
     let (chain, stop) = (shell_quote(&key.chain), key.stop());
     if key.generation.is_none() {
         return format!(
-            "  # WARNING: chain {chain} cannot sign, because too few cosigners have matching shares\n"
+            "  # WARNING: chain {chain} cannot sign, because too few cosigners have matching shares. \
+             See docs/recovery.md\n"
         );
     }
 
@@ -119,7 +121,7 @@ fn describe_key(key: &KeyPlan) -> String {
     }];
     if let Some(ceiling) = key.surviving.ceiling {
         lines.push(format!(
-            "# chain {chain} keeps its ceiling of {ceiling} until `cosigner resume`"
+            "# chain {chain} keeps its ceiling of {ceiling} until `cosigner resume --stopped-at {ceiling}`"
         ));
     }
     if !key.without_share.is_empty() {

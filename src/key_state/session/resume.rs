@@ -11,6 +11,11 @@ use crate::types::{MemberId, name_members};
 impl Session<'_> {
     pub(super) async fn resume(&self, since: SignedSince) -> Result<Conclusion> {
         let chain = self.chain;
+        // A recovered key needs `begin` first. The steps below report a missing record.
+        if let Ok(own) = self.keeper.record(chain).await {
+            self.recovery_scope(&own)?;
+        }
+
         let scope = match since {
             SignedSince::Nothing => self.first_use_scope(Form::ResumeNoOtherSigner).await?,
             SignedSince::Unknown => self.first_use_scope(Form::Resume).await?,

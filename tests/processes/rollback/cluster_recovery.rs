@@ -5,12 +5,15 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use super::backups::{assert_refuses, backup, lose_machine, restore};
+use crate::membership::changes::{JoinProcess, wait_change_complete};
 use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::disk;
 use crate::support::findings::wait_finding;
 use crate::support::rig::Rig;
-use crate::support::script::{at_once, at_once_on, changes_all, changes_none, script};
+use crate::support::script::{
+    at_once, at_once_on, changes_all, changes_none, script, script_typing,
+};
 use crate::support::second_chain::add_chains;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
@@ -101,8 +104,13 @@ fn two_lost_states_name_the_way_out_and_only_its_begin_activates_the_key() {
         "chain export --chain-id {CHAIN} --out {}/{{}}.json",
         cluster.directory().display()
     );
-    for old in ["begin --from-chain", "begin --state-height 50", &begin(CHAIN, id - 1, 50), &export]
-    {
+    for old in [
+        "resume",
+        "begin --from-chain",
+        "begin --state-height 50",
+        &begin(CHAIN, id - 1, 50),
+        &export,
+    ] {
         let reports = at_once(cluster, old);
         assert!(reports.iter().all(|report| report.code == 3), "{old}: {reports:#?}");
     }
@@ -136,7 +144,11 @@ fn previous_machines_are_refused_and_the_same_backups_work_again() {
     // The operators run the command one after the other, so their heights differ.
     assert_eq!(script(cluster.home(1), &begin(CHAIN, first, 20_999_990)).state, "pending");
     assert!(wait_finding(&cluster, 1, "action_pending").contains("the same command"));
-    assert_eq!(disk::watermark(cluster.home(1)).0, 1);
+    let mistyped = format!("{} --wait 2", begin(CHAIN, first, 210_000_000));
+    assert_eq!(script(cluster.home(2), &mistyped).state, "pending");
+    run(cluster.home(2), &["approve", "--withdraw"], "");
+    assert_eq!([1, 2].map(|id| disk::watermark(cluster.home(id)).0), [1, 1]);
+
     let last = script(cluster.home(2), &format!("{} --wait 60", begin(CHAIN, first, 21_000_000)));
     assert!(last.is(0, "done", Some(true)), "{last:?}");
     assert_eq!(disk::watermark(cluster.home(1)).0, 21_000_000);
@@ -176,6 +188,8 @@ fn recovery_is_refused_beside_a_running_or_missing_peer_or_newer_shares() {
     assert_refused(&[unconfirmed], 3, "any threshold of them is still a second signer");
     assert_refused(&try_recover(&cluster, &[1], "--destroyed 4"), 2, "no other cosigner");
     assert_refused(&try_recover(&cluster, &[1], "--wait 0"), 1, "did not take part");
+    let alone = script_typing(cluster.home(1), "state recover-cluster", "recover");
+    assert!(alone.code == 1 && alone.message.contains("with --wait in a script"), "{alone:?}");
     assert_refused(
         &try_recover(&cluster, &[1], "--destroyed 2 --destroyed 3"),
         3,
@@ -237,6 +251,36 @@ fn repeated_rename_passes_the_stop_to_the_new_chain_id() {
     let reports = at_once(&cluster, from_genesis);
     assert!(reports.iter().all(|report| report.code == 3), "{reports:#?}");
     changes_all(&cluster, &begin("next-2", id, 20));
+}
+
+#[test]
+fn key_with_too_few_shares_is_named_and_dropped_before_a_replacement() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    let mut node = add_chains(&cluster, &["kept-1"]).remove(0);
+    back_up(&cluster, &[2]);
+    let settings = cluster.home(1).join("cosigner.toml");
+    let without_newer = fs::read(&settings).unwrap();
+    add_chains(&cluster, &["newer-1"]);
+    cluster.start_all();
+    lose_machine(&mut cluster, 3);
+    lose_and_restore(&mut cluster, &[2]);
+    stop_all(&mut cluster);
+    let id = recover(&mut cluster, &[1, 2], "--destroyed 3");
+
+    let new = JoinProcess::spawn(&cluster, cluster.home(3));
+    let propose = ["propose", "--replace", &format!("3={}", new.request), "--number", &new.code];
+    changes_all(&cluster, &begin("kept-1", id, 20));
+    assert_refused(&[run(cluster.home(1), &propose, "")], 2, "matching shares of chain newer-1");
+
+    cluster.kill(1);
+    fs::write(settings, without_newer).unwrap();
+    run_ok(cluster.home(1), &["member", "drop-key", "newer-1"], "newer-1\n");
+    cluster.start(1);
+    signs(&mut node, 21);
+    [1, 2].into_iter().for_each(|id| drop(run_ok(cluster.home(id), &propose, "")));
+    new.start(&mut cluster, 3);
+    wait_change_complete(&cluster, &ALL);
+    signs(&mut node, 22);
 }
 
 #[test]

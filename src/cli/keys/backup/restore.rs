@@ -402,7 +402,8 @@ fn compare_with_peers(
             ..InventoryChanges::default()
         })),
         None if peers.is_empty() => Err(Failure::failed(
-            "the other cosigners are unreachable or are running an older release",
+            "the other cosigners are unreachable, are running an older release, or have new \
+             certificates from a cluster recovery",
         )),
         None => {
             let chains = home.settings(&Overrides::default())?.chains.into_iter();

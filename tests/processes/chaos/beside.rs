@@ -245,8 +245,9 @@ impl PeripheralFaults {
             Fault::MemoryFullAndBootRecordDeleted => {
                 for (boot_record_disk, id) in self.boot_record_disks.iter().zip(self.cluster.ids())
                 {
-                    let files = fs::read_dir(self.cluster.boot_record_dir(id)).unwrap();
-                    let files: Vec<PathBuf> = files.map(|file| file.unwrap().path()).collect();
+                    let entries = fs::read_dir(self.cluster.boot_record_dir(id)).unwrap();
+                    let paths = entries.map(|entry| entry.unwrap().path());
+                    let files: Vec<PathBuf> = paths.filter(|path| path.is_file()).collect();
                     files.into_iter().for_each(|file| fs::remove_file(file).unwrap());
                     boot_record_disk.fill();
                 }

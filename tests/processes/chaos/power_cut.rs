@@ -248,17 +248,15 @@ impl Recording {
     ) -> Image {
         let directory = self.images.path().join(format!("{moment}-{number}"));
         let to = directory.join("home");
-        let boot_record_copy = directory.join("memory");
         let cut = rng.pick(&[Cut::Nothing, Cut::All, Cut::Torn, Cut::Torn]);
         disk.cut(cut, rng, &to);
-        boot_record.snapshot(rng, &boot_record_copy);
 
-        // Point the image's settings at its own copy of the boot record.
-        let settings = to.join("cosigner.toml");
-        let text = fs::read_to_string(&settings).unwrap();
-        let old = self.cluster.boot_record_dir(TRACED).display().to_string();
-        fs::write(settings, text.replace(&old, &boot_record_copy.display().to_string())).unwrap();
-        Image { home: to, boot_record: boot_record_copy, released: self.released[moment], moment }
+        // Replace the record in place. A start also reads the directory that `state/` names, so it
+        // would find the record from the end of the trace there.
+        let memory = self.cluster.boot_record_dir(TRACED).to_owned();
+        fs::remove_dir_all(&memory).unwrap();
+        boot_record.snapshot(rng, &memory);
+        Image { home: to, boot_record: memory, released: self.released[moment], moment }
     }
 
     /// Checks that the cosigner starts on the image, and that its watermark covers every release. A

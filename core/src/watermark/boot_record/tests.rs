@@ -211,11 +211,15 @@ fn failed_boot_record_setup_proves_nothing_but_detects_rollback() {
     }
 
     let many: Files = (0..65_536).map(|number| (number.to_string(), 1)).collect();
-    let failed = run.open().begin(&TAG, &many);
-    assert!(matches!(failed, Err(BootRecordError::TooMany { found: 65_536, .. })));
-    let expected = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
-    assert_eq!(run.proves(&[("a", 4)]), Err(expected), "a failed setup must clear the tag");
-    assert!(run.open().contradicts(&files(&[("a", 3)])).is_some());
+    for (kind, tag) in [("kept", TAG), ("new", Tag([0x5a; 16]))] {
+        run.open().begin(&TAG, &disk).unwrap();
+        let failed = run.open().begin(&tag, &many);
+        assert!(matches!(failed, Err(BootRecordError::TooMany { found: 65_536, .. })));
+
+        let cleared = Unproven::OtherTag { witness: Tag::NONE, disk: TAG };
+        assert_eq!(run.proves(&[("a", 4)]), Err(cleared), "a failed setup with a {kind} tag");
+        assert!(run.open().contradicts(&files(&[("a", 3)])).is_some());
+    }
 
     let longest = "x".repeat(64);
     run.open().begin(&TAG, &files(&[(&longest, u64::MAX)])).unwrap();

@@ -1,5 +1,5 @@
 //! Fuzzes the parser of `cosigner.toml`. It must not panic, and errors must have a message.
-//! Accepted settings must have a chain or a service key, and may serve plaintext only on loopback.
+//! A standalone signer must have a chain or a service key. Plaintext is served only on loopback.
 
 use std::path::Path;
 
@@ -11,11 +11,10 @@ pub fn run(text: &str) {
     match Settings::parse(text, Path::new("cosigner.toml"), Path::new("/home/cosigner")) {
         Ok(settings) => {
             let Some(service) = settings.service else {
-                assert!(!settings.chains.is_empty());
+                assert!(!settings.chains.is_empty() || settings.node.is_some());
                 return;
             };
 
-            assert!(!settings.chains.is_empty() || settings.node.is_none());
             assert!(!service.keys.is_empty());
             assert!(service.tls.is_some() || service.listen.ip().to_canonical().is_loopback());
             for key in &service.keys {

@@ -161,11 +161,13 @@ fn blocked_in_recovery() -> Scenario {
 fn rebooted_cosigner_waits_for_its_offline_peer_and_names_it() {
     let mut scenario = blocked_in_recovery();
     let line = scenario.cluster.recovery_status(1).unwrap();
-    assert!(
-        line.starts_with("state_fenced: 1 of 2 responses received, waiting for cosigner 3;"),
-        "{line}"
+    assert_eq!(
+        line,
+        "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner that \
+         is offline. If you cannot and the waiting cosigner's disk was never restored or copied, \
+         stop that cosigner and run `cosigner state trust-disk`. Otherwise stop all cosigners, and \
+         run `cosigner state recover-cluster` on each (see docs/recovery.md)"
     );
-    assert!(line.contains("state trust-disk") && line.contains("state recover-cluster"), "{line}");
 
     // Cosigner 2, whose disk is current, also names the offline cosigner, and logs an error.
     let reason = "cosigner 1 is up but may not sign until cosigner 3 answers; cosigner 3 is down";

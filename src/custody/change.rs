@@ -188,7 +188,11 @@ impl Change {
         list: &Cluster,
         held: &BTreeMap<MemberId, HeldGenerations>,
     ) -> Result<(), ChangeError> {
-        for (chain, current) in split_keys(list).filter(|_| !self.is_rotation()) {
+        if self.is_rotation() {
+            return Ok(());
+        }
+
+        for (chain, current) in split_keys(list) {
             let unknown = current
                 .members
                 .iter()

@@ -200,12 +200,11 @@ fn handed_over(id: &ChainId, height: Height, record: &Record) -> Finding {
         Check::Chain,
         format!(
             "chain {id} is at height {height}, but nothing is signed because its key was \
-                 handed over to another signer"
+             handed over to another signer"
         ),
         format!(
             "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
-                     stop the other signer permanently and pass its final state to `cosigner \
-                     begin`",
+             stop the other signer permanently and pass its final state to `cosigner begin`",
             id = shell_quote(&id)
         ),
     )

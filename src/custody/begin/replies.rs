@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::late_state::MAX_HEIGHT_GAP;
-use super::late_state::covers;
+use super::late_state::{MAX_HEIGHT_GAP, covers};
 use crate::custody::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use crate::watermark::ledger::HandoverPosition;
@@ -127,8 +126,8 @@ impl BeginReplies {
         self.members(|reply| reply.supports(last))
     }
 
-    /// The cosigners that have approved a height near this one, or are already signing. One
-    /// operator's typing error thus cannot raise everyone's watermark.
+    /// The cosigners that have approved a height near `last`, or are already signing. The limit
+    /// keeps one operator's typing error from raising every watermark far ahead of the chain.
     pub fn approvers_near(&self, last: &LastSigned) -> Vec<MemberId> {
         let is_near = |other: &LastSigned| {
             (other.hrs.height.get() - last.hrs.height.get()).abs() <= MAX_HEIGHT_GAP

@@ -33,19 +33,19 @@ pub fn recover_key(
 /// recovery stop passes to the new ID (I2). If it is already lifted, height 0 stays unavailable until
 /// a signature shows that the previous ID is still in use.
 pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
-    let inherit = |RecoveryStop { id, was_stopped }| {
+    if let Some(RecoveryStop { id, was_stopped }) = old.and_then(Record::recovery_stop) {
         let surviving = SurvivingState { is_stopped: was_stopped, ..SurvivingState::default() };
-        recover_key(surviving, id.saturating_sub(was_stopped.into()), 0, now).record
-    };
+        return recover_key(surviving, id.saturating_sub(was_stopped.into()), 0, now).record;
+    }
+
     let is_idle_since_recovery = |old: &Record| {
         old.ledger().recovery.is_some() && old.hrs().is_none_or(|hrs| hrs.round == Round::MAX)
     };
-    let staged = if old.is_some_and(is_idle_since_recovery) {
-        Record::staged
+    if old.is_some_and(is_idle_since_recovery) {
+        Record::staged(now)
     } else {
-        Record::staged_at_genesis
-    };
-    old.and_then(Record::recovery_stop).map_or_else(|| staged(now), inherit)
+        Record::staged_at_genesis(now)
+    }
 }
 
 /// Checks `next`, the result of a local event, against the recovery stop of `own`.

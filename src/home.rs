@@ -17,7 +17,8 @@ mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub use addition::{
-    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
+    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, check_key_origin,
+    settings_with_chain,
 };
 pub use approval::{Approval, Validators, read_approval, write_approval};
 pub use certificates::{

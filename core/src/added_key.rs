@@ -6,8 +6,11 @@
 //! (I6), and never with an earlier generation of shares than it had reached (I1). The rule can use
 //! only what this cosigner's disk still records.
 
+mod after_recovery;
+
 use crate::types::{ChainId, Cluster, ClusterKey};
 use crate::watermark::Stored;
+pub use after_recovery::{KeyOrigin, OriginError, check_origin, latest_recovery, lost_key};
 
 /// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such
 /// a file behind, and may be repeated.

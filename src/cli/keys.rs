@@ -5,4 +5,5 @@ pub(super) mod backup;
 pub(super) mod encryption;
 pub(super) mod keygen;
 pub(super) mod live_import;
+pub(super) mod origin;
 pub(super) mod share;

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use cosigner_core::added_key::lost_key;
 use serde::{Deserialize, Serialize};
 
 use super::error::CustodyError;
@@ -55,7 +56,7 @@ pub struct PublicShard {
     threshold: u16,
     /// The last signature that is known for this shard.
     last_signed: Option<Hrs>,
-    /// The history if it is `Nothing` or `Staged`. `UpTo` is sent as `last_signed` instead.
+    /// The history, except `UpTo`, which is sent as `last_signed` instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     past: Option<SigningHistory>,
     /// The algorithm of a key that stays whole.
@@ -72,6 +73,8 @@ pub enum SigningHistory {
     /// The old signer is still signing, so the key is staged and gets its state later.
     #[serde(rename = "told_later")]
     Staged,
+    /// The history was lost in the cluster recovery with this ID.
+    Lost(u64),
 }
 
 /// The outcome of one cosigner's import.
@@ -91,7 +94,9 @@ pub(super) struct PendingShard {
 
 impl SigningHistory {
     pub fn from_record(record: &Record) -> Self {
-        if record.is_staged() {
+        if let Some(stop) = record.recovery_stop() {
+            Self::Lost(stop.id)
+        } else if record.is_staged() {
             Self::Staged
         } else {
             record.hrs().map_or(Self::Nothing, Self::UpTo)
@@ -107,6 +112,9 @@ impl SigningHistory {
     /// needs no change.
     pub fn is_repeated_by(self, record: &Record) -> bool {
         match self {
+            // Only `begin --recovery` gives such a key its state.
+            _ if record.recovery_stop().is_some() => true,
+            Self::Lost(_) => record.ledger().recovery.is_some(),
             // The key is still staged, or has been activated or handed over since. Only those two
             // events set the handover epoch.
             Self::Staged => record.is_staged() || record.epochs().handover != Epoch::NONE,
@@ -124,6 +132,7 @@ impl SigningHistory {
                 now,
             ),
             Self::Staged => Record::staged(now),
+            Self::Lost(id) => lost_key(id, now),
         }
     }
 }
@@ -177,6 +186,14 @@ impl Shard {
         self.public.past()
     }
 
+    /// Replaces the history with that of `record`.
+    #[must_use]
+    pub fn with_history_of(mut self, record: &Record) -> Self {
+        (self.public.last_signed, self.public.past) =
+            wire_fields(Some(SigningHistory::from_record(record)));
+        self
+    }
+
     #[must_use]
     pub fn with_extras(self, own: ImportExtras) -> Self {
         Self { own: Some(own), ..self }
@@ -211,10 +228,7 @@ impl PublicShard {
     }
 
     fn new(public_key: &PublicKey, past: Option<SigningHistory>) -> Self {
-        let (last_signed, past) = match past {
-            Some(SigningHistory::UpTo(hrs)) => (Some(hrs), None),
-            other => (None, other),
-        };
+        let (last_signed, past) = wire_fields(past);
 
         let public_key = Bytes(public_key.as_bytes().to_vec());
         let verifying_share = Bytes(Vec::new());
@@ -225,6 +239,14 @@ impl PublicShard {
     fn whole_key(&self) -> Option<PublicKey> {
         PublicKey::new(Algorithm::from_name(self.whole.as_ref()?).ok()?, self.public_key.0.clone())
             .ok()
+    }
+}
+
+/// The values of [`PublicShard::last_signed`] and [`PublicShard::past`].
+const fn wire_fields(past: Option<SigningHistory>) -> (Option<Hrs>, Option<SigningHistory>) {
+    match past {
+        Some(SigningHistory::UpTo(hrs)) => (Some(hrs), None),
+        other => (None, other),
     }
 }
 

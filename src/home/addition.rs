@@ -4,14 +4,16 @@
 //! share, `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before,
 //! and an interrupted addition can be repeated.
 
-use cosigner_core::added_key::{self, DroppedKeyError, KeyPast};
+use cosigner_core::added_key::{self, DroppedKeyError, KeyOrigin, KeyPast, OriginError};
 use zeroize::Zeroizing;
 
 use super::{Home, LoadError};
 use crate::config::{ConfigError, Overrides, with_tables};
 use crate::keystore::{Keystore, KeystoreError};
-use crate::types::{ChainId, Cluster, ClusterKey, UnixMillis};
-use crate::watermark::{Fault, KeyEvent, Record, Refusal, Stored, Transition, peek, transition};
+use crate::types::{ChainId, Cluster, ClusterKey, KeyId, UnixMillis};
+use crate::watermark::{
+    Fault, FileError, KeyEvent, Record, Refusal, Stored, Transition, list, peek, transition,
+};
 
 /// The initial watermark of an added key. An existing watermark is only ever raised to it (I2).
 pub enum InitialWatermark {
@@ -37,6 +39,10 @@ pub enum WatermarkWrite {
 pub enum AdditionError {
     #[error(transparent)]
     Dropped(#[from] DroppedKeyError),
+    #[error("chain {0}: {1}. Nothing was changed")]
+    Origin(ChainId, OriginError),
+    #[error(transparent)]
+    Watermarks(#[from] FileError),
     #[error(
         "chain {0} has no watermark, and the file does not provide one. Pass --state-height H with \
          a height that the chain has not reached"
@@ -159,6 +165,27 @@ impl KeyAddition<'_> {
             matches!(event, KeyEvent::AddChain { first: Some(first), .. } if first.is_staged());
         Ok((stages || next.record() != own).then_some(WatermarkWrite::Change(next)))
     }
+}
+
+/// Applies [`added_key::check_origin`] to a home directory. Returns the record of a key that was
+/// lost in a cluster recovery, which replaces the operator's state.
+pub fn check_key_origin(
+    home: &Home,
+    cluster: &Cluster,
+    (chain, key): (&ChainId, KeyId),
+    origin: Option<KeyOrigin>,
+    now: UnixMillis,
+) -> Result<Option<Record>, AdditionError> {
+    let files: Vec<Stored> = list(&home.watermarks())?.into_iter().flatten().collect();
+    let latest = added_key::latest_recovery(files.iter().map(|file| &file.record));
+
+    // The watermark of an unlisted key may come from an old playbook's import on a restored peer.
+    let is_listed = cluster.keys().get(chain).is_some_and(|listed| listed.public_key.id() == key);
+    let own = files.iter().find(|file| file.chain == *chain && file.key == key);
+    let is_known = own.is_some_and(|own| is_listed || own.record.recovery_stop().is_some());
+
+    added_key::check_origin(origin, latest, is_known, now)
+        .map_err(|error| AdditionError::Origin(chain.clone(), error))
 }
 
 /// Returns `cosigner.toml` with a chain's tables appended, or `None` if it already has the chain.

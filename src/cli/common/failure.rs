@@ -111,7 +111,9 @@ impl From<AdditionError> for Failure {
             AdditionError::Home(error) => error.into(),
             AdditionError::Keystore(error) => error.into(),
             AdditionError::NoWatermark(_) | AdditionError::Settings(..) => Self::usage(error),
+            AdditionError::Watermarks(error) => error.into(),
             AdditionError::Dropped(_)
+            | AdditionError::Origin(..)
             | AdditionError::LostWatermark(_)
             | AdditionError::Transition(_) => Self::refused(error),
         }

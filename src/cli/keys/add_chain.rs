@@ -12,6 +12,8 @@ pub(in crate::cli) use lists::{check_unused, extended};
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cosigner_core::added_key::KeyOrigin;
+
 use crate::cli::Failure;
 use crate::cli::provision::NewKey;
 use crate::config::render_cluster;
@@ -28,6 +30,7 @@ pub(in crate::cli) fn add_to_all(
     homes: &[LockedHome],
     key: &NewKey<'_>,
     threshold: Option<Threshold>,
+    origin: Option<KeyOrigin>,
     warnings: &[String],
     create_shares: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
 ) -> Result<String, Failure> {
@@ -63,6 +66,7 @@ pub(in crate::cli) fn add_to_all(
             settings: &settings,
             share: shares.remove(&home.me),
             floor: InitialWatermark::Initial(key.record.clone()),
+            origin,
         })?);
     }
 

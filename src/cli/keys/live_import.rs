@@ -10,17 +10,23 @@
 
 use std::time::Duration;
 
+use cosigner_core::added_key::KeyOrigin;
+
 use crate::cli::Outcome;
 use crate::cli::common::running::ask_across_restarts;
 use crate::cli::common::script::wait_for;
+use crate::cli::common::values::now;
 use crate::cli::keys::add_chain::check_unused;
+use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::membership::reshare::{describe_shares, run_share_request};
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, note};
 use crate::config::Overrides;
 use crate::custody::{ImportExtras, LastSigned, SigningHistory};
 use crate::fs::shell_quote;
-use crate::home::{Home, HomeError, KnownMembers, known_members, settings_with_chain};
+use crate::home::{
+    Home, HomeError, KnownMembers, check_key_origin, known_members, settings_with_chain,
+};
 use crate::node::Shard;
 use crate::node::control::{CreatedShares, ImportShards, ReportChain};
 use crate::types::{ChainId, PublicKey};
@@ -78,8 +84,28 @@ impl<'h> RunningMember<'h> {
     pub(in crate::cli) fn submit(
         &self,
         imports: Vec<(NewChainKey<'_>, Shard)>,
+        origin: Option<KeyOrigin>,
     ) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
-        let (keys, shards): (Vec<_>, Vec<_>) = imports.into_iter().unzip();
+        let mut lost_records = Vec::new();
+        for (NewChainKey { chain, public_key, .. }, _) in &imports {
+            let key = (*chain, public_key.id());
+            lost_records.push(check_key_origin(
+                self.home,
+                &self.known.cluster,
+                key,
+                origin,
+                now(),
+            )?);
+        }
+        let imports =
+            imports.into_iter().zip(&lost_records).map(|((key, shard), lost)| match lost {
+                Some(lost) => {
+                    (NewChainKey { first: Some(lost), ..key }, shard.with_history_of(lost))
+                }
+                None => (key, shard),
+            });
+
+        let (keys, shards): (Vec<_>, Vec<_>) = imports.unzip();
         self.check_settings(&keys)?;
         keys.iter().try_for_each(|key| self.check_not_above_watermark(key))?;
 
@@ -117,6 +143,7 @@ impl<'h> RunningMember<'h> {
                  permanently and run `cosigner begin`"
             ));
         }
+        keys.iter().for_each(|key| note_recovery_stop(self.home, key.chain, &key.public_key.id()));
         Ok((outcome, created))
     }
 

@@ -16,6 +16,7 @@ use crate::cli::common::files::become_owner;
 use crate::cli::common::files::check_directory;
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember};
+use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::{
     ChainArgs, NewCluster, begin_step, check_home_unused, check_out, cosigners, stop_step,
     write_standalone_home,
@@ -81,6 +82,7 @@ There is no --pin flag, because the PIN would appear in the shell history and th
 
 Exit codes: 0 done; 1 the key is unreachable, or a disk error; 2 bad usage; 3 a home directory
 already exists, or the key does not match --public-key.")]
+#[command(mut_group("origin", |group| group.requires("join")))]
 pub(in crate::cli) struct Args {
     // These flags and the key flags are present unless --members-only is given.
     #[command(flatten)]
@@ -101,6 +103,8 @@ pub(in crate::cli) struct Args {
     /// run the same command again
     #[arg(long, value_name = "HOME", num_args = 1.., conflicts_with = "out")]
     join: Vec<PathBuf>,
+    #[command(flatten)]
+    origin: OriginArgs,
     /// Write the cluster's home directories to this directory [default: shares]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -222,7 +226,7 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     if let [home] = args.join.as_slice() {
         let home = Home::new(home);
         if let Some(running) = RunningMember::from_home(&home)? {
-            return join_running(&home, &running, request);
+            return join_running(&home, &running, request, args.origin);
         }
     }
 
@@ -237,7 +241,7 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     }
 
     let whole = || Ok((key.listed(), BTreeMap::new()));
-    let home_lines = add_to_all(&homes, &key, None, &warnings, whole)?;
+    let home_lines = add_to_all(&homes, &key, None, args.origin.get(), &warnings, whole)?;
 
     let steps = next_steps(&[
         stop_step(&key, "Permanently stop every other signer of this key.".to_owned()),
@@ -255,6 +259,7 @@ fn join_running(
     home: &Home,
     running: &RunningMember<'_>,
     request: KeyRequest<'_>,
+    origin: OriginArgs,
 ) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
     let key = request.new_key(
@@ -270,7 +275,7 @@ fn join_running(
         Shard::whole(chain, running.known.me, public_key, SigningHistory::from_record(&key.record));
     let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
 
-    let outcome = running.submit(vec![(new, shard)])?.0;
+    let outcome = running.submit(vec![(new, shard)], origin.get())?.0;
     let next_step = if outcome == Outcome::Pending {
         "Run the same command on the other cosigners. Until all have run it, this cosigner holds \
          the new chain only in memory.\n"

@@ -24,6 +24,7 @@ use crate::cli::address::host_port;
 use crate::cli::common::files::check_directory;
 use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
+use crate::cli::keys::origin::OriginArgs;
 use crate::cli::keys::share::PassphraseArgs;
 use crate::cli::provision::read_key_list;
 use crate::cli::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
@@ -76,6 +77,7 @@ keys.toml has one table for each key. A key is staged, unless its table has neve
 
 A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
 threshold must be more than half: with 2-of-4, two separate pairs could sign different blocks.")]
+#[command(mut_group("origin", |group| group.requires("join")))]
 pub(in crate::cli) struct Args {
     /// Read the key from this priv_validator_key.json or tmkms softsign key file
     #[arg(long, value_name = "FILE", required_unless_present = "keys")]
@@ -106,6 +108,8 @@ pub(in crate::cli) struct Args {
     /// failure, run the same command again to continue. Deprecated: use --members
     #[arg(long, value_name = "HOME", num_args = 1.., group = "among", conflicts_with_all = ["members", "out"])]
     join: Vec<PathBuf>,
+    #[command(flatten)]
+    origin: OriginArgs,
     /// Split the key for the existing cluster that this cluster.toml describes. Writes
     /// OUT/cosigner-1.share … for `cosigner share import`
     #[arg(long, value_name = "CLUSTER_TOML", group = "among")]
@@ -215,7 +219,7 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     }
 
     let deal = || split_and_test(&key, &seed, threshold, &members);
-    let home_lines = add_to_all(&homes, &key, Some(threshold), &warnings, deal)?;
+    let home_lines = add_to_all(&homes, &key, Some(threshold), args.origin.get(), &warnings, deal)?;
 
     let signed = match key.record.mark() {
         Some(_) => "It must not have signed anything above the state that you provided.",

@@ -94,7 +94,6 @@ fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
          Check that all cosigners show this ID, and start them.\n\
          Then activate each chain that no other signer has. Run its command on each cosigner:\n\
          {chains}\
-         Add any missing chain with --state-later, never with its original state.\n\
          Finally, run `cosigner backup` on each cosigner.{replace}\n",
         plan.id
     )

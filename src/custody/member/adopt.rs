@@ -125,7 +125,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             if past == Some(SigningHistory::Staged) && !is_covered(SigningHistory::Staged).await? {
                 return Err(CustodyError::NotStaged(chain));
             }
-            if !matches!(past, Some(SigningHistory::Staged | SigningHistory::Nothing)) {
+            if matches!(past, None | Some(SigningHistory::UpTo(_))) {
                 progress(EARLIER_STATE_WARNING.to_owned());
             }
             return Ok(key.clone());

@@ -37,6 +37,10 @@ pub enum Condition {
     PreviousMachinesAreGone,
     /// The operators vouch that no other signer has the chain.
     NoOtherSigner,
+    /// Importing a key that the backups lack needs the ID of the latest recovery.
+    ImportNamesRecovery,
+    /// A lost key gets the stop instead of the imported state.
+    LostKeyIsStopped,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +55,8 @@ pub struct ClusterRecovery {
     pub stray_machines: usize,
     /// How often the key is paused or exported.
     pub stops: u8,
+    /// The backups are older than the key, which playbooks can import again.
+    pub backups_lack_key: bool,
     pub without: Option<Condition>,
 }
 
@@ -68,6 +74,7 @@ const TWO_OF_THREE: ClusterRecovery = ClusterRecovery {
     recoveries: 1,
     stray_machines: 0,
     stops: 0,
+    backups_lack_key: false,
     without: None,
 };
 
@@ -83,6 +90,10 @@ const TWICE: Case<ClusterRecovery> = Case {
     name: "2-of-3, recovered twice",
     protocol: ClusterRecovery { losses: 2, recoveries: 2, ..TWO_OF_THREE },
 };
+const NEWER_KEY: Case<ClusterRecovery> = Case {
+    name: "2-of-3, key newer than the backups",
+    protocol: ClusterRecovery { backups_lack_key: true, ..TWICE.protocol },
+};
 
 impl Cases for ClusterRecovery {
     type Condition = Condition;
@@ -90,7 +101,7 @@ impl Cases for ClusterRecovery {
     fn cases() -> Vec<Case<Self>> {
         let larger =
             |name, members| Case { name, protocol: Self { threshold: 3, members, ..TWO_OF_THREE } };
-        vec![STRAYS, STOPS, TWICE, larger("3-of-4", 4), larger("3-of-5", 5)]
+        vec![STRAYS, STOPS, TWICE, NEWER_KEY, larger("3-of-4", 4), larger("3-of-5", 5)]
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -106,6 +117,8 @@ impl Cases for ClusterRecovery {
             (Condition::RefusesPreviousMachines, STRAYS),
             (Condition::PreviousMachinesAreGone, STRAYS),
             (Condition::NoOtherSigner, STOPS),
+            (Condition::ImportNamesRecovery, NEWER_KEY),
+            (Condition::LostKeyIsStopped, NEWER_KEY),
         ]
     }
 

@@ -14,7 +14,7 @@ use crate::support::rig::Rig;
 use crate::support::script::{
     at_once, at_once_on, changes_all, changes_none, script, script_typing,
 };
-use crate::support::second_chain::add_chains;
+use crate::support::second_chain::{SECOND, SecondChain, add_chains};
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
@@ -251,6 +251,71 @@ fn repeated_rename_passes_the_stop_to_the_new_chain_id() {
     let reports = at_once(&cluster, from_genesis);
     assert!(reports.iter().all(|report| report.code == 3), "{reports:#?}");
     changes_all(&cluster, &begin("next-2", id, 20));
+}
+
+/// The command that imports each cosigner's share of the second chain.
+fn import(second: &SecondChain, flags: &str) -> String {
+    let (file, passphrase) = (second.path("second/cosigner-{}.share"), second.path("passphrase"));
+    format!("share import {file} --passphrase-file {passphrase} {flags}").trim().to_owned()
+}
+
+#[test]
+fn old_playbook_cannot_import_a_key_that_is_newer_than_the_backups() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    let mut second = SecondChain::new(&cluster);
+    back_up(&cluster, &ALL);
+    second.split(&cluster, &["--state-height", "5"]);
+
+    // The key is new to the recovered cluster, so its state applies.
+    stop_all(&mut cluster);
+    let first = recover(&mut cluster, &ALL, "");
+    let playbook = import(&second, &format!("--new-since-recovery {first}"));
+    changes_all(&cluster, &playbook);
+    signs(&mut second.mock_node, 6);
+
+    lose_and_restore(&mut cluster, &ALL);
+    let id = recover(&mut cluster, &ALL, "");
+    let advice = format!("pass `--recovery {id}`");
+    let reports = at_once(&cluster, &playbook);
+    assert!(reports.iter().all(|it| it.code == 3 && it.message.contains(&advice)), "{reports:#?}");
+    assert_refused(&[second.init_whole_key(&cluster, 1, "second.json", "5")], 3, &advice);
+
+    // A cosigner that is restored later learns of the recovery from its peers.
+    backup(&cluster, 3, "later.backup");
+    lose_machine(&mut cluster, 3);
+    assert_eq!(restore(&cluster, 3, "later.backup", &[]).0, 0);
+    cluster.start(3);
+    wait_finding(&cluster, 3, "key_recovered");
+    assert_refused(&[second.import(&cluster, 3)], 3, &advice);
+
+    let lost = import(&second, &format!("--recovery {id}"));
+    changes_all(&cluster, &lost);
+    changes_none(&cluster, &playbook);
+    second.refuses(6);
+    changes_all(&cluster, &begin(SECOND, id, 20));
+    changes_none(&cluster, &lost);
+    signs(&mut second.mock_node, 21);
+}
+
+#[test]
+fn stopped_cosigners_import_a_lost_key_only_with_the_recovery_stop() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    let mut second = SecondChain::new(&cluster);
+    second.split(&cluster, &["--state-height", "5"]);
+    stop_all(&mut cluster);
+    let id = recover(&mut cluster, &ALL, "");
+
+    stop_all(&mut cluster);
+    assert_refused(&[second.import(&cluster, 1)], 3, "recovered from backups");
+    let homes = ALL.map(|id| (id, cluster.home(id)));
+    let reports = at_once_on(homes, &import(&second, &format!("--recovery {id}")));
+    assert!(reports.iter().all(|report| report.code == 0), "{reports:#?}");
+
+    ALL.into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_leader();
+    second.refuses(6);
+    changes_all(&cluster, &begin(SECOND, id, 20));
+    signs(&mut second.mock_node, 21);
 }
 
 #[test]

@@ -19,6 +19,13 @@ pub struct RecoveryStop {
     pub was_stopped: bool,
 }
 
+impl RecoveryStop {
+    /// The ID of the whole recovery, from which [`SurvivingState::stop`] has derived this one.
+    pub(crate) fn cluster_id(self) -> u64 {
+        self.id.saturating_sub(self.was_stopped.into())
+    }
+}
+
 /// What the surviving records of a key show. The default is that of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurvivingState {

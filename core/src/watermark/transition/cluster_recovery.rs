@@ -2,7 +2,7 @@
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
 use crate::types::{Round, UnixMillis};
-use crate::watermark::ledger::{RecoveryStop, SurvivingState};
+use crate::watermark::ledger::SurvivingState;
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
 /// The record that all participants of the recovery `id` write. `surviving` must include the
@@ -33,9 +33,10 @@ pub fn recover_key(
 /// recovery stop passes to the new ID (I2). If it is already lifted, height 0 stays unavailable until
 /// a signature shows that the previous ID is still in use.
 pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
-    if let Some(RecoveryStop { id, was_stopped }) = old.and_then(Record::recovery_stop) {
-        let surviving = SurvivingState { is_stopped: was_stopped, ..SurvivingState::default() };
-        return recover_key(surviving, id.saturating_sub(was_stopped.into()), 0, now).record;
+    if let Some(stop) = old.and_then(Record::recovery_stop) {
+        let surviving =
+            SurvivingState { is_stopped: stop.was_stopped, ..SurvivingState::default() };
+        return recover_key(surviving, stop.cluster_id(), 0, now).record;
     }
 
     let is_idle_since_recovery = |old: &Record| {

@@ -8,16 +8,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cosigner_core::added_key::KeyOrigin;
 use zeroize::Zeroizing;
 
 use super::lists::{adopts_list, check_unused};
 use crate::cli::common::values::now;
+use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
 use crate::cli::{Failure, note};
 use crate::config::parse_cluster;
 use crate::home::{
-    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, lock_state,
-    open_keys, settings_with_chain,
+    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
+    lock_state, open_keys, settings_with_chain,
 };
 use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
@@ -49,6 +51,7 @@ pub(in crate::cli) struct Addition<'a> {
     pub(in crate::cli) share: Option<KeyShare>,
     /// The initial watermark. An existing watermark is only ever raised to it.
     pub(in crate::cli) floor: InitialWatermark,
+    pub(in crate::cli) origin: Option<KeyOrigin>,
 }
 
 /// The planned writes to one home directory. A part that is already in place is `None`.
@@ -149,7 +152,7 @@ impl LockedHome {
 
     /// Runs every check and returns the planned writes. Writes nothing.
     pub(in crate::cli) fn plan(&self, addition: Addition<'_>) -> Result<Change<'_>, Failure> {
-        let Addition { chain, list, list_text, settings, share, floor } = addition;
+        let Addition { chain, list, list_text, settings, share, floor, origin } = addition;
         let adopts_list = adopts_list(self, list, chain)?;
         let effective_list = if adopts_list { list } else { &self.list };
         let settings = settings_with_chain(&self.home, chain, settings, Some(effective_list))?;
@@ -182,6 +185,8 @@ impl LockedHome {
         };
 
         let Self { home, keystore, list, .. } = self;
+        let lost = check_key_origin(home, list, (chain, key), origin, now())?;
+        let floor = lost.map_or(floor, InitialWatermark::Given);
         let addition = KeyAddition { home, keystore, list, key: cluster_key, has_share };
         let watermark = addition.plan(floor, now()).map_err(|error| {
             let Failure { exit, message } = error.into();
@@ -222,6 +227,7 @@ impl Change<'_> {
         if let Some((share, list)) = &self.share {
             keystore.add(list, chain, share)?;
         }
+        note_recovery_stop(home, chain, key);
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_core::added_key::KeyOrigin;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -59,6 +60,7 @@ pub(super) struct Import<'a> {
     /// The record from `--state-height` or `--state-later`, which replaces the state files.
     pub(super) watermark_from_flags: Option<Record>,
     pub(super) options: &'a ChainOptions,
+    pub(super) origin: Option<KeyOrigin>,
 }
 
 impl Import<'_> {
@@ -95,7 +97,10 @@ impl Import<'_> {
             new_keys.push(NewChainKey { chain, public_key, first: first.as_ref(), tables });
         }
         text += &self.next_steps();
-        report_import(running.submit(new_keys.into_iter().zip(shards).collect())?, &text)
+        report_import(
+            running.submit(new_keys.into_iter().zip(shards).collect(), self.origin)?,
+            &text,
+        )
     }
 
     fn is_staged(&self) -> bool {
@@ -103,7 +108,9 @@ impl Import<'_> {
     }
 
     fn next_steps(&self) -> String {
-        let cutover = if self.is_staged() {
+        let cutover = if matches!(self.origin, Some(KeyOrigin::LostIn(_))) {
+            "Keep Horcrux stopped, and activate the key as `cosigner status` shows."
+        } else if self.is_staged() {
             "Horcrux is still the only signer. Cut over one chain at a time, as \
              docs/migrate/horcrux.md describes: take the chain out of Horcrux on every machine, \
              pass its final state files to `cosigner begin`, and run `cosigner approve` on the \

@@ -9,7 +9,7 @@ use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
-use cosigner_core::added_key::was_used;
+use cosigner_core::added_key::{KeyOrigin, was_used};
 
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, share_file_failure};
@@ -19,6 +19,7 @@ use crate::cli::common::files;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
+use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::ChainOptions;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
@@ -86,6 +87,8 @@ pub(in crate::cli) struct Args {
     #[command(flatten)]
     options: ChainOptions,
     #[command(flatten)]
+    origin: OriginArgs,
+    #[command(flatten)]
     passphrase: PassphraseArgs,
 }
 
@@ -103,6 +106,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
             state_files,
             watermark_from_flags,
             options: &args.options,
+            origin: args.origin.get(),
         }
         .run(home);
     }
@@ -270,7 +274,7 @@ fn import_while_running(
 
     let next_steps =
         "Now delete all copies of the share files, and run `cosigner backup` on each cosigner.\n";
-    report_import(running.submit(imports)?, next_steps)
+    report_import(running.submit(imports, args.origin.get())?, next_steps)
 }
 
 fn import_while_stopped(
@@ -299,9 +303,10 @@ fn import_while_stopped(
             return Err(already_added(locked.root(), chain));
         }
     }
+    let origin = args.origin.get();
     file.shares.retain(|share| !locked.serves(&share.key.chain));
     for share in &file.shares {
-        plan(&locked, &file, share, watermark_from_flags)?;
+        plan(&locked, &file, share, watermark_from_flags, origin)?;
     }
     drop(locked);
     if file.shares.is_empty() {
@@ -311,7 +316,13 @@ fn import_while_stopped(
     // Each addition builds on the files that the previous one has written.
     let mut text = String::new();
     for share in &file.shares {
-        write_all(&[plan(&LockedHome::lock(home.root())?, &file, share, watermark_from_flags)?])?;
+        write_all(&[plan(
+            &LockedHome::lock(home.root())?,
+            &file,
+            share,
+            watermark_from_flags,
+            origin,
+        )?])?;
         let ClusterKey { chain, public_key, .. } = &share.key;
         let watermark =
             describe_hrs(peek(&home.watermarks(), chain, &public_key.id())?.record.hrs());
@@ -333,6 +344,7 @@ fn plan<'h>(
     file: &OpenedShareFile,
     OpenedShare { key, share, settings, initial_watermark }: &OpenedShare,
     watermark_from_flags: Option<&Record>,
+    origin: Option<KeyOrigin>,
 ) -> Result<Change<'h>, Failure> {
     let floor = match (watermark_from_flags, initial_watermark) {
         // A single cosigner must not activate a staged key by itself.
@@ -357,6 +369,7 @@ fn plan<'h>(
         settings,
         share: Some(share),
         floor,
+        origin,
     })
 }
 

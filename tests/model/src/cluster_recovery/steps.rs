@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use cosigner_core::added_key::{KeyOrigin, check_origin};
 use cosigner_core::types::UnixMillis;
 use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
 use cosigner_core::watermark::{FileCondition, KeyEvent, converge, execute, recover_key};
@@ -19,7 +20,7 @@ const FIRST_FLOOR: Height = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Machine {
     era: u8,
-    /// `None` after a restore.
+    /// `None` after a restore, and after a recovery that did not know the key.
     key: Option<Key>,
 }
 
@@ -78,6 +79,8 @@ pub enum Step {
         id: Option<u64>,
         above: Height,
     },
+    /// Imports the key with its first state.
+    Import(usize, Option<KeyOrigin>),
     Raise(usize),
     Converge(usize),
 }
@@ -180,8 +183,7 @@ impl ClusterRecovery {
         }
 
         state.recoveries += 1;
-        let random = if self.enforces(Condition::FreshRecoveryId) { state.recoveries } else { 1 };
-        state.printed_id = u64::from(random) * 10;
+        state.printed_id = self.recovery_id(state.recoveries);
         let next = recover_key(surviving, state.printed_id, 0, NOW);
         let key = Key::from_record(next.record());
 
@@ -189,9 +191,26 @@ impl ClusterRecovery {
         state.has_forgotten |= keys
             .iter()
             .any(|old| old.watermark > key.watermark || (is_paused(old) && !is_paused(&key)));
+        let key = Some(key).filter(|_| !self.backups_lack_key || !keys.is_empty());
         for member in completed {
-            state.members[*member].machine = Machine { era: state.recoveries, key: Some(key) };
+            state.members[*member].machine = Machine { era: state.recoveries, key };
         }
+    }
+
+    fn recovery_id(&self, era: u8) -> u64 {
+        10 * if self.enforces(Condition::FreshRecoveryId) { era.into() } else { 1 }
+    }
+
+    /// The cosigner knows its latest recovery from the records of other keys.
+    fn import(&self, state: &mut State, member: usize, origin: Option<KeyOrigin>) -> Option<()> {
+        let machine = &mut state.members[member].machine;
+        (machine.era > 0 && machine.key.is_none()).then_some(())?;
+
+        let is_waived = !self.enforces(Condition::ImportNamesRecovery);
+        let stopped = check_origin(origin, Some(self.recovery_id(machine.era)), is_waived, NOW);
+        let stopped = stopped.ok()?.filter(|_| self.enforces(Condition::LostKeyIsStopped));
+        machine.key = Some(stopped.map_or(Key::above(FIRST_FLOOR), |it| Key::from_record(&it)));
+        Some(())
     }
 
     fn begin(
@@ -244,6 +263,10 @@ impl ClusterRecovery {
             }
         };
         self.recover(&mut state, participants, participants);
+        let lost = Some(KeyOrigin::LostIn(state.printed_id));
+        for member in participants {
+            self.import(&mut state, *member, lost);
+        }
 
         let open = state.open;
         let record = state.key(participants[0])?.record();
@@ -281,6 +304,11 @@ impl Model for ClusterRecovery {
         for member in 0..self.members {
             steps.push(Step::Converge(member));
             self.commands(state, member, steps);
+
+            // The key may have been new after a recovery that precedes the model's.
+            let origins =
+                [None, Some(KeyOrigin::NewSince(1)), Some(KeyOrigin::LostIn(state.printed_id))];
+            steps.extend(origins.map(|origin| Step::Import(member, origin)));
         }
 
         for set in subsets(&self.all()).filter(|set| !set.is_empty()) {
@@ -326,6 +354,7 @@ impl Model for ClusterRecovery {
                 self.recover(&mut next, &participants, &completed)
             }
             Step::Begin { member, id, above } => self.begin(&mut next, member, id, above)?,
+            Step::Import(member, origin) => self.import(&mut next, member, origin)?,
             Step::Raise(member) => {
                 let key = state.key(member)?;
                 let key = if self.enforces(Condition::StateCommandsKeepStop) {

@@ -1,0 +1,38 @@
+//! The flags with which a key is added to a cluster that has been through a cluster recovery.
+
+use cosigner_core::added_key::KeyOrigin;
+
+use crate::cli::note;
+use crate::home::Home;
+use crate::ops::recovery_advice;
+use crate::types::{ChainId, KeyId};
+use crate::watermark::peek;
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+#[group(id = "origin", multiple = false)]
+pub(in crate::cli) struct OriginArgs {
+    /// Add a key that the cluster may have had before this cluster recovery. Its state is ignored,
+    /// and it signs nothing until `cosigner begin --recovery ID`
+    #[arg(long, value_name = "ID")]
+    recovery: Option<u64>,
+    /// Declare that the cluster never had the key before this cluster recovery
+    #[arg(long, value_name = "ID")]
+    new_since_recovery: Option<u64>,
+}
+
+impl OriginArgs {
+    pub(in crate::cli) fn get(self) -> Option<KeyOrigin> {
+        self.recovery.map(KeyOrigin::LostIn).or(self.new_since_recovery.map(KeyOrigin::NewSince))
+    }
+}
+
+/// Says how to activate an added key that a cluster recovery has stopped.
+pub(super) fn note_recovery_stop(home: &Home, chain: &ChainId, key: &KeyId) {
+    let stored = peek(&home.watermarks(), chain, key).ok();
+    if let Some(stop) = stored.and_then(|stored| stored.record.recovery_stop()) {
+        note(format_args!(
+            "chain {chain} is not signing yet: {}",
+            recovery_advice(chain.as_str(), stop)
+        ));
+    }
+}

@@ -46,7 +46,7 @@ pub use chain_action::{
     APPROVAL_TIMEOUT, ChainAction, ChainApprovals, ChainProposal, ExportError, HolderReport,
     HolderReports, HolderState,
 };
-pub use change::{Change, ChangeError, HeldGenerations, Machine, Role, Roster};
+pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::Generation;
 use super::error::CustodyError;
 use super::holders::{Holders, ReshareRequest};
 use crate::types::{
@@ -64,9 +63,6 @@ pub enum Role {
     Renews,
 }
 
-/// For each chain, the generations of which a cosigner has a share, each with its threshold.
-pub type HeldGenerations = BTreeMap<ChainId, BTreeSet<(Generation, u16)>>;
-
 /// Why a change cannot be approved.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
@@ -94,12 +90,6 @@ pub enum ChangeError {
          one. If it is lost, restore it from its backup"
     )]
     TooFewStay(ChainId),
-    #[error(
-        "too few cosigners have matching shares of chain {0}, so the change could never finish. \
-         Restore a newer backup, or give the key up with `cosigner member drop-key` (see \
-         docs/recovery.md)"
-    )]
-    TooFewShares(ChainId),
     #[error(transparent)]
     Address(#[from] ValueError),
     #[error(transparent)]
@@ -178,34 +168,6 @@ impl Change {
             }
         }
 
-        Ok(())
-    }
-
-    /// Checks that every split key can still be reshared. A member that is missing from `held` has
-    /// not answered, and may have any share.
-    pub fn check_shares(
-        &self,
-        list: &Cluster,
-        held: &BTreeMap<MemberId, HeldGenerations>,
-    ) -> Result<(), ChangeError> {
-        if self.is_rotation() {
-            return Ok(());
-        }
-
-        for (chain, current) in split_keys(list) {
-            let unknown = current
-                .members
-                .iter()
-                .filter(|member| !self.is_new(**member) && !held.contains_key(member))
-                .count();
-            let shares = || held.values().filter_map(|keys| keys.get(chain)).flatten();
-            let is_complete = |share: &(Generation, u16)| {
-                shares().filter(|other| *other == share).count() + unknown >= share.1.into()
-            };
-            if unknown < current.threshold.t().into() && !shares().any(is_complete) {
-                return Err(ChangeError::TooFewShares(chain.clone()));
-            }
-        }
         Ok(())
     }
 
@@ -409,24 +371,6 @@ mod tests {
         assert_eq!(shrink.approvers(&list, &ids(&[])), ids(&[2, 3, 4, 5]));
         assert_eq!(shrink.approvers(&list, &ids(&[1, 5])), ids(&[2, 3, 4]));
         assert_eq!(shrink.leader(&list), Some(id(2)));
-    }
-
-    #[test]
-    fn change_needs_a_threshold_of_matching_shares() {
-        let replace = change((2, 3), vec![machine(3, Role::Replaces)], &[]).unwrap();
-        let is_possible = |answers: &[&[u32]]| {
-            let share =
-                |number: &u32| (Generation { number: *number, setup: SetupHash([0; 32]) }, 2);
-            let held = answers.iter().map(|numbers| {
-                [(ChainId::new("a").unwrap(), numbers.iter().map(share).collect())].into()
-            });
-            replace.check_shares(&cluster(2, 3).0, &(1..).map(id).zip(held).collect()).is_ok()
-        };
-
-        assert!(is_possible(&[&[2], &[1, 2]]), "an interrupted reshare");
-        assert!(is_possible(&[&[2]]), "cosigner 2 is offline, or runs an older release");
-        assert!(!is_possible(&[&[2], &[1]]));
-        assert!(!is_possible(&[&[2], &[]]));
     }
 
     #[test]

@@ -6,19 +6,23 @@
 //!
 //! - Every key gets a [stop](RecoveryStop), because nobody may know what it has signed (I2).
 //! - Every member gets a new certificate, so that no previous machine can join a signing set (I8).
-//! - Every key continues with one generation of shares (I1).
+//! - Every key continues with one generation of shares (I1), or leaves every member list.
 //!
 //! Nothing here can stop a threshold of previous machines from signing among themselves.
+
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use self::shares::choose_generation;
 use super::Generation;
 use crate::types::{CertificatePin, ChainId, KeyId, MemberId, UnixMillis, name_members};
 use crate::watermark::ledger::{RecoveryStop, SurvivingState};
 use crate::watermark::{Record, Transition, recover_key};
+pub use shares::{OfferedShares, ShareState};
 
 /// How many values the random part of a recovery ID can have.
 const ID_RANGE: u64 = 1_000_000_000;
@@ -34,6 +38,10 @@ pub struct Offer {
     /// All certificates that it knows each member to have had.
     pub previous_certificates: BTreeSet<(MemberId, CertificatePin)>,
     pub keys: Vec<KeyOffer>,
+    /// The text of its `cluster.toml`, from which the others copy the keys that they lack.
+    pub member_list: String,
+    /// Whether its operator agrees to drop its [unmatched](ShareState::Unmatched) shares.
+    pub drops_unmatched: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,16 +51,6 @@ pub struct KeyOffer {
     key: [u8; 32],
     surviving: SurvivingState,
     shares: OfferedShares,
-}
-
-/// A participant's shares of one key. A whole key counts as one generation that all members hold.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct OfferedShares {
-    /// The generation in its member list, if that has the key.
-    pub listed: Option<Generation>,
-    /// The generations of which it has a share, each with its threshold.
-    pub held: BTreeSet<(Generation, u16)>,
 }
 
 impl KeyOffer {
@@ -65,7 +63,7 @@ impl KeyOffer {
         is_configured: bool,
     ) -> Self {
         let mut surviving = record.map(SurvivingState::from_record).unwrap_or_default();
-        surviving.is_stopped = if shares.held.is_empty() {
+        surviving.is_stopped = if shares.all().next().is_none() {
             // A member without a share leaves every chain out, whatever the holders do.
             surviving.is_stopped && record.is_some_and(|it| !it.ledger().handovers.held.is_empty())
         } else {
@@ -73,10 +71,6 @@ impl KeyOffer {
             surviving.is_stopped || !is_configured
         };
         Self { chain, key: *key.as_bytes(), surviving, shares }
-    }
-
-    fn holds(&self, generation: Generation) -> bool {
-        self.shares.held.iter().any(|(held, _)| *held == generation)
     }
 }
 
@@ -97,8 +91,8 @@ pub struct KeyPlan {
     pub key: KeyId,
     /// The shares that sign from now on. `None` if no generation reaches its threshold.
     pub generation: Option<Generation>,
-    /// The participants that have only older shares, or none.
-    pub without_share: BTreeSet<MemberId>,
+    /// What each participant has.
+    pub shares: BTreeMap<MemberId, ShareState>,
     pub surviving: SurvivingState,
     id: u64,
 }
@@ -112,11 +106,12 @@ pub enum PlanError {
     )]
     OtherParticipants(MemberId, BTreeSet<MemberId>),
     #[error(
-        "cosigner {0} holds newer shares of chain {1}, so the other cosigners' backups are \
-         obsolete. Restore newer ones. If there are none, see \"A chain is newer than a backup\" in \
-         docs/recovery.md. Destroy nothing yet, because other chains may need that cosigner"
+        "cosigner {0} holds newer shares than the others, or shares that too few of them have \
+         ({chains}). Restore more backups, or newer ones. If there are none, run this command on \
+         all cosigners again with --drop-unmatched-shares (see docs/recovery.md)",
+        chains = Vec::from_iter(.1.iter().map(ChainId::as_str)).join(", ")
     )]
-    NewerShares(MemberId, ChainId),
+    UnmatchedShares(MemberId, Vec<ChainId>),
     #[error(
         "these cosigners have fewer matching shares of every key than its threshold. Restore more \
          backups, or newer ones. If there are none, split the key again (see docs/recovery.md)"
@@ -141,47 +136,33 @@ impl Plan {
             return Ok(None);
         }
 
-        let mut by_key: BTreeMap<_, BTreeMap<MemberId, &KeyOffer>> = BTreeMap::new();
-        for (member, offer) in offers {
-            for key in &offer.keys {
-                by_key.entry((&key.chain, key.key)).or_default().insert(*member, key);
-            }
-        }
-        // A dropped key has left only its watermarks behind.
-        by_key.retain(|_, offered| offered.values().any(|key| key.shares.listed.is_some()));
-
         // The new certificates make the hash random, even if the same backups are restored again.
         let hash: [u8; 32] = Sha256::digest(serde_json::to_vec(offers).unwrap_or_default()).into();
         let random = hash.first_chunk().copied().map_or(0, u64::from_be_bytes) % ID_RANGE;
         let numbers = offers.values().flat_map(|it| &it.keys).map(|key| key.surviving.last_number);
         let id = numbers.max().unwrap_or(0).saturating_add(random + 1);
 
-        let mut keys = Vec::new();
-        for ((chain, key), offered) in by_key {
-            let generation = choose_generation(chain, &offered)?;
-            let has_share = |member: &MemberId| {
-                offered.get(member).zip(generation).is_some_and(|(key, chosen)| key.holds(chosen))
-            };
-            let surviving = offered.values().map(|key| key.surviving);
-            keys.push(KeyPlan {
-                chain: chain.clone(),
-                key: KeyId::from_bytes(key),
-                generation,
-                without_share: participants.iter().copied().filter(|it| !has_share(it)).collect(),
-                surviving: surviving.fold(SurvivingState::default(), SurvivingState::merge),
-                id,
-            });
-        }
-
-        // One chain that is newer than a backup must not keep the others from signing.
+        let keys = plan_keys(offers, id);
         if keys.iter().all(|key| key.generation.is_none()) {
             return Err(PlanError::TooFewShares);
+        }
+        for (member, _) in offers.iter().filter(|(_, offer)| !offer.drops_unmatched) {
+            let unmatched =
+                keys.iter().filter(|key| key.share_of(*member) == ShareState::Unmatched);
+            let chains = Vec::from_iter(unmatched.map(|key| key.chain.clone()));
+            if !chains.is_empty() {
+                return Err(PlanError::UnmatchedShares(*member, chains));
+            }
         }
         Ok(Some(Self { hash, id, keys, offers: offers.clone() }))
     }
 
     pub fn participants(&self) -> BTreeSet<MemberId> {
         self.offers.keys().copied().collect()
+    }
+
+    pub fn member_lists(&self) -> impl Iterator<Item = &str> {
+        self.offers.values().map(|offer| offer.member_list.as_str())
     }
 
     /// The only certificate to accept for a member. That of a destroyed member is the hash of no
@@ -206,6 +187,10 @@ impl Plan {
 }
 
 impl KeyPlan {
+    pub fn share_of(&self, member: MemberId) -> ShareState {
+        self.shares.get(&member).copied().unwrap_or(ShareState::Missing)
+    }
+
     pub fn stop(&self) -> RecoveryStop {
         self.surviving.stop(self.id)
     }
@@ -217,32 +202,43 @@ impl KeyPlan {
     }
 }
 
-/// Chooses the newest generation that reaches its threshold. One that no participant has activated
-/// is the last choice, because its reshare may have been abandoned.
-fn choose_generation(
-    chain: &ChainId,
-    offered: &BTreeMap<MemberId, &KeyOffer>,
-) -> Result<Option<Generation>, PlanError> {
-    let is_complete = |held: &&(Generation, u16)| {
-        offered.values().filter(|key| key.shares.held.contains(held)).count() >= held.1.into()
-    };
-    let is_listed =
-        |held: &Generation| offered.values().any(|key| key.shares.listed == Some(*held));
-
-    let complete = offered.values().flat_map(|key| &key.shares.held).filter(is_complete);
-    let Some(chosen) = complete.map(|(held, _)| *held).max_by_key(|held| (is_listed(held), *held))
-    else {
-        return Ok(None);
-    };
-
-    // The newer shares may have holders that the obsolete member lists do not name.
-    let is_newer = |key: &KeyOffer| {
-        !key.holds(chosen) && key.shares.held.iter().any(|(held, _)| *held > chosen)
-    };
-    match offered.iter().find(|(_, key)| is_newer(key)) {
-        Some((member, _)) => Err(PlanError::NewerShares(*member, chain.clone())),
-        None => Ok(Some(chosen)),
+/// Plans every key that any participant knows. One that has left only its watermark behind gets a
+/// stop too, because it may be imported again.
+fn plan_keys(offers: &BTreeMap<MemberId, Offer>, id: u64) -> Vec<KeyPlan> {
+    let mut by_key: BTreeMap<_, BTreeMap<MemberId, &KeyOffer>> = BTreeMap::new();
+    for (member, offer) in offers {
+        for key in &offer.keys {
+            by_key.entry((&key.chain, key.key)).or_default().insert(*member, key);
+        }
     }
+    let choose = |offered: &BTreeMap<MemberId, &KeyOffer>| {
+        choose_generation(&Vec::from_iter(offered.values().map(|key| &key.shares)))
+    };
+
+    let mut keys = Vec::new();
+    for (&(chain, key), offered) in &by_key {
+        let generation = choose(offered);
+        let state = |member: &MemberId| {
+            let under_all_ids = by_key.iter().filter(|((_, other), _)| *other == key);
+            let usable = under_all_ids.filter_map(|(_, offered)| {
+                let own = &offered.get(member)?.shares;
+                choose(offered).filter(|chosen| own.holds(*chosen))
+            });
+            offered
+                .get(member)
+                .map_or(ShareState::Missing, |own| own.shares.state(generation, usable))
+        };
+        let surviving = offered.values().map(|key| key.surviving);
+        keys.push(KeyPlan {
+            chain: chain.clone(),
+            key: KeyId::from_bytes(key),
+            generation,
+            shares: offers.keys().map(|member| (*member, state(member))).collect(),
+            surviving: surviving.fold(SurvivingState::default(), SurvivingState::merge),
+            id,
+        });
+    }
+    keys
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 
 use self::keys::HomeKeys;
+use crate::config::render_cluster;
 use crate::custody::cluster_recovery::{Offer, Plan, PlanError};
 use crate::fs::{remove_secret, replace_private};
 use crate::home::{
@@ -96,6 +97,7 @@ impl<'h> ClusterRecovery<'h> {
         home: &'h Home,
         locked: &'h LockedState,
         destroyed: &BTreeSet<MemberId>,
+        drops_unmatched: bool,
     ) -> Result<Self, RecoveryError> {
         let (Some(node), Some(state), Some(mut members)) =
             (&locked.settings.node, &locked.state, known_members(home)?)
@@ -128,6 +130,8 @@ impl<'h> ClusterRecovery<'h> {
                 .flat_map(|(member, had)| had.all().map(move |pin| (member, pin)))
                 .collect(),
             keys: keys.offers(home, &locked.settings, state)?,
+            member_list: render_cluster(&members.cluster),
+            drops_unmatched,
         };
         Ok(Self { home, state, disk, listener, members, identity, next_identity, keys, offer })
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cosigner::custody::Generation;
 use cosigner::custody::cluster_recovery::{
-    KeyOffer, KeyPlan, Offer, OfferedShares, Plan, PlanError,
+    KeyOffer, KeyPlan, Offer, OfferedShares, Plan, PlanError, ShareState,
 };
 use cosigner::key_state::{Command, Request, SignedSince, StartingPoint};
 use cosigner::types::{CertificatePin, Height, MemberId};
@@ -57,7 +57,8 @@ impl World {
         self.validators.leader = Some(self.rng.pick(&Vec::from_iter(participants.clone())));
         self.stats.recovered_clusters += 1;
 
-        let holders = Vec::from_iter(&participants - &key.without_share);
+        let is_holder = |member: &MemberId| key.share_of(*member) == ShareState::Current;
+        let holders = Vec::from_iter(participants.iter().copied().filter(is_holder));
         self.spawn(NO_PROCESS, activate(self.tasks.handle.clone(), holders, key));
         self.done = false;
         self.run()
@@ -134,10 +135,11 @@ impl World {
             return OfferedShares {
                 listed: Some(whole),
                 held: [(whole, self.plan.key_setup.t())].into(),
+                last_active: None,
             };
         }
         let held = keys.known().into_iter().map(|(it, key)| (it, key.threshold.unwrap().t()));
-        OfferedShares { listed: keys.active_generation(), held: held.collect() }
+        OfferedShares { listed: keys.active_generation(), held: held.collect(), last_active: None }
     }
 
     fn readable_record(&self, home: &Home) -> Option<Record> {
@@ -147,7 +149,7 @@ impl World {
         }
     }
 
-    /// A member whose newer shares are of no use is destroyed, as the command advises.
+    /// A member whose newer shares are of no use is destroyed, because it has no other key.
     fn agree(&mut self, mut participants: BTreeSet<MemberId>) -> Result<Plan, PlanError> {
         let certificate = CertificatePin(self.rng.bytes());
         let offer = |member: &MemberId| {
@@ -167,13 +169,15 @@ impl World {
                     certificate,
                     previous_certificates: [].into(),
                     keys: vec![key],
+                    member_list: String::new(),
+                    drops_unmatched: false,
                 },
             )
         };
         let offers: BTreeMap<MemberId, Offer> = participants.iter().map(offer).collect();
 
         match Plan::new(*participants.first().unwrap(), &offers) {
-            Err(PlanError::NewerShares(member, _)) => {
+            Err(PlanError::UnmatchedShares(member, _)) => {
                 participants.remove(&member);
                 self.agree(participants)
             }

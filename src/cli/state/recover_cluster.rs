@@ -7,7 +7,7 @@ use super::confirm;
 use crate::cli::common::script::keeps_waiting;
 use crate::cli::common::values::member;
 use crate::cli::{Failure, Outcome, note};
-use crate::custody::cluster_recovery::{KeyPlan, Plan};
+use crate::custody::cluster_recovery::{KeyPlan, Plan, ShareState};
 use crate::fs::shell_quote;
 use crate::home::{Home, lock_state};
 use crate::node::cluster_recovery::{ClusterRecovery, Missing, RecoveryError};
@@ -39,12 +39,16 @@ pub(in crate::cli) struct Args {
     /// Continue without this member, whose machine can never start again; may be repeated
     #[arg(long, value_name = "ID", value_parser = member)]
     destroyed: Vec<MemberId>,
+    /// Continue without shares that too few cosigners have. Their chain uses older shares if a
+    /// threshold of those exists, and is removed otherwise
+    #[arg(long)]
+    drop_unmatched_shares: bool,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let destroyed = args.destroyed.iter().copied().collect();
-    let recovery = ClusterRecovery::prepare(home, &locked, &destroyed)?;
+    let recovery = ClusterRecovery::prepare(home, &locked, &destroyed, args.drop_unmatched_shares)?;
     confirm_recovery(recovery.participants(), &destroyed)?;
 
     let mut reported = Missing::new();
@@ -84,28 +88,43 @@ fn confirm_recovery(
 
 fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
     let chains: String = plan.keys.iter().map(describe_key).collect();
-    let replace = if destroyed.is_empty() {
+    let is_complete = |key: &KeyPlan| key.shares.values().all(|it| *it == ShareState::Current);
+    let recovered = || plan.keys.iter().filter(|key| key.generation.is_some());
+    let has_all =
+        |member: &MemberId| recovered().all(|key| key.share_of(*member) == ShareState::Current);
+    let repair = if !destroyed.is_empty() {
+        format!("Then replace {} (see docs/membership.md).\n", name_members(destroyed))
+    } else if recovered().all(is_complete) {
         String::new()
+    } else if let Some(leader) = plan.participants().into_iter().find(has_all) {
+        format!("Then run `cosigner reshare` on cosigner {leader}.\n")
     } else {
-        format!(" Then replace {} (see docs/membership.md).", name_members(destroyed))
+        "Then run `cosigner reshare --chain-id CHAIN` where the share is current.\n".to_owned()
     };
     format!(
         "The cluster is recovered. Recovery ID: {}\n\
          Check that all cosigners show this ID, and start them.\n\
          Then activate each chain that no other signer has. Run its command on each cosigner:\n\
-         {chains}\
-         Finally, run `cosigner backup` on each cosigner.{replace}\n",
+         {chains}{repair}\
+         Finally, run `cosigner backup` on each cosigner.\n",
         plan.id
     )
 }
 
 fn describe_key(key: &KeyPlan) -> String {
     let (chain, stop) = (shell_quote(&key.chain), key.stop());
-    if key.generation.is_none() {
-        return format!(
-            "  # WARNING: chain {chain} cannot sign, because too few cosigners have matching shares. \
-             See docs/recovery.md\n"
-        );
+    let is_anywhere = |state| key.shares.values().any(|it| *it == state);
+    match key.generation {
+        None if is_anywhere(ShareState::Renamed) => {
+            return format!(
+                "  # chain {chain} is newer than a backup. Repeat its `cosigner chain rename`\n"
+            );
+        }
+        None if is_anywhere(ShareState::Unmatched) => {
+            return format!("  # WARNING: chain {chain} has too few shares, and was removed\n");
+        }
+        None => return String::new(),
+        Some(_) => {}
     }
 
     // An operator may paste all these lines into a shell.
@@ -123,9 +142,11 @@ fn describe_key(key: &KeyPlan) -> String {
             "# chain {chain} keeps its ceiling of {ceiling} until `cosigner resume --stopped-at {ceiling}`"
         ));
     }
-    if !key.without_share.is_empty() {
-        let subject = members_and_verb(&key.without_share, "has", "have");
-        lines.push(format!("# {subject} no current share of chain {chain}. See `cosigner status`"));
+    let lacking = key.shares.iter().filter(|(_, state)| **state != ShareState::Current);
+    let lacking = BTreeSet::from_iter(lacking.map(|(member, _)| *member));
+    if !lacking.is_empty() {
+        let subject = members_and_verb(&lacking, "has", "have");
+        lines.push(format!("# {subject} no current share of chain {chain} yet, so skip it there"));
     }
     lines.iter().map(|line| format!("  {line}\n")).collect()
 }

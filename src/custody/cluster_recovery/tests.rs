@@ -28,6 +28,7 @@ fn key(chain: &str, generations: &[u32], record: Option<Record>) -> KeyOffer {
     let shares = OfferedShares {
         listed: generations.first().map(generation),
         held: generations.iter().map(|number| (generation(number), 2)).collect(),
+        last_active: None,
     };
     KeyOffer::new(
         ChainId::new(chain).unwrap(),
@@ -44,7 +45,14 @@ fn offers<const N: usize>(keys: [Vec<KeyOffer>; N]) -> BTreeMap<MemberId, Offer>
         let certificate = CertificatePin([id; 32]);
         (
             member(id.into()),
-            Offer { participants, certificate, previous_certificates: BTreeSet::new(), keys },
+            Offer {
+                participants,
+                certificate,
+                previous_certificates: BTreeSet::new(),
+                keys,
+                member_list: String::new(),
+                drops_unmatched: false,
+            },
         )
     };
     (1..).zip(keys).map(offer).collect()
@@ -92,17 +100,47 @@ fn plan_continues_with_the_newest_complete_generation() {
     assert_eq!(chosen([&[1], &[2], &[3]]), Err(PlanError::TooFewShares));
     assert_eq!(
         chosen([&[2], &[2], &[3]]),
-        Err(PlanError::NewerShares(member(3), ChainId::new("a").unwrap()))
+        Err(PlanError::UnmatchedShares(member(3), vec![ChainId::new("a").unwrap()]))
     );
 }
 
 #[test]
-fn chain_that_one_backup_lacks_is_stopped_and_blocks_no_other() {
-    let (old, new) = (key("a", &[1], None), key("b", &[1], Some(floor(9))));
-    let Plan { keys, .. } = plan(&offers([vec![old.clone(), new], vec![old]])).unwrap();
+fn chain_with_too_few_shares_is_dropped_only_if_its_holder_agrees() {
+    let old = key("a", &[1], None);
+    let new = KeyOffer { key: [8; 32], ..key("b", &[1], Some(floor(9))) };
+    let mut all = offers([vec![old.clone(), new.clone()], vec![old]]);
+    all.get_mut(&member(2)).unwrap().drops_unmatched = true;
+    assert_eq!(plan(&all).unwrap_err(), PlanError::UnmatchedShares(member(1), vec![new.chain]));
 
+    all.get_mut(&member(1)).unwrap().drops_unmatched = true;
+    let Plan { keys, .. } = plan(&all).unwrap();
     assert_eq!((keys[0].generation.is_some(), keys[1].generation), (true, None));
     assert!(keys[1].record(NOW).record().recovery_stop().is_some());
+}
+
+#[test]
+fn rename_that_a_backup_lacks_drops_nothing_unless_it_was_reshared() {
+    let state = |generation| {
+        let (old, new) = (key("a", &[1], None), key("b", &[generation], None));
+        plan(&offers([vec![old.clone(), new], vec![old]])).map(|it| it.keys[1].share_of(member(1)))
+    };
+    assert_eq!(state(1), Ok(ShareState::Renamed));
+    assert!(matches!(state(2), Err(PlanError::UnmatchedShares(..))));
+}
+
+#[test]
+fn dropped_key_is_stopped_and_returns_only_if_a_participant_still_lists_it() {
+    let (other, listed) = (key("a", &[1], None), key("b", &[1], None));
+    let shares = OfferedShares { last_active: listed.shares.listed, ..OfferedShares::default() };
+    let dropped = KeyOffer { shares, ..listed.clone() };
+    let beside = |second: &KeyOffer| {
+        let all = offers([&dropped, second].map(|key| vec![other.clone(), key.clone()]));
+        plan(&all).unwrap().keys.remove(1)
+    };
+
+    assert_eq!(beside(&listed).generation, listed.shares.listed);
+    assert_eq!(beside(&dropped).generation, None);
+    assert!(beside(&dropped).record(NOW).record().recovery_stop().is_some());
 }
 
 #[test]

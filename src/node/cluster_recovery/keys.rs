@@ -1,14 +1,15 @@
 //! Reads the shares and watermarks that a home directory still has, and selects among the shares.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::RecoveryError;
-use crate::config::{Settings, render_cluster};
+use crate::config::{Settings, parse_cluster, render_cluster, without_chain};
 use crate::custody::Generation;
-use crate::custody::cluster_recovery::{KeyOffer, OfferedShares, Plan};
+use crate::custody::cluster_recovery::{KeyOffer, KeyPlan, OfferedShares, Plan, ShareState};
 use crate::fs::replace;
-use crate::home::{Home, LoadError, known_shares};
-use crate::keystore::Keystore;
+use crate::home::{Home, LoadError, generation_of, known_shares};
+use crate::keystore::{Keystore, KeystoreError};
 use crate::node::clock::wall;
 use crate::raft::read_settled_signatures;
 use crate::rollback::{PersistError, RollbackError};
@@ -48,12 +49,18 @@ impl HomeKeys {
         all.extend(self.list.keys().values().map(|key| (key.chain.clone(), key.public_key.id())));
 
         let offer = |(chain, key): (ChainId, KeyId)| {
-            let listed = self.list.keys().get(&chain).filter(|it| it.public_key.id() == key);
+            let listed = self.listed(&chain, key);
             let record = read_record(home, &chain, &key).map_err(RollbackError::from)?;
             let replicated = listed.and_then(|listed| last_replicated(state, listed));
             let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
 
-            let shares = listed.and_then(|listed| self.shares(listed)).unwrap_or_default();
+            let stored = self.keystore.current_share(&chain).map_err(LoadError::from)?;
+            let stored = stored.filter(|share| share.public_key.id() == key);
+            let shares = OfferedShares {
+                last_active: stored
+                    .map(|it| Generation { number: it.generation, setup: it.key_hash }),
+                ..listed.and_then(|listed| self.shares(listed)).unwrap_or_default()
+            };
             let is_configured = settings.chains.iter().any(|served| served.id == chain);
             Ok(KeyOffer::new(chain, key, record.as_ref(), shares, is_configured))
         };
@@ -71,19 +78,94 @@ impl HomeKeys {
                 BTreeSet::from([(listed, Threshold::majority(members).ok()?.t())])
             }
         };
-        Some(OfferedShares { listed: Some(listed), held })
+        Some(OfferedShares { listed: Some(listed), held, last_active: None })
     }
 
-    /// Activates the planned generations, and deletes the others. An interrupted reshare would wait
-    /// for the destroyed members, and so block their replacement.
-    pub(super) fn keep_planned_shares(self, home: &Home, plan: &Plan) -> Result<(), PersistError> {
-        let Self { mut list, keystore, held } = self;
-        for key in plan.keys.iter().filter_map(|it| held.get(&it.chain)?.get(&it.generation?)) {
-            if list.keys().get(&key.chain) != Some(key) {
-                list = list.with_key(key.clone())?;
-                replace(&home.cluster_toml(), render_cluster(&list).as_bytes())?;
+    /// Gives this cosigner the same keys as the other participants, so that they can reshare.
+    pub(super) fn keep_planned_shares(
+        mut self,
+        home: &Home,
+        plan: &Plan,
+    ) -> Result<(), PersistError> {
+        let lists = plan.member_lists().map(|text| parse_cluster(text, Path::new("cluster.toml")));
+        let lists: Vec<Cluster> = lists.collect::<Result<_, _>>()?;
+        let me = self.keystore.me();
+
+        // Drop first, because a chain may continue with another key.
+        for key in &plan.keys {
+            if matches!(key.share_of(me), ShareState::Unmatched | ShareState::Missing) {
+                self.unlist(home, key)?;
+                self.forget_superseded(plan, key)?;
             }
-            keystore.end_reshare(&list, &key.chain)?;
+        }
+        for key in plan.keys.iter().filter(|key| key.share_of(me) != ShareState::Stale) {
+            let Some(next) = self.list_with(key, &lists) else { continue };
+            self.write_list(home, next)?;
+
+            // An interrupted reshare would wait for the destroyed members, and block their replacement.
+            let is_split = generation_of(&self.list, &key.chain).is_some();
+            if is_split && key.share_of(me) == ShareState::Current {
+                self.keystore.end_reshare(&self.list, &key.chain)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes a key out of the settings and then out of the member list, so that the home directory
+    /// still opens after a crash.
+    fn unlist(
+        &mut self,
+        home: &Home,
+        KeyPlan { chain, key, .. }: &KeyPlan,
+    ) -> Result<(), PersistError> {
+        if self.listed(chain, *key).is_none() {
+            return Ok(());
+        }
+
+        let current = home.settings_text()?;
+        let next = without_chain(&current, chain)
+            .ok_or_else(|| format!("remove the tables of chain {chain} from cosigner.toml"))?;
+        if next != current {
+            replace(&home.cosigner_toml(), next.as_bytes())?;
+        }
+        self.write_list(home, self.list.clone().without_key(chain))
+    }
+
+    /// Deletes a share only if the participants can create another one. Otherwise a backup that is
+    /// found later may still need it.
+    fn forget_superseded(&self, plan: &Plan, key: &KeyPlan) -> Result<(), KeystoreError> {
+        let is_recovered = plan.keys.iter().any(|it| it.key == key.key && it.generation.is_some());
+        let share = self.keystore.current_share(&key.chain)?;
+        if is_recovered && share.is_none_or(|share| share.public_key.id() == key.key) {
+            self.keystore.forget_all(&key.chain)?;
+        }
+        Ok(())
+    }
+
+    /// The member list with the planned generation. `None` if there is none, or if this list
+    /// predates its holders or has another key for the chain.
+    fn list_with(&self, key: &KeyPlan, lists: &[Cluster]) -> Option<Cluster> {
+        let (chain, generation) = (&key.chain, key.generation?);
+        if self.list.keys().contains_key(chain) {
+            self.listed(chain, key.key)?;
+        }
+
+        let own = self.held.get(chain).into_iter().flat_map(BTreeMap::values);
+        let entries = own.chain(lists.iter().filter_map(|list| list.keys().get(chain)));
+        let mut candidates = entries.filter_map(|entry| self.list.with_key(entry.clone()).ok());
+        candidates.find(|next| next.key_hash(chain) == Some(generation.setup))
+    }
+
+    fn listed(&self, chain: &ChainId, key: KeyId) -> Option<&ClusterKey> {
+        self.list.keys().get(chain).filter(|listed| listed.public_key.id() == key)
+    }
+
+    /// Keeps the serial, so that a list with outdated members does not look like the newest.
+    fn write_list(&mut self, home: &Home, next: Cluster) -> Result<(), PersistError> {
+        let next = next.as_edition(self.list.serial());
+        if next != self.list {
+            replace(&home.cluster_toml(), render_cluster(&next).as_bytes())?;
+            self.list = next;
         }
         Ok(())
     }

@@ -40,7 +40,7 @@ use crate::protocol::Certificates;
 use crate::signing::Start;
 use crate::types::{Cluster, MemberId};
 use crate::validator::Control;
-pub(in crate::node) use calls::{Leave, Moved, ShowGenerations, ShowProgress};
+pub(in crate::node) use calls::{Leave, Moved, ShowProgress};
 pub(in crate::node) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
 

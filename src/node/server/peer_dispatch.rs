@@ -11,9 +11,7 @@ use crate::key_state::KeyKeeper;
 use crate::node::chain_check::ChainChecker;
 use crate::node::chain_check::calls::{Examine, ShowSightings, Testify, TestifyStep, Vouch};
 use crate::node::lifecycle::reload::{Reloader, Serve, WantsTurn};
-use crate::node::membership::changes::{
-    ChangeKeeper, Leave, Moved, ShowGenerations, ShowProgress, WELCOME,
-};
+use crate::node::membership::changes::{ChangeKeeper, Leave, Moved, ShowProgress, WELCOME};
 use crate::node::runtime::peer_calls::Envelope;
 use crate::node::shares::announcement::AnnounceKey;
 use crate::node::shares::requests::{IsLeading, ShareRequests};
@@ -92,7 +90,6 @@ impl CallDispatcher {
             Vouch::TAG => reply(call, |call| checker.vouch(call)).await,
 
             ShowProgress::TAG => reply(call, |call| changes.show_progress(call)).await,
-            ShowGenerations::TAG => reply(call, |call| changes.show_generations(call)).await,
             Moved::TAG => reply(call, |call| changes.store_address(from, call)).await,
             Leave::TAG => reply(call, |call| changes.leave(call)).await,
 

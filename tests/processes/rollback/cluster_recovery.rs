@@ -10,6 +10,7 @@ use crate::support::cli::{output_of, run, run_ok};
 use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use crate::support::disk;
 use crate::support::findings::wait_finding;
+use crate::support::mock_node::MockNode;
 use crate::support::rig::Rig;
 use crate::support::script::{
     at_once, at_once_on, changes_all, changes_none, script, script_typing,
@@ -318,34 +319,82 @@ fn stopped_cosigners_import_a_lost_key_only_with_the_recovery_stop() {
     signs(&mut second.mock_node, 21);
 }
 
-#[test]
-fn key_with_too_few_shares_is_named_and_dropped_before_a_replacement() {
+/// A stopped cluster in which only cosigner 1 has chain `newer-1`. Cosigner 3 is lost, but its
+/// backup has that chain. Also returns the nodes of `kept-1` and `newer-1`.
+fn with_one_share_of_a_chain() -> (Cluster, Vec<MockNode>) {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
-    let mut node = add_chains(&cluster, &["kept-1"]).remove(0);
+    let mut nodes = add_chains(&cluster, &["kept-1"]);
     back_up(&cluster, &[2]);
-    let settings = cluster.home(1).join("cosigner.toml");
-    let without_newer = fs::read(&settings).unwrap();
-    add_chains(&cluster, &["newer-1"]);
+    nodes.extend(add_chains(&cluster, &["newer-1"]));
+    back_up(&cluster, &[3]);
     cluster.start_all();
     lose_machine(&mut cluster, 3);
     lose_and_restore(&mut cluster, &[2]);
     stop_all(&mut cluster);
-    let id = recover(&mut cluster, &[1, 2], "--destroyed 3");
+    (cluster, nodes)
+}
+
+#[test]
+fn key_with_too_few_shares_is_dropped_on_request_and_blocks_no_replacement() {
+    let (mut cluster, mut nodes) = with_one_share_of_a_chain();
+    assert_refused(&try_recover(&cluster, &[1, 2], "--destroyed 3 --wait 60"), 3, "(newer-1)");
+    let id = recover(&mut cluster, &[1, 2], "--destroyed 3 --drop-unmatched-shares");
+    changes_all(&cluster, &begin("kept-1", id, 20));
+    signs(&mut nodes[0], 21);
 
     let new = JoinProcess::spawn(&cluster, cluster.home(3));
     let propose = ["propose", "--replace", &format!("3={}", new.request), "--number", &new.code];
-    changes_all(&cluster, &begin("kept-1", id, 20));
-    assert_refused(&[run(cluster.home(1), &propose, "")], 2, "matching shares of chain newer-1");
-
-    cluster.kill(1);
-    fs::write(settings, without_newer).unwrap();
-    run_ok(cluster.home(1), &["member", "drop-key", "newer-1"], "newer-1\n");
-    cluster.start(1);
-    signs(&mut node, 21);
     [1, 2].into_iter().for_each(|id| drop(run_ok(cluster.home(id), &propose, "")));
     new.start(&mut cluster, 3);
     wait_change_complete(&cluster, &ALL);
-    signs(&mut node, 22);
+    signs(&mut nodes[0], 22);
+}
+
+#[test]
+fn dropped_key_returns_with_a_backup_that_is_found_later() {
+    let (mut cluster, mut nodes) = with_one_share_of_a_chain();
+    let path = cluster.home(1).join("cosigner.toml");
+    let settings = fs::read(&path).unwrap();
+    recover(&mut cluster, &[1, 2], "--destroyed 3 --drop-unmatched-shares");
+
+    stop_all(&mut cluster);
+    assert_eq!(restore(&cluster, 3, "3.backup", &[]).0, 0);
+    let id = recover(&mut cluster, &ALL, "");
+    cluster.kill(1);
+    fs::write(path, settings).unwrap();
+    cluster.start(1);
+    wait_finding(&cluster, 1, "key_recovered");
+    begin_on(&cluster, [1, 3], "newer-1", id + 1);
+    signs(&mut nodes[1], 21);
+}
+
+#[track_caller]
+fn begin_on(cluster: &Cluster, holders: [usize; 2], chain: &str, id: u64) {
+    let homes = holders.map(|id| (id, cluster.home(id)));
+    let reports = at_once_on(homes, &format!("{} --wait 60", begin(chain, id, 20)));
+    assert!(reports.iter().all(|it| it.code == 0 && it.state == "done"), "{reports:#?}");
+}
+
+#[test]
+fn one_reshare_restores_redundancy_after_backups_of_mixed_ages() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    let mut nodes = add_chains(&cluster, &["older-1"]);
+    back_up(&cluster, &[3]);
+    nodes.extend(add_chains(&cluster, &["newer-1"]));
+    back_up(&cluster, &[2]);
+    cluster.start_all();
+    run_ok(cluster.home(1), &["reshare", "--chain-id", "older-1"], "");
+    lose_and_restore(&mut cluster, &[2, 3]);
+    stop_all(&mut cluster);
+
+    let id = recover(&mut cluster, &ALL, "--drop-unmatched-shares");
+    begin_on(&cluster, [2, 3], "older-1", id);
+    begin_on(&cluster, [1, 2], "newer-1", id);
+    nodes.iter_mut().for_each(|node| signs(node, 21));
+
+    run_ok(cluster.home(2), &["reshare"], "");
+    cluster.kill(2);
+    nodes.iter_mut().for_each(|node| signs(node, 22));
 }
 
 #[test]

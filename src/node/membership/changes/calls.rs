@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::{ChangeKeeper, roster_of};
 use crate::call::{CallError, peer_call};
-use crate::custody::{Change, HeldGenerations, Vault as _};
+use crate::custody::{Change, Vault as _};
 use crate::home::MemberChange;
 use crate::node::control::{AnnounceAddress, Changed};
 use crate::types::{HostPort, MemberId};
@@ -23,11 +23,6 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Serialize, Deserialize)]
 pub(in crate::node) struct ShowProgress(Option<Change>);
 peer_call!(ShowProgress: "progress" => Progress: "progress", PEER_TIMEOUT);
-
-/// Asks which generations of shares the receiver has.
-#[derive(Serialize, Deserialize)]
-pub(in crate::node) struct ShowGenerations;
-peer_call!(ShowGenerations: "generations" => HeldGenerations, PEER_TIMEOUT);
 
 /// Asks the receiver to disconnect from its nodes, because it is about to be removed from the member
 /// list.
@@ -65,20 +60,6 @@ impl ChangeKeeper {
         ShowProgress(change): ShowProgress,
     ) -> Result<Progress, CallError> {
         Ok(self.progress(change.as_ref()).await)
-    }
-
-    pub(in crate::node) async fn show_generations(
-        &self,
-        _: ShowGenerations,
-    ) -> Result<HeldGenerations, CallError> {
-        let mut all = HeldGenerations::new();
-        for key in self.list().await?.keys().values().filter(|key| key.threshold.is_some()) {
-            let held = self.context.shares.vault().local_state(&key.chain).await?.held;
-            let shares =
-                held.iter().filter_map(|(generation, key)| Some((*generation, key.threshold?.t())));
-            all.insert(key.chain.clone(), shares.collect());
-        }
-        Ok(all)
     }
 
     pub(in crate::node) async fn leave(&self, _: Leave) -> Result<(), CallError> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::ChangeKeeper;
-use super::calls::{Progress, ShowGenerations};
+use super::calls::Progress;
 use crate::call::CallError;
 use crate::custody::{Change, Role};
 use crate::types::{MemberId, members_and_verb};
@@ -12,23 +12,7 @@ impl ChangeKeeper {
     pub(super) async fn check_mistakes(&self, change: &Change) -> Result<(), CallError> {
         let others = self.ask_all(None).await;
         self.check_replaced_members_are_offline(change, &others).await?;
-        self.check_no_other_change(change, &others).await?;
-        self.check_shares(change, &others).await
-    }
-
-    /// A key that a cluster recovery has left without enough shares would block the change midway.
-    async fn check_shares(
-        &self,
-        change: &Change,
-        others: &BTreeMap<MemberId, Progress>,
-    ) -> Result<(), CallError> {
-        let mut held = self
-            .context
-            .peers
-            .ask_all(others.keys().copied().collect::<Vec<_>>(), &ShowGenerations)
-            .await;
-        held.insert(self.context.me, self.show_generations(ShowGenerations).await?);
-        change.check_shares(&self.list().await?, &held).map_err(CallError::rejected)
+        self.check_no_other_change(change, &others).await
     }
 
     /// Replacing a running cosigner while another is offline would stop signing.

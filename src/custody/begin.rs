@@ -81,19 +81,22 @@ impl ApprovedStates {
     }
 
     /// The mark at which to activate the key. It requires a local approval, a threshold of
-    /// supporters including this cosigner, and no later approved state on any peer.
+    /// supporters including this cosigner, and no later approved state on any peer. `chain_height`
+    /// is the height that the local command has read from the chain.
     pub fn agreed(
         &self,
         chain: &ChainId,
         own: Option<&Record>,
         replies: &BeginReplies,
         threshold: u16,
+        chain_height: Option<i64>,
     ) -> Option<Mark> {
         let last = self.unused(chain)?;
         // After a cluster recovery, operators agree on its ID. Each reads a later height from the
         // chain, and the lifting carries the highest.
         if own.and_then(Record::recovery_stop).is_some() {
-            let is_agreed = replies.approvers_near(last).len() + 1 >= threshold.into();
+            let is_agreed =
+                replies.approvers_near(last, chain_height).len() + 1 >= threshold.into();
             return is_agreed.then(|| last.mark(chain));
         }
 

@@ -15,7 +15,7 @@ mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::TryFutureExt as _;
@@ -57,7 +57,7 @@ pub struct KeyKeeper {
     open_activations: Mutex<Vec<Action>>,
     activation_approved: Notify,
     /// A search holds the lock of its chain's watch, but not of the map.
-    watches: Mutex<BTreeMap<ChainId, Arc<AsyncMutex<CutoverWatch>>>>,
+    watches: Mutex<BTreeMap<ChainId, CutoverWatch>>,
     not_dialled: watch::Sender<BTreeSet<ChainId>>,
 
     proposals: Mutex<ChainApprovals>,

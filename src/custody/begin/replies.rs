@@ -127,10 +127,12 @@ impl BeginReplies {
     }
 
     /// The cosigners that have approved a height near `last`, or are already signing. The limit
-    /// keeps one operator's typing error from raising every watermark far ahead of the chain.
-    pub fn approvers_near(&self, last: &LastSigned) -> Vec<MemberId> {
+    /// keeps one operator's typing error from raising every watermark far ahead of the chain. An
+    /// approval that the chain has passed counts as one of `chain_height`.
+    pub fn approvers_near(&self, last: &LastSigned, chain_height: Option<i64>) -> Vec<MemberId> {
         let is_near = |other: &LastSigned| {
-            (other.hrs.height.get() - last.hrs.height.get()).abs() <= MAX_HEIGHT_GAP
+            let other = other.hrs.height.get().max(chain_height.unwrap_or(0));
+            (other - last.hrs.height.get()).abs() <= MAX_HEIGHT_GAP
         };
         self.members(|reply| reply.is_signing() || reply.approved.as_ref().is_some_and(is_near))
     }

@@ -59,18 +59,32 @@ fn state_is_rejected_if_a_later_one_is_approved() {
     assert_eq!(approve(7, replies([up_to(3)])), Ok(up_to(7)));
     assert_eq!(approve(3, replies([up_to(3)])), Err(StaleStateError::ApprovedHere(later)));
 
-    assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(3)]), 2).is_some());
-    assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(8)]), 2).is_none());
+    assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(3)]), 2, None).is_some());
+    assert!(states.agreed(&chain(), None, &replies([up_to(7), up_to(8)]), 2, None).is_none());
+}
+
+#[test]
+fn recovered_key_counts_a_distant_approval_only_if_the_chain_has_passed_it() {
+    let own = cosigner_core::added_key::lost_key(7, NOW);
+    let is_agreed = |height, other, chain_height| {
+        let (mut states, occasion) = (ApprovedStates::default(), Occasion::default());
+        states.approve(&chain(), up_to(height), occasion, Some(&own), &replies([]), 2).unwrap();
+        states.agreed(&chain(), Some(&own), &replies([up_to(other)]), 2, chain_height).is_some()
+    };
+
+    assert!(is_agreed(50_000, 100, Some(49_997)) && is_agreed(110, 100, None));
+    assert!(!is_agreed(50_000, 100, Some(5000)) && !is_agreed(50_000, 100, None));
+    assert!(!is_agreed(100, 50_000, Some(97)));
 }
 
 #[test]
 fn peers_approvals_do_not_replace_the_local_approval() {
     let mut states = ApprovedStates::default();
     let peers = replies([up_to(7), up_to(7)]);
-    assert_eq!(states.agreed(&chain(), None, &peers, 2), None);
+    assert_eq!(states.agreed(&chain(), None, &peers, 2, None), None);
 
     states.approve(&chain(), up_to(7), Occasion::default(), None, &peers, 2).unwrap();
-    assert_eq!(states.agreed(&chain(), None, &peers, 2), Some(up_to(7).mark(&chain())));
+    assert_eq!(states.agreed(&chain(), None, &peers, 2, None), Some(up_to(7).mark(&chain())));
 }
 
 #[test]
@@ -241,8 +255,8 @@ fn peer_that_was_past_the_state_before_a_handover_does_not_support_it() {
         .approve(&chain(), up_to(7), Occasion::from_record(&own), Some(&own), &replies([]), 2)
         .unwrap();
 
-    assert_eq!(states.agreed(&chain(), Some(&own), &activated(7, [40]), 2), None);
-    assert!(states.agreed(&chain(), Some(&own), &activated(7, [60]), 2).is_some());
+    assert_eq!(states.agreed(&chain(), Some(&own), &activated(7, [40]), 2, None), None);
+    assert!(states.agreed(&chain(), Some(&own), &activated(7, [60]), 2, None).is_some());
 }
 
 #[test]

@@ -166,7 +166,13 @@ impl KeyKeeper {
         let is_clear = self.is_chain_clear(chain, own, &replies).await;
 
         let approved = self.activations.lock().await;
-        let agreed = approved.agreed(chain, Some(record), &replies, required_approvals(own));
+        let agreed = approved.agreed(
+            chain,
+            Some(record),
+            &replies,
+            required_approvals(own),
+            self.checked_height(chain),
+        );
         if let Some(last) = agreed.filter(|_| is_clear) {
             // The next round reads the result, and repeats a command that was refused.
             drop(self.host.queue(
@@ -316,8 +322,11 @@ impl KeyKeeper {
         replies: &BeginReplies,
     ) -> ActivationProgress {
         let is_recovered = own.record.as_ref().is_some_and(|own| own.recovery_stop().is_some());
-        let by =
-            if is_recovered { replies.approvers_near(&last) } else { replies.supporters(&last) };
+        let by = if is_recovered {
+            replies.approvers_near(&last, self.checked_height(&chain))
+        } else {
+            replies.supporters(&last)
+        };
         let needed = required_approvals(own);
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
         let unresponsive = others.filter(|member| !replies.0.contains_key(member)).collect();

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex as AsyncMutex;
 use tracing::{error, warn};
 
 use super::{KeyKeeper, lock, required_approvals, within};
@@ -47,6 +48,12 @@ enum SearchOutcome {
 }
 
 pub(super) struct CutoverWatch {
+    /// The chain's height when the command checked it.
+    checked_height: i64,
+    search: Arc<AsyncMutex<VoteSearch>>,
+}
+
+struct VoteSearch {
     reader: Box<dyn ChainRpc>,
     /// Whether the operator passed the URLs on the command line, as nodes that are still running.
     /// An unreachable or busy node then fails the search. Nodes from the settings need not answer,
@@ -67,15 +74,20 @@ impl KeyKeeper {
             return Ok(());
         };
 
-        let watch = CutoverWatch {
+        let search = VoteSearch {
             reader: self.host.rpc(chain, &rpc.urls, RPC_RETRY_TIMEOUT)?,
             must_respond: rpc.must_respond,
             searched_through_height: rpc.searched,
             searched_at: self.host.now(),
             is_failing: false,
         };
-        lock(&self.watches).insert(chain.clone(), Arc::new(watch.into()));
+        let watch = CutoverWatch { checked_height: rpc.searched, search: Arc::new(search.into()) };
+        lock(&self.watches).insert(chain.clone(), watch);
         Ok(())
+    }
+
+    pub(super) fn checked_height(&self, chain: &ChainId) -> Option<i64> {
+        lock(&self.watches).get(chain).map(|watch| watch.checked_height)
     }
 
     /// Whether the search for votes after the approved state permits an activation now. A later
@@ -86,15 +98,18 @@ impl KeyKeeper {
         own: &ChainSnapshot,
         replies: &BeginReplies,
     ) -> bool {
-        let needed = required_approvals(own);
+        let (needed, height) = (required_approvals(own), self.checked_height(chain));
         let (last, is_agreed) = {
             let approved = self.activations.lock().await;
             let Some(last) = approved.unused(chain) else { return false };
-            (last.hrs, approved.agreed(chain, own.record.as_ref(), replies, needed).is_some())
+            (
+                last.hrs,
+                approved.agreed(chain, own.record.as_ref(), replies, needed, height).is_some(),
+            )
         };
 
         // Without an RPC, the approvals alone decide.
-        let watch = lock(&self.watches).get(chain).cloned();
+        let watch = lock(&self.watches).get(chain).map(|watch| Arc::clone(&watch.search));
         let Some(watch) = watch else { return true };
 
         // Once a threshold of peers are signing, later votes are theirs.
@@ -141,7 +156,7 @@ impl KeyKeeper {
     }
 }
 
-impl CutoverWatch {
+impl VoteSearch {
     /// Searches the new blocks, and the open height (where consensus is in progress), for a vote
     /// after `last_signed`.
     async fn search(&mut self, host: &dyn Host, last_signed: Hrs) -> SearchOutcome {

@@ -82,7 +82,7 @@ There is no --pin flag, because the PIN would appear in the shell history and th
 
 Exit codes: 0 done; 1 the key is unreachable, or a disk error; 2 bad usage; 3 a home directory
 already exists, or the key does not match --public-key.")]
-#[command(mut_group("origin", |group| group.requires("join")))]
+#[command(mut_group("origin", |group| group.requires("join").conflicts_with_all(["cosigners", "members_only", "out"])))]
 pub(in crate::cli) struct Args {
     // These flags and the key flags are present unless --members-only is given.
     #[command(flatten)]

@@ -77,7 +77,7 @@ keys.toml has one table for each key. A key is staged, unless its table has neve
 
 A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
 threshold must be more than half: with 2-of-4, two separate pairs could sign different blocks.")]
-#[command(mut_group("origin", |group| group.requires("join")))]
+#[command(mut_group("origin", |group| group.conflicts_with_all(["cosigners", "members"])))]
 pub(in crate::cli) struct Args {
     /// Read the key from this priv_validator_key.json or tmkms softsign key file
     #[arg(long, value_name = "FILE", required_unless_present = "keys")]

@@ -88,19 +88,7 @@ fn confirm_recovery(
 
 fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
     let chains: String = plan.keys.iter().map(describe_key).collect();
-    let is_complete = |key: &KeyPlan| key.shares.values().all(|it| *it == ShareState::Current);
-    let recovered = || plan.keys.iter().filter(|key| key.generation.is_some());
-    let has_all =
-        |member: &MemberId| recovered().all(|key| key.share_of(*member) == ShareState::Current);
-    let repair = if !destroyed.is_empty() {
-        format!("Then replace {} (see docs/membership.md).\n", name_members(destroyed))
-    } else if recovered().all(is_complete) {
-        String::new()
-    } else if let Some(leader) = plan.participants().into_iter().find(has_all) {
-        format!("Then run `cosigner reshare` on cosigner {leader}.\n")
-    } else {
-        "Then run `cosigner reshare --chain-id CHAIN` where the share is current.\n".to_owned()
-    };
+    let repair = repair_step(plan, destroyed);
     format!(
         "The cluster is recovered. Recovery ID: {}\n\
          Check that all cosigners show this ID, and start them.\n\
@@ -109,6 +97,24 @@ fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
          Finally, run `cosigner backup` on each cosigner.\n",
         plan.id
     )
+}
+
+/// The step that gives every member current shares.
+fn repair_step(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
+    let is_complete = |key: &KeyPlan| key.shares.values().all(|it| *it == ShareState::Current);
+    let recovered = || plan.keys.iter().filter(|key| key.generation.is_some());
+    let has_all =
+        |member: &MemberId| recovered().all(|key| key.share_of(*member) == ShareState::Current);
+
+    if !destroyed.is_empty() {
+        format!("Then replace {} (see docs/membership.md).\n", name_members(destroyed))
+    } else if recovered().all(is_complete) {
+        String::new()
+    } else if let Some(leader) = plan.participants().into_iter().find(has_all) {
+        format!("Then run `cosigner reshare` on cosigner {leader}.\n")
+    } else {
+        "Then run `cosigner reshare --chain-id CHAIN` where the share is current.\n".to_owned()
+    }
 }
 
 fn describe_key(key: &KeyPlan) -> String {

@@ -78,6 +78,14 @@ fn lose_and_restore(cluster: &mut Cluster, ids: &[usize]) {
     }
 }
 
+/// Proposes the replacement of a destroyed cosigner, and starts its new machine.
+fn replace(cluster: &mut Cluster, id: usize) {
+    let new = JoinProcess::spawn(cluster, cluster.home(id));
+    let propose = ["propose", "--replace", &format!("{id}={}", new.request), "--number", &new.code];
+    cluster.running().into_iter().for_each(|id| drop(run_ok(cluster.home(id), &propose, "")));
+    new.start(cluster, id);
+}
+
 fn stop_all(cluster: &mut Cluster) {
     cluster.running().into_iter().for_each(|id| cluster.kill(id));
 }
@@ -308,6 +316,8 @@ fn stopped_cosigners_import_a_lost_key_only_with_the_recovery_stop() {
 
     stop_all(&mut cluster);
     assert_refused(&[second.import(&cluster, 1)], 3, "recovered from backups");
+    let misplaced = ["split-key", "--members", "cluster.toml", "--recovery", "1"];
+    assert_refused(&[run(cluster.home(1), &misplaced, "")], 2, "cannot be used with");
     let homes = ALL.map(|id| (id, cluster.home(id)));
     let reports = at_once_on(homes, &import(&second, &format!("--recovery {id}")));
     assert!(reports.iter().all(|report| report.code == 0), "{reports:#?}");
@@ -342,10 +352,7 @@ fn key_with_too_few_shares_is_dropped_on_request_and_blocks_no_replacement() {
     changes_all(&cluster, &begin("kept-1", id, 20));
     signs(&mut nodes[0], 21);
 
-    let new = JoinProcess::spawn(&cluster, cluster.home(3));
-    let propose = ["propose", "--replace", &format!("3={}", new.request), "--number", &new.code];
-    [1, 2].into_iter().for_each(|id| drop(run_ok(cluster.home(id), &propose, "")));
-    new.start(&mut cluster, 3);
+    replace(&mut cluster, 3);
     wait_change_complete(&cluster, &ALL);
     signs(&mut nodes[0], 22);
 }
@@ -369,7 +376,7 @@ fn dropped_key_returns_with_a_backup_that_is_found_later() {
 }
 
 #[track_caller]
-fn begin_on(cluster: &Cluster, holders: [usize; 2], chain: &str, id: u64) {
+fn begin_on<const N: usize>(cluster: &Cluster, holders: [usize; N], chain: &str, id: u64) {
     let homes = holders.map(|id| (id, cluster.home(id)));
     let reports = at_once_on(homes, &format!("{} --wait 60", begin(chain, id, 20)));
     assert!(reports.iter().all(|it| it.code == 0 && it.state == "done"), "{reports:#?}");
@@ -395,6 +402,46 @@ fn one_reshare_restores_redundancy_after_backups_of_mixed_ages() {
     run_ok(cluster.home(2), &["reshare"], "");
     cluster.kill(2);
     nodes.iter_mut().for_each(|node| signs(node, 22));
+}
+
+/// Recovers a 3-of-5 cluster without cosigner 5, and starts its replacement. Cosigner 1 leads that
+/// change, but its backup predates `command`. Returns the recovery ID.
+fn replace_with_outdated_leader(cluster: &mut Cluster, command: &str) -> u64 {
+    back_up(cluster, &[1]);
+    changes_all(cluster, command);
+    lose_machine(cluster, 5);
+    lose_and_restore(cluster, &[1]);
+    stop_all(cluster);
+    let id = recover(cluster, &[1, 2, 3, 4], "--destroyed 5");
+    replace(cluster, 5);
+    id
+}
+
+const KEYGEN: &str = "keygen --chain-id zeta-1 --threshold 3";
+
+#[test]
+fn leader_of_a_replacement_serves_the_chain_that_its_backup_lacked() {
+    let (mut cluster, _node) = started(ClusterSpec::new(3, 5));
+    replace_with_outdated_leader(&mut cluster, KEYGEN);
+    wait_change_complete(&cluster, &[1, 2, 3, 4, 5]);
+
+    let status = || output_of(&cluster, 1, &["status"]);
+    wait::until(TIMEOUT, status, || status().contains("zeta-1  threshold, 3-of-5"));
+}
+
+#[test]
+fn leader_with_stale_shares_waits_for_the_reshare_that_it_asks_for() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(3, 5));
+    changes_all(&cluster, KEYGEN);
+    let id = replace_with_outdated_leader(&mut cluster, "reshare --chain-id zeta-1");
+    wait::until(TIMEOUT, || cluster.log(1), || cluster.log(1).contains("its own shares are stale"));
+
+    // The leader has reshared the first chain once, and must leave it alone from then on.
+    let output = run_ok(cluster.home(2), &["reshare"], "");
+    assert!(output.contains("generation 3\nchain       zeta-1"), "{output}");
+    wait_change_complete(&cluster, &[1, 2, 3, 4, 5]);
+    begin_on(&cluster, [1, 4, 5], CHAIN, id);
+    signs(&mut node, 21);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use crate::home::{
 };
 use crate::node::control::CertificateChange;
 use crate::node::control::Reload;
+use crate::node::shares::requests::IsLeading;
 use crate::ops::ChangeStatus;
 use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 
@@ -47,6 +48,8 @@ enum NextAction {
 struct ReshareAttempts {
     failures: u32,
     last_failure: String,
+    /// The chains that need no further attempt.
+    reshared: BTreeSet<ChainId>,
     has_succeeded: bool,
 }
 
@@ -271,12 +274,29 @@ impl ChangeKeeper {
             );
         }
 
+        // If this cosigner's shares are stale, an operator runs `reshare` elsewhere. A second run would abort it.
+        let me = self.context.me;
+        let peers = Vec::from_iter(change.staying().into_iter().filter(|member| *member != me));
+        if self
+            .context
+            .peers
+            .ask_all(peers, &IsLeading)
+            .await
+            .into_values()
+            .any(|is_leading| is_leading)
+        {
+            return waiting_status(
+                "a command on another cosigner is creating shares",
+                "wait a moment",
+            );
+        }
+
         self.publish_status(Some(waiting_status(
             "all cosigners have approved, and the new shares are being created",
             "wait a moment",
         )));
         self.is_leading.store(true, Ordering::SeqCst);
-        let result = self.reshare_all(change).await;
+        let result = self.reshare_all(change, &mut attempts.reshared).await;
         let restart_messages = self.context.reloader.wait_until_peers_serve().await;
         restart_messages.iter().for_each(|message| info!("{message}"));
         self.is_leading.store(false, Ordering::SeqCst);
@@ -312,14 +332,22 @@ impl ChangeKeeper {
         )
     }
 
-    async fn reshare_all(&self, change: &Change) -> Result<(), CustodyError> {
+    async fn reshare_all(
+        &self,
+        change: &Change,
+        reshared: &mut BTreeSet<ChainId>,
+    ) -> Result<(), CustodyError> {
         for chain in change.thresholds.keys() {
+            if reshared.contains(chain) {
+                continue;
+            }
             // Leading a reshare also approves it, so a withdrawn change must not get this far.
             if self.change().as_ref() != Some(change) {
                 return Err(CustodyError::NotApproved);
             }
             let log_step = |message| info!(%chain, "{message}");
             self.context.shares.reshare(chain, &change.reshare_request(chain), &log_step).await?;
+            reshared.insert(chain.clone());
         }
         Ok(())
     }
@@ -340,9 +368,12 @@ impl ChangeKeeper {
         let has_added_nodes = self.in_home(move |home| add_validators(home, &validators)).await?;
         self.store(None).await?;
         info!("the approved change is complete");
-        if has_added_nodes {
+
+        if !change.is_rotation() {
+            // After a cluster recovery, even the leader may have received its first share of a key.
+            let reload = if has_added_nodes { Reload::Asked } else { Reload::ForShares };
             // The reloader logs a refusal.
-            let _ = self.context.reloader.request(Reload::Asked).await;
+            let _ = self.context.reloader.request(reload).await;
         }
         Ok(())
     }

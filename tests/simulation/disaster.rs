@@ -135,11 +135,15 @@ impl World {
             return OfferedShares {
                 listed: Some(whole),
                 held: [(whole, self.plan.key_setup.t())].into(),
-                last_active: None,
+                stored: BTreeSet::new(),
             };
         }
         let held = keys.known().into_iter().map(|(it, key)| (it, key.threshold.unwrap().t()));
-        OfferedShares { listed: keys.active_generation(), held: held.collect(), last_active: None }
+        OfferedShares {
+            listed: keys.active_generation(),
+            held: held.collect(),
+            stored: BTreeSet::new(),
+        }
     }
 
     fn readable_record(&self, home: &Home) -> Option<Record> {

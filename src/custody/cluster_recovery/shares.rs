@@ -12,11 +12,11 @@ use crate::custody::Generation;
 pub struct OfferedShares {
     /// The generation in its member list, if that has the key.
     pub listed: Option<Generation>,
-    /// The generations of which it has a share and the public data, each with its threshold.
+    /// The generations of a listed key of which it has a share, each with its threshold.
     pub held: BTreeSet<(Generation, u16)>,
-    /// The share that was last active. It outlives its entry in the member list, so a later recovery
-    /// can use a share that an earlier one has dropped.
-    pub last_active: Option<Generation>,
+    /// The generations in its `keys/`, even if an interrupted addition or an earlier recovery has
+    /// left the key out of its member list. They count only if some participant has them in `held`.
+    pub stored: BTreeSet<Generation>,
 }
 
 /// How a participant's shares of a key compare with the chosen generation.
@@ -36,7 +36,7 @@ pub enum ShareState {
 
 impl OfferedShares {
     pub(super) fn all(&self) -> impl Iterator<Item = Generation> {
-        self.held.iter().map(|(held, _)| *held).chain(self.last_active)
+        self.held.iter().map(|(held, _)| *held).chain(self.stored.iter().copied())
     }
 
     pub(super) fn holds(&self, generation: Generation) -> bool {

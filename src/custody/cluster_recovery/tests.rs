@@ -28,7 +28,7 @@ fn key(chain: &str, generations: &[u32], record: Option<Record>) -> KeyOffer {
     let shares = OfferedShares {
         listed: generations.first().map(generation),
         held: generations.iter().map(|number| (generation(number), 2)).collect(),
-        last_active: None,
+        stored: BTreeSet::new(),
     };
     KeyOffer::new(
         ChainId::new(chain).unwrap(),
@@ -131,7 +131,8 @@ fn rename_that_a_backup_lacks_drops_nothing_unless_it_was_reshared() {
 #[test]
 fn dropped_key_is_stopped_and_returns_only_if_a_participant_still_lists_it() {
     let (other, listed) = (key("a", &[1], None), key("b", &[1], None));
-    let shares = OfferedShares { last_active: listed.shares.listed, ..OfferedShares::default() };
+    let shares =
+        OfferedShares { stored: listed.shares.all().collect(), ..OfferedShares::default() };
     let dropped = KeyOffer { shares, ..listed.clone() };
     let beside = |second: &KeyOffer| {
         let all = offers([&dropped, second].map(|key| vec![other.clone(), key.clone()]));

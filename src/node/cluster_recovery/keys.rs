@@ -54,17 +54,25 @@ impl HomeKeys {
             let replicated = listed.and_then(|listed| last_replicated(state, listed));
             let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
 
-            let stored = self.keystore.current_share(&chain).map_err(LoadError::from)?;
-            let stored = stored.filter(|share| share.public_key.id() == key);
             let shares = OfferedShares {
-                last_active: stored
-                    .map(|it| Generation { number: it.generation, setup: it.key_hash }),
+                stored: self.stored(&chain, key).map_err(LoadError::from)?,
                 ..listed.and_then(|listed| self.shares(listed)).unwrap_or_default()
             };
             let is_configured = settings.chains.iter().any(|served| served.id == chain);
             Ok(KeyOffer::new(chain, key, record.as_ref(), shares, is_configured))
         };
         all.into_iter().map(offer).collect()
+    }
+
+    fn stored(&self, chain: &ChainId, key: KeyId) -> Result<BTreeSet<Generation>, KeystoreError> {
+        let mut pending = known_shares(&self.keystore, &self.list, chain)?.held;
+        pending.retain(|_, held| held.public_key.id() == key);
+
+        let last_active =
+            self.keystore.current_share(chain)?.filter(|it| it.public_key.id() == key);
+        let last_active =
+            last_active.map(|it| Generation { number: it.generation, setup: it.key_hash });
+        Ok(pending.into_keys().chain(last_active).collect())
     }
 
     fn shares(&self, key: &ClusterKey) -> Option<OfferedShares> {
@@ -78,7 +86,7 @@ impl HomeKeys {
                 BTreeSet::from([(listed, Threshold::majority(members).ok()?.t())])
             }
         };
-        Some(OfferedShares { listed: Some(listed), held, last_active: None })
+        Some(OfferedShares { listed: Some(listed), held, stored: BTreeSet::new() })
     }
 
     /// Gives this cosigner the same keys as the other participants, so that they can reshare.

@@ -4,6 +4,7 @@ cosigner_hosts: "{{ groups['cosigners'] | default([]) }}"
 cosigner_home_source: ""
 cosigner_share_files: []
 cosigner_share_passphrase_file: ""
+cosigner_import_flags: ""
 cosigner_backup_dir: ""
 cosigner_backup_passphrase_file: ""
 cosigner_timeout: 120

@@ -33,6 +33,10 @@ argument_specs:
         description: This host's new home directory, on the controller. It is used once, for a new cluster.
         type: str
         default: ""
+      cosigner_import_flags:
+        description: Further flags for `cosigner share import`, which a recovered cluster needs.
+        type: str
+        default: ""
       cosigner_share_files:
         description: This host's share files, on the controller, in the same order for every host.
         type: list

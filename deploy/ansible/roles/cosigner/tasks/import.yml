@@ -11,6 +11,6 @@
   ansible.builtin.command: >-
     {{ cosigner_binary }} share import {{ cosigner_secrets_dir }}/{{ cosigner_share_index }}.share
     --home {{ cosigner_home }} --passphrase-file {{ cosigner_secrets_dir }}/share-passphrase
-    --json --wait {{ cosigner_timeout }}
+    --json --wait {{ cosigner_timeout }} {{ cosigner_import_flags }}
   register: cosigner_import
   changed_when: cosigner_import.stdout is match('{') and (cosigner_import.stdout | from_json).changed is true

@@ -208,3 +208,32 @@ pub fn settings_with_chain(
     list.map_or(Ok(()), |list| next.check_against(list, &home.cosigner_toml())).map_err(invalid)?;
     Ok(Some(text))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{CertificatePin, Member, MemberId};
+    use crate::watermark::WatermarkFile;
+
+    #[test]
+    fn unlisted_key_is_known_after_a_recovery_only_if_its_watermark_has_the_stop() {
+        let (dir, now) = (tempfile::tempdir().unwrap(), UnixMillis(1));
+        let home = Home::new(dir.path());
+        std::fs::create_dir_all(home.watermarks()).unwrap();
+        let member = Member {
+            id: MemberId::FIRST,
+            address: "a:1".into(),
+            certificate: CertificatePin([1; 32]),
+        };
+        let cluster = Cluster::new(1, vec![member], Vec::new()).unwrap();
+        let check = |chain, record: Record| {
+            let (chain, key) = (ChainId::new(chain).unwrap(), KeyId::from_bytes([7; 32]));
+            WatermarkFile::create(&home.watermarks(), &chain, &key, &record).unwrap();
+            check_key_origin(&home, &cluster, (&chain, key), None, now)
+        };
+
+        assert_eq!(check("dropped-1", added_key::lost_key(9, now)).unwrap(), None);
+        let error = check("from-peer-1", Record::staged(now)).unwrap_err();
+        assert!(matches!(error, AdditionError::Origin(_, OriginError::Unknown(9))), "{error}");
+    }
+}

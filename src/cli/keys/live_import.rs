@@ -89,13 +89,8 @@ impl<'h> RunningMember<'h> {
         let mut lost_records = Vec::new();
         for (NewChainKey { chain, public_key, .. }, _) in &imports {
             let key = (*chain, public_key.id());
-            lost_records.push(check_key_origin(
-                self.home,
-                &self.known.cluster,
-                key,
-                origin,
-                now(),
-            )?);
+            let lost = check_key_origin(self.home, &self.known.cluster, key, origin, now())?;
+            lost_records.push(lost);
         }
         let imports =
             imports.into_iter().zip(&lost_records).map(|((key, shard), lost)| match lost {

@@ -102,10 +102,8 @@ impl KeyKeeper {
         let (last, is_agreed) = {
             let approved = self.activations.lock().await;
             let Some(last) = approved.unused(chain) else { return false };
-            (
-                last.hrs,
-                approved.agreed(chain, own.record.as_ref(), replies, needed, height).is_some(),
-            )
+            let agreed = approved.agreed(chain, own.record.as_ref(), replies, needed, height);
+            (last.hrs, agreed.is_some())
         };
 
         // Without an RPC, the approvals alone decide.

@@ -316,13 +316,8 @@ fn import_while_stopped(
     // Each addition builds on the files that the previous one has written.
     let mut text = String::new();
     for share in &file.shares {
-        write_all(&[plan(
-            &LockedHome::lock(home.root())?,
-            &file,
-            share,
-            watermark_from_flags,
-            origin,
-        )?])?;
+        let locked = LockedHome::lock(home.root())?;
+        write_all(&[plan(&locked, &file, share, watermark_from_flags, origin)?])?;
         let ClusterKey { chain, public_key, .. } = &share.key;
         let watermark =
             describe_hrs(peek(&home.watermarks(), chain, &public_key.id())?.record.hrs());

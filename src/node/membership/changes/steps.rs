@@ -274,17 +274,7 @@ impl ChangeKeeper {
             );
         }
 
-        // If this cosigner's shares are stale, an operator runs `reshare` elsewhere. A second run would abort it.
-        let me = self.context.me;
-        let peers = Vec::from_iter(change.staying().into_iter().filter(|member| *member != me));
-        if self
-            .context
-            .peers
-            .ask_all(peers, &IsLeading)
-            .await
-            .into_values()
-            .any(|is_leading| is_leading)
-        {
+        if self.is_peer_leading(change).await {
             return waiting_status(
                 "a command on another cosigner is creating shares",
                 "wait a moment",
@@ -330,6 +320,15 @@ impl ChangeKeeper {
             "all cosigners have approved, and the new shares are being created",
             "wait a moment",
         )
+    }
+
+    /// If this cosigner's shares are stale, an operator runs `reshare` on a peer. A second run would
+    /// abort that one. A leaving member is not asked, so that it cannot block its removal.
+    async fn is_peer_leading(&self, change: &Change) -> bool {
+        let mut peers = change.staying();
+        peers.remove(&self.context.me);
+        let replies = self.context.peers.ask_all(Vec::from_iter(peers), &IsLeading).await;
+        replies.into_values().any(|is_leading| is_leading)
     }
 
     async fn reshare_all(

@@ -111,9 +111,12 @@ impl SigningHistory {
     /// Whether adding the key with this history only repeats an earlier addition, so that `record`
     /// needs no change.
     pub fn is_repeated_by(self, record: &Record) -> bool {
+        // No import changes a recovered key. Only `begin --recovery` gives it a state.
+        if record.recovery_stop().is_some() {
+            return true;
+        }
+
         match self {
-            // Only `begin --recovery` gives such a key its state.
-            _ if record.recovery_stop().is_some() => true,
             Self::Lost(_) => record.ledger().recovery.is_some(),
             // The key is still staged, or has been activated or handed over since. Only those two
             // events set the handover epoch.

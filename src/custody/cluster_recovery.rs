@@ -6,7 +6,7 @@
 //!
 //! - Every key gets a [stop](RecoveryStop), because nobody may know what it has signed (I2).
 //! - Every member gets a new certificate, so that no previous machine can join a signing set (I8).
-//! - Every key continues with one generation of shares (I1), or leaves every member list.
+//! - Every key continues with one generation of shares (I1), if enough of them remain.
 //!
 //! Nothing here can stop a threshold of previous machines from signing among themselves.
 

@@ -37,7 +37,7 @@ pub enum OriginError {
 
 /// The ID of the latest cluster recovery that any of a cosigner's records shows.
 pub fn latest_recovery<'r>(records: impl Iterator<Item = &'r Record>) -> Option<u64> {
-    records.filter_map(|record| record.ledger().recovery).map(RecoveryStop::cluster_id).max()
+    records.filter_map(|record| record.ledger().recovery).map(RecoveryStop::base_id).max()
 }
 
 /// The first record of a key that was lost in the recovery `id`.

@@ -101,14 +101,13 @@ fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
 
 /// The step that gives every member current shares.
 fn repair_step(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
-    let is_complete = |key: &KeyPlan| key.shares.values().all(|it| *it == ShareState::Current);
     let recovered = || plan.keys.iter().filter(|key| key.generation.is_some());
     let has_all =
         |member: &MemberId| recovered().all(|key| key.share_of(*member) == ShareState::Current);
 
     if !destroyed.is_empty() {
         format!("Then replace {} (see docs/membership.md).\n", name_members(destroyed))
-    } else if recovered().all(is_complete) {
+    } else if plan.participants().iter().all(has_all) {
         String::new()
     } else if let Some(leader) = plan.participants().into_iter().find(has_all) {
         format!("Then run `cosigner reshare` on cosigner {leader}.\n")

@@ -128,7 +128,7 @@ impl BeginReplies {
 
     /// The cosigners that have approved a height near `last`, or are already signing. The limit
     /// keeps one operator's typing error from raising every watermark far ahead of the chain. An
-    /// approval that the chain has passed counts as one of `chain_height`.
+    /// approval that the chain has passed is compared as if it named `chain_height`.
     pub fn approvers_near(&self, last: &LastSigned, chain_height: Option<i64>) -> Vec<MemberId> {
         let is_near = |other: &LastSigned| {
             let other = other.hrs.height.get().max(chain_height.unwrap_or(0));

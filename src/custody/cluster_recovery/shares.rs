@@ -12,7 +12,7 @@ use crate::custody::Generation;
 pub struct OfferedShares {
     /// The generation in its member list, if that has the key.
     pub listed: Option<Generation>,
-    /// The generations of a listed key of which it has a share, each with its threshold.
+    /// The generations that it holds, each with its threshold. Empty if the key is not listed.
     pub held: BTreeSet<(Generation, u16)>,
     /// The generations in its `keys/`, even if an interrupted addition or an earlier recovery has
     /// left the key out of its member list. They count only if some participant has them in `held`.

@@ -65,14 +65,14 @@ impl HomeKeys {
     }
 
     fn stored(&self, chain: &ChainId, key: KeyId) -> Result<BTreeSet<Generation>, KeystoreError> {
-        let mut pending = known_shares(&self.keystore, &self.list, chain)?.held;
-        pending.retain(|_, held| held.public_key.id() == key);
+        let mut known = known_shares(&self.keystore, &self.list, chain)?.held;
+        known.retain(|_, held| held.public_key.id() == key);
 
         let last_active =
             self.keystore.current_share(chain)?.filter(|it| it.public_key.id() == key);
         let last_active =
             last_active.map(|it| Generation { number: it.generation, setup: it.key_hash });
-        Ok(pending.into_keys().chain(last_active).collect())
+        Ok(known.into_keys().chain(last_active).collect())
     }
 
     fn shares(&self, key: &ClusterKey) -> Option<OfferedShares> {
@@ -154,8 +154,8 @@ impl HomeKeys {
     /// predates its holders or has another key for the chain.
     fn list_with(&self, key: &KeyPlan, lists: &[Cluster]) -> Option<Cluster> {
         let (chain, generation) = (&key.chain, key.generation?);
-        if self.list.keys().contains_key(chain) {
-            self.listed(chain, key.key)?;
+        if self.list.keys().contains_key(chain) && self.listed(chain, key.key).is_none() {
+            return None;
         }
 
         let own = self.held.get(chain).into_iter().flat_map(BTreeMap::values);

@@ -21,7 +21,7 @@ pub struct RecoveryStop {
 
 impl RecoveryStop {
     /// The ID of the whole recovery, from which [`SurvivingState::stop`] has derived this one.
-    pub(crate) fn cluster_id(self) -> u64 {
+    pub(crate) fn base_id(self) -> u64 {
         self.id.saturating_sub(self.was_stopped.into())
     }
 }

@@ -36,7 +36,7 @@ pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
     if let Some(stop) = old.and_then(Record::recovery_stop) {
         let surviving =
             SurvivingState { is_stopped: stop.was_stopped, ..SurvivingState::default() };
-        return recover_key(surviving, stop.cluster_id(), 0, now).record;
+        return recover_key(surviving, stop.base_id(), 0, now).record;
     }
 
     let is_idle_since_recovery = |old: &Record| {

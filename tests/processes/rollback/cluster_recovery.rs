@@ -16,6 +16,7 @@ use crate::support::script::{
     at_once, at_once_on, changes_all, changes_none, script, script_typing,
 };
 use crate::support::second_chain::{SECOND, SecondChain, add_chains};
+use crate::support::staged::wait_recovered;
 use crate::support::votes::{signs, started};
 use crate::support::wait::{self, TIMEOUT};
 
@@ -265,7 +266,7 @@ fn repeated_rename_passes_the_stop_to_the_new_chain_id() {
 /// The command that imports each cosigner's share of the second chain.
 fn import(second: &SecondChain, flags: &str) -> String {
     let (file, passphrase) = (second.path("second/cosigner-{}.share"), second.path("passphrase"));
-    format!("share import {file} --passphrase-file {passphrase} {flags}").trim().to_owned()
+    format!("share import {file} --passphrase-file {passphrase} {flags}")
 }
 
 #[test]
@@ -294,6 +295,7 @@ fn old_playbook_cannot_import_a_key_that_is_newer_than_the_backups() {
     lose_machine(&mut cluster, 3);
     assert_eq!(restore(&cluster, 3, "later.backup", &[]).0, 0);
     cluster.start(3);
+    wait_recovered(&cluster, 3);
     wait_finding(&cluster, 3, "key_recovered");
     assert_refused(&[second.import(&cluster, 3)], 3, &advice);
 

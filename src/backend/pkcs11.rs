@@ -10,6 +10,7 @@ mod fault;
 mod find;
 mod module;
 mod pin;
+mod recent;
 
 #[cfg(test)]
 mod tests;
@@ -85,9 +86,7 @@ impl WholeKey for TokenKey {
 
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault> {
         let messages = permit.messages(&self.public_key)?;
-        self.with_session(|session| {
-            Signatures::sign_each(messages, |to_sign| session.sign(to_sign))
-        })
+        self.with_session(|session| session.sign_all(messages))
     }
 
     fn health(&mut self) -> Result<(), KeyFault> {

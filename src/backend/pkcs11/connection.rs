@@ -3,6 +3,7 @@
 
 use std::mem;
 use std::sync::Arc;
+use std::time::Instant;
 
 use cryptoki::context::{Function, Pkcs11};
 use cryptoki::error::{Error, RvError};
@@ -14,9 +15,10 @@ use cryptoki::slot::Slot;
 
 use super::fault::fault;
 use super::module::{Epoch, Module, StaleConnection};
+use super::recent::RecentAnswers;
 use super::{find, pin};
 use crate::backend::verified::{TEST_MESSAGE, verified, verifier};
-use crate::backend::{KeyFault, Pkcs11Source, ToSign};
+use crate::backend::{KeyFault, Pkcs11Source, Signatures, ToSign};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
 /// Every token must sign messages up to this length, because a vote or proposal has at most 182
@@ -41,6 +43,7 @@ pub(super) struct KeySession {
     slot: Slot,
     serial: String,
     key: Key,
+    recent: RecentAnswers,
 }
 
 struct Key {
@@ -106,7 +109,8 @@ impl KeySession {
         match ready {
             Ok((key, public_key)) => {
                 let context = context.clone();
-                Ok((Self { context, session, slot, serial, key }, public_key))
+                let recent = RecentAnswers::default();
+                Ok((Self { context, session, slot, serial, key, recent }, public_key))
             }
             Err(fault) => {
                 // Ignore an error from closing, so that the original fault is reported.
@@ -116,11 +120,27 @@ impl KeySession {
         }
     }
 
+    /// Signs a request's messages, unless one of them is known to fail.
+    pub(super) fn sign_all(
+        &mut self,
+        messages: [Option<ToSign<'_>>; 3],
+    ) -> Result<Signatures, KeyFault> {
+        for to_sign in messages.into_iter().flatten() {
+            self.recent.check_not_refused(to_sign, Instant::now())?;
+        }
+        Signatures::sign_each(messages, |to_sign| self.sign(to_sign))
+    }
+
     /// Signs a message or a digest. Returns only a signature that verifies (I5).
-    pub(super) fn sign(&mut self, to_sign: ToSign<'_>) -> Result<Signature, KeyFault> {
+    fn sign(&mut self, to_sign: ToSign<'_>) -> Result<Signature, KeyFault> {
         let signed = self.key.sign(&self.session, to_sign);
-        if matches!(signed, Err(KeyFault::TooLong { .. })) {
-            self.replace_session()?;
+        match (&signed, to_sign) {
+            (Ok(_), _) => self.recent.record_signature(Instant::now()),
+            (Err(fault @ KeyFault::TooLong { .. }), ToSign::Message(message)) => {
+                self.recent.record_refusal(message, fault, Instant::now());
+                self.replace_session()?;
+            }
+            (Err(_), _) => {}
         }
         signed
     }
@@ -151,9 +171,9 @@ impl KeySession {
         self.session.get_attributes(self.key.handle, &[AttributeType::Class]).map_err(fault)?;
 
         // A module may answer both queries from its cache although the device is dead. Random
-        // numbers come from the token itself (CKF_RNG). If it returns none, test it with a
-        // signature.
-        if self.session.generate_random_slice(&mut [0; RANDOM_BYTES]).is_err() {
+        // numbers come from the token itself (CKF_RNG).
+        let random = self.session.generate_random_slice(&mut [0; RANDOM_BYTES]).map_err(fault);
+        if self.recent.needs_test_signature(random, Instant::now()) {
             self.sign(ToSign::new(self.key.algorithm, TEST_MESSAGE))?;
         }
         Ok(())

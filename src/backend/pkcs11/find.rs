@@ -109,9 +109,8 @@ fn public_key(
     key: &KeyAttributes,
     algorithm: Algorithm,
 ) -> Result<PublicKey, KeyFault> {
-    let key_type = key.key_type.map(Attribute::KeyType);
+    // Filter by key type afterwards, because a module may not accept it in a search.
     let mut template = vec![Attribute::Class(ObjectClass::PUBLIC_KEY)];
-    template.extend(key_type);
     if key.id.is_empty() {
         template.push(Attribute::Label(key.label.as_bytes().to_vec()));
     } else {
@@ -120,7 +119,8 @@ fn public_key(
 
     let mut points = Vec::new();
     for object in session.find_objects(&template).map_err(fault)? {
-        points.extend(KeyAttributes::read(session, object)?.point);
+        let public = KeyAttributes::read(session, object)?;
+        points.extend(public.point.filter(|_| public.key_type == key.key_type));
     }
     if points.is_empty() {
         points.extend(key.point.clone());

@@ -2,7 +2,7 @@
 
 use super::bench::{LABEL, TokenFixture, assert_signs, run_in_subprocess};
 use super::*;
-use crate::backend::tests_support::raw;
+use crate::backend::tests_support::{approval, raw};
 
 fn open_with_quirks(bench: &TokenFixture) -> Result<Box<dyn WholeKey>, String> {
     let source = Pkcs11Source { module: bench.odd_module(), ..bench.source(Some("key"), None) };
@@ -88,5 +88,30 @@ fn token_length_errors_count_as_too_long_only_above_256_bytes() {
             assert_eq!(fault.reason_code(), "failed");
             assert!(fault.to_string().contains(name), "{fault}");
         }
+    });
+}
+
+#[test]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
+fn token_like_a_yubihsm_signs_and_is_spared_needless_signatures() {
+    let name = "odd::token_like_a_yubihsm_signs_and_is_spared_needless_signatures";
+    run_in_subprocess(name, |bench| {
+        bench.token(LABEL);
+        bench.generate(LABEL, "key", "0001");
+        bench.turn_on("rejects-search-by-key-type", "");
+        bench.turn_on("gives-no-random-numbers", "");
+        bench.turn_on("signs-at-most", "2000 150");
+        let mut key = open_with_quirks(bench).unwrap();
+
+        // Only the first health check and the first attempt may reach the token's signing function.
+        for _ in 0..3 {
+            key.health().unwrap();
+            let (approved, ..) = approval(key.public_key(), 5, Some(&[7; 3000]));
+            assert_eq!(key.sign(Permit::Approved(approved)).unwrap_err().reason_code(), "too_long");
+            bench.turn_on("must-not-sign", "");
+        }
+
+        bench.turn_off("must-not-sign");
+        assert_signs(key.as_mut());
     });
 }

@@ -36,7 +36,8 @@ pub use networks::{
     required_settings,
 };
 pub use new_home::{
-    NewChain, NewHome, NewNode, rpc_line, validator_table, with_required_settings, with_rpc,
+    NewChain, NewHome, NewNode, rpc_line, validator_table, with_first_id, with_required_settings,
+    with_rpc,
 };
 pub use read::PublicKeyText;
 pub use reference::reference_tables;

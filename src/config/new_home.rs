@@ -12,7 +12,7 @@ use super::settings::{RawChain, RawLog, RawNode, RawNoise, RawOps, RawValidator}
 use super::text::{joined, quoted, setting_line};
 use super::{Bech32Prefix, ConfigError};
 use crate::rpc::RpcUrls;
-use crate::types::{ChainId, MemberId, PublicKey};
+use crate::types::{ChainId, Cluster, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
 
 const HEAD: &str = "\
@@ -87,6 +87,20 @@ pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> Str
 /// lacks them if an older release wrote it.
 pub fn with_required_settings(tables: &str, chain: &ChainId) -> Result<String, ConfigError> {
     Ok(with_chain_settings(tables, chain, &required_by_network(chain), IfSet::Keep)?.to_string())
+}
+
+/// Sets `first_id` in an imported chain's tables if another chain in `list` has the same key.
+/// Without it, the imported chain would be taken for that chain's new ID.
+pub fn with_first_id(
+    tables: &str,
+    chain: &ChainId,
+    key: &PublicKey,
+    list: &Cluster,
+) -> Result<Zeroizing<String>, ConfigError> {
+    let is_shared =
+        list.keys().values().any(|other| other.chain != *chain && other.public_key == *key);
+    let first_id = is_shared.then(|| Assignment::new("first_id", quoted(chain)));
+    with_chain_settings(tables, chain, first_id.as_slice(), IfSet::Keep)
 }
 
 /// Sets or replaces `rpc` in a chain's tables.

@@ -21,6 +21,9 @@ pub struct KeyVersion {
     pub key_id: String,
     /// The generation of its shares.
     pub generation: u32,
+    /// The chain's `first_id` setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_id: Option<String>,
 }
 
 /// The differences between two inventories.
@@ -144,7 +147,10 @@ mod tests {
 
     fn inventory(members: &str, keys: &[(&str, &str, u32)]) -> Inventory {
         let key = |(chain, id, generation): &(&str, &str, u32)| {
-            ((*chain).to_owned(), KeyVersion { key_id: (*id).to_owned(), generation: *generation })
+            (
+                (*chain).to_owned(),
+                KeyVersion { key_id: (*id).to_owned(), generation: *generation, first_id: None },
+            )
         };
         Inventory {
             members: (1..).zip(members.chars().map(String::from)).collect(),

@@ -75,6 +75,7 @@ mod keys {
     pub mod keys_while_running;
     pub mod migration;
     pub mod rename;
+    pub mod shared_key;
 }
 
 /// Resharing, membership changes and certificates.

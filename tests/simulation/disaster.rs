@@ -135,14 +135,14 @@ impl World {
             return OfferedShares {
                 listed: Some(whole),
                 held: [(whole, self.plan.key_setup.t())].into(),
-                stored: BTreeSet::new(),
+                ..OfferedShares::default()
             };
         }
         let held = keys.known().into_iter().map(|(it, key)| (it, key.threshold.unwrap().t()));
         OfferedShares {
             listed: keys.active_generation(),
             held: held.collect(),
-            stored: BTreeSet::new(),
+            ..OfferedShares::default()
         }
     }
 

@@ -83,6 +83,6 @@ pub(in crate::cli) fn delete_key_file_step(chains: &[&ChainId]) -> String {
         .map_or_else(String::new, |name| format!(" Also keep the copy on the node of {name}."));
     format!(
         "Once the chain's blocks contain the new signer's votes, delete the copies of the key \
-         file that it does not use, except for one offline backup.{exception}"
+         file that no signer uses, except for one offline backup.{exception}"
     )
 }

@@ -7,7 +7,7 @@ mod home;
 mod lists;
 
 pub(in crate::cli) use home::{Addition, Change, LockedHome};
-pub(in crate::cli) use lists::{check_unused, extended};
+pub(in crate::cli) use lists::{check_same_key, extended};
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,8 +15,9 @@ use std::path::Path;
 use cosigner_core::added_key::KeyOrigin;
 
 use crate::cli::Failure;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::provision::NewKey;
-use crate::config::render_cluster;
+use crate::config::{render_cluster, with_first_id};
 use crate::home::InitialWatermark;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
@@ -49,6 +50,7 @@ pub(in crate::cli) fn add_to_all(
             for home in homes {
                 home.keystore.check_finished(&home.list).map_err(Failure::refused)?;
             }
+            KeyUses::from_list(&home.list).warn_of_additions([(chain, &key.public_key)]);
             let (cluster_key, shares) = create_shares()?;
             let list = extended(&home.list, cluster_key)?;
             let text = render_cluster(&list);
@@ -56,7 +58,7 @@ pub(in crate::cli) fn add_to_all(
         }
     };
 
-    let settings = key.settings().render();
+    let settings = with_first_id(&key.settings().render(), chain, &key.public_key, &list)?;
     let mut changes = Vec::with_capacity(homes.len());
     for home in homes {
         changes.push(home.plan(Addition {

@@ -15,8 +15,9 @@ use cosigner_core::added_key::KeyOrigin;
 use crate::cli::Outcome;
 use crate::cli::common::running::ask_across_restarts;
 use crate::cli::common::script::wait_for;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::now;
-use crate::cli::keys::add_chain::check_unused;
+use crate::cli::keys::add_chain::check_same_key;
 use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::membership::reshare::{describe_shares, run_share_request};
 use crate::cli::state::describe_hrs;
@@ -66,8 +67,8 @@ pub(in crate::cli) struct NewChainKey<'k> {
     pub(in crate::cli) public_key: &'k PublicKey,
     /// The initial watermark. `None` if the state files record no signature.
     pub(in crate::cli) first: Option<&'k Record>,
-    /// The tables to append to `cosigner.toml`, or `None` for the defaults.
-    pub(in crate::cli) tables: Option<&'k str>,
+    /// The tables to append to `cosigner.toml`.
+    pub(in crate::cli) tables: &'k str,
 }
 
 impl<'h> RunningMember<'h> {
@@ -103,13 +104,14 @@ impl<'h> RunningMember<'h> {
         let (keys, shards): (Vec<_>, Vec<_>) = imports.unzip();
         self.check_settings(&keys)?;
         keys.iter().try_for_each(|key| self.check_not_above_watermark(key))?;
+        KeyUses::from_list(&self.known.cluster)
+            .warn_of_additions(keys.iter().map(|key| (key.chain, key.public_key)));
 
         let with_extras = |(shard, key): (Shard, &NewChainKey<'_>)| {
-            let Some(tables) = key.tables else { return shard };
             // The initial watermark records the old signer's last signature.
             let last =
                 key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
-            shard.with_extras(ImportExtras { tables: tables.to_owned(), last })
+            shard.with_extras(ImportExtras { tables: key.tables.to_owned(), last })
         };
         let request = ImportShards(shards.into_iter().zip(&keys).map(with_extras).collect());
 
@@ -158,23 +160,12 @@ impl<'h> RunningMember<'h> {
         let settings = self.home.settings(&Overrides::default())?;
         let serves = |id: &ChainId| settings.chains.iter().any(|served| served.id == *id);
         let mut tables = String::new();
-        for (index, NewChainKey { chain, public_key, tables: own_tables, .. }) in
-            keys.iter().enumerate()
-        {
-            check_unused(self.home.root(), &self.known.cluster, serves, chain, public_key)?;
-            if let Some(other) =
-                keys.iter().take(index).find(|other| other.public_key == *public_key)
-            {
-                return Err(Failure::refused(format!(
-                    "chains {} and {chain} have the same key, but each chain needs its own. Nothing \
-                     was imported",
-                    other.chain
-                )));
-            }
-
-            // The tables of two new chains can also conflict with each other.
-            if !serves(chain) {
-                tables.push_str(own_tables.unwrap_or_default());
+        for NewChainKey { chain, public_key, tables: own_tables, .. } in keys {
+            if serves(chain) {
+                check_same_key(self.home.root(), &self.known.cluster, chain, public_key)?;
+            } else {
+                // The tables of two new chains can also conflict with each other.
+                tables.push_str(own_tables);
                 settings_with_chain(self.home, chain, &tables, None)?;
             }
         }

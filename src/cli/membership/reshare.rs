@@ -10,9 +10,9 @@ use crate::call::{Call, CallError};
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::{chain_id, host_port};
-use crate::cli::common::renamed::warn_of_shared_key;
 use crate::cli::common::running::{across_restarts, request_failure};
 use crate::cli::common::script::wait_for;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::member;
 use crate::cli::run::reload::reload;
 use crate::config::HostPort;
@@ -127,10 +127,8 @@ fn parse_replacement(text: &str) -> Result<(MemberId, MemberRef), String> {
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let chain = args.chain_id.clone();
-    if let (Some(chain), Ok(list)) = (&chain, home.cluster()) {
-        let consequence = "The old shares stay usable until you run `cosigner reshare` without \
-                           --chain-id";
-        warn_of_shared_key(&list, chain, consequence);
+    if let Ok(list) = home.cluster() {
+        KeyUses::from_home(home).warn_of_old_shares(&list, chain.as_ref());
     }
     let (replaced, replacements): (Vec<_>, Vec<_>) = args.replace.iter().cloned().unzip();
     let without = args.remove.iter().chain(&replaced).copied().collect();

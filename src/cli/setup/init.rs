@@ -273,7 +273,7 @@ fn join_running(
     let tables = key.settings().render();
     let shard =
         Shard::whole(chain, running.known.me, public_key, SigningHistory::from_record(&key.record));
-    let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
+    let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: &tables };
 
     let outcome = running.submit(vec![(new, shard)], origin.get())?.0;
     let next_step = if outcome == Outcome::Pending {

@@ -23,6 +23,7 @@ use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
+use crate::cli::common::shared_key::KeyUses;
 use crate::home::{Home, LoadError, LockedState, lock_state};
 use crate::keystore::StoredKeys;
 use crate::privval::VoteEncoding;
@@ -146,6 +147,7 @@ pub(in crate::cli) fn hand_over(
         next => next?,
     };
 
+    KeyUses::from_home(home).warn_of_export(chain, key.id());
     Ok(disk.hand_over(chain, &key.id(), &next)?)
 }
 

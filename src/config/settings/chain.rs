@@ -22,6 +22,8 @@ use crate::watermark::JumpLimit;
 #[derive(Clone, Debug)]
 pub struct ChainSettings {
     pub id: ChainId,
+    /// Two chains with one key are the old and new ID of a rename only if this is equal.
+    pub first_id: Option<ChainId>,
     pub key: KeySource,
     /// The expected public key of a whole key. Any other key is refused, and a standalone signer
     /// can start while the backend is unreachable.
@@ -46,6 +48,14 @@ settings! {
         id: Spanned<Chain> => {
             values: r#"such as `"cosmoshub-4"`"#,
             if_unset: "required",
+        }
+
+        /// Distinguishes [chains with one key](../chains.md#use-one-key-for-several-chains) from a
+        /// renamed chain. An import sets it, and `chain rename` copies it.
+        first_id: Option<Chain> => {
+            values: "the ID under which the chain was added",
+            show: |chain| Shown::if_set(chain.first_id.as_ref(), Shown::string),
+            is_inherited: true,
         }
 
         /// The [key backend](#key-backends).
@@ -388,6 +398,7 @@ fn parse_chain(
         bech32_prefix: raw.bech32_prefix(),
         chain_check: raw.chain_check(),
         rpc: raw.rpc,
+        first_id: raw.first_id.map(|first| first.0),
     })
 }
 

@@ -17,6 +17,8 @@ pub struct OfferedShares {
     /// The generations in its `keys/`, even if an interrupted addition or an earlier recovery has
     /// left the key out of its member list. They count only if some participant has them in `held`.
     pub stored: BTreeSet<Generation>,
+    /// The generations of other chain IDs from which a rename would create the listed one.
+    pub copied_from: BTreeSet<Generation>,
 }
 
 /// How a participant's shares of a key compare with the chosen generation.
@@ -54,7 +56,7 @@ impl OfferedShares {
             (Some(chosen), _) if self.all().any(|held| held > chosen) => ShareState::Unmatched,
             (Some(_), Some(listed)) if self.holds(listed) => ShareState::Stale,
             (Some(_), _) | (None, None) => ShareState::Missing,
-            (None, Some(listed)) if usable.any(|it| it.number == listed.number) => {
+            (None, Some(_)) if usable.any(|it| self.copied_from.contains(&it)) => {
                 ShareState::Renamed
             }
             (None, Some(_)) => ShareState::Unmatched,

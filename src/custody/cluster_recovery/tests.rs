@@ -28,7 +28,7 @@ fn key(chain: &str, generations: &[u32], record: Option<Record>) -> KeyOffer {
     let shares = OfferedShares {
         listed: generations.first().map(generation),
         held: generations.iter().map(|number| (generation(number), 2)).collect(),
-        stored: BTreeSet::new(),
+        ..OfferedShares::default()
     };
     KeyOffer::new(
         ChainId::new(chain).unwrap(),
@@ -119,13 +119,14 @@ fn chain_with_too_few_shares_is_dropped_only_if_its_holder_agrees() {
 }
 
 #[test]
-fn rename_that_a_backup_lacks_drops_nothing_unless_it_was_reshared() {
-    let state = |generation| {
-        let (old, new) = (key("a", &[1], None), key("b", &[generation], None));
+fn chain_id_that_a_backup_lacks_is_a_rename_only_if_its_shares_are_copies() {
+    let state = |is_copy| {
+        let (old, mut new) = (key("a", &[1], None), key("b", &[1], None));
+        new.shares.copied_from.extend(old.shares.listed.filter(|_| is_copy));
         plan(&offers([vec![old.clone(), new], vec![old]])).map(|it| it.keys[1].share_of(member(1)))
     };
-    assert_eq!(state(1), Ok(ShareState::Renamed));
-    assert!(matches!(state(2), Err(PlanError::UnmatchedShares(..))));
+    assert_eq!(state(true), Ok(ShareState::Renamed));
+    assert!(matches!(state(false), Err(PlanError::UnmatchedShares(..))));
 }
 
 #[test]

@@ -33,7 +33,7 @@ pub(super) enum Sharing {
     Nobody,
 }
 
-/// The locks on one process's key files. A renamed chain shares its key with the old ID, and a second
+/// The locks on one process's key files. Several chains can have one key, and a second
 /// lock would fail as if another signer held it.
 #[derive(Default)]
 pub(super) struct KeyLocks(BTreeMap<FileId, SharedLock>);
@@ -107,8 +107,8 @@ impl LockedKey {
         match error {
             TryLockError::WouldBlock => format!(
                 "{path}: another cosigner on this machine is using this key file. Two independent \
-                 signers can double-sign. Stop the other cosigner permanently, or set up both as \
-                 one cluster with `cosigner init`"
+                 signers can double-sign. If it signs only for other chains, use a copy of the file. \
+                 Otherwise stop it permanently, or set up both as one cluster with `cosigner init`"
             ),
             TryLockError::Error(source) => format!("{path}: cannot be locked: {source}"),
         }

@@ -54,12 +54,17 @@ impl HomeKeys {
             let replicated = listed.and_then(|listed| last_replicated(state, listed));
             let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
 
+            let own = settings.chains.iter().find(|served| served.id == chain);
+            let is_imported = own.is_some_and(|own| own.first_id.as_ref() == Some(&chain));
             let shares = OfferedShares {
+                copied_from: listed
+                    .filter(|_| !is_imported)
+                    .map(|key| self.copies(key))
+                    .unwrap_or_default(),
                 stored: self.stored(&chain, key).map_err(LoadError::from)?,
                 ..listed.and_then(|listed| self.shares(listed)).unwrap_or_default()
             };
-            let is_configured = settings.chains.iter().any(|served| served.id == chain);
-            Ok(KeyOffer::new(chain, key, record.as_ref(), shares, is_configured))
+            Ok(KeyOffer::new(chain, key, record.as_ref(), shares, own.is_some()))
         };
         all.into_iter().map(offer).collect()
     }
@@ -75,8 +80,25 @@ impl HomeKeys {
         Ok(known.into_keys().chain(last_active).collect())
     }
 
+    fn listed_generation(&self, key: &ClusterKey) -> Option<Generation> {
+        Some(Generation { number: key.generation, setup: self.list.key_hash(&key.chain)? })
+    }
+
+    /// The listed generations that have the same shares as `key`.
+    fn copies(&self, key: &ClusterKey) -> BTreeSet<Generation> {
+        let is_copy = |other: &&ClusterKey| {
+            other.public_key == key.public_key && other.verifying_shares == key.verifying_shares
+        };
+        self.list
+            .keys()
+            .values()
+            .filter(is_copy)
+            .filter_map(|other| self.listed_generation(other))
+            .collect()
+    }
+
     fn shares(&self, key: &ClusterKey) -> Option<OfferedShares> {
-        let listed = Generation { number: key.generation, setup: self.list.key_hash(&key.chain)? };
+        let listed = self.listed_generation(key)?;
         let held = match self.held.get(&key.chain) {
             Some(held) => {
                 held.iter().filter_map(|(it, key)| Some((*it, key.threshold?.t()))).collect()
@@ -86,7 +108,7 @@ impl HomeKeys {
                 BTreeSet::from([(listed, Threshold::majority(members).ok()?.t())])
             }
         };
-        Some(OfferedShares { listed: Some(listed), held, stored: BTreeSet::new() })
+        Some(OfferedShares { listed: Some(listed), held, ..OfferedShares::default() })
     }
 
     /// Gives this cosigner the same keys as the other participants, so that they can reshare.

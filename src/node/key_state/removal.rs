@@ -38,8 +38,8 @@ impl RunningHost {
         }
     }
 
-    /// The new ID of a renamed chain: the next chain in the settings with the same key and no
-    /// nodes.
+    /// The new ID of a renamed chain: the next chain in the settings with the same key and
+    /// `first_id`, and no nodes.
     pub(super) fn successor_in<'s>(
         &self,
         settings: &'s Settings,
@@ -48,8 +48,9 @@ impl RunningHost {
         let key = self.keys.get(old)?;
         let has_nodes =
             |chain: &ChainId| settings.validators.iter().any(|node| node.chain == *chain);
-        let chains = settings.chains.iter().map(|chain| &chain.id);
-        let mut later = chains.skip_while(|chain| *chain != old).skip(1);
+        let mut chains = settings.chains.iter();
+        let first_id = &chains.find(|chain| chain.id == *old)?.first_id;
+        let mut later = chains.filter(|chain| chain.first_id == *first_id).map(|chain| &chain.id);
         later.find(|chain| self.keys.get(chain) == Some(key) && !has_nodes(chain))
     }
 

@@ -12,7 +12,9 @@
 use std::collections::BTreeSet;
 
 use crate::call::CallError;
-use crate::config::{NewChain, render_cluster, shared_settings, with_shared_settings};
+use crate::config::{
+    NewChain, render_cluster, shared_settings, with_first_id, with_shared_settings,
+};
 use crate::custody::Generation;
 use crate::fs::{read_text, replace};
 use crate::home::{
@@ -429,8 +431,12 @@ impl KeyShares<'_> {
         chain: &ChainId,
         tables: Option<&str>,
     ) -> Result<(), CallError> {
-        let defaults = NewChain::split(chain).render();
-        match settings_with_chain(self.home, chain, tables.unwrap_or(&defaults), None)? {
+        let list = self.home.cluster()?;
+        let tables = match tables.zip(list.keys().get(chain)) {
+            Some((imported, key)) => with_first_id(imported, chain, &key.public_key, &list)?,
+            None => NewChain::split(chain).render(),
+        };
+        match settings_with_chain(self.home, chain, &tables, None)? {
             Some(text) => Ok(replace(&self.home.cosigner_toml(), text.as_bytes())?),
             None => Ok(()),
         }

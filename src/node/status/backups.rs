@@ -52,24 +52,27 @@ impl BackupRecord {
 /// Lists the members and keys of a home directory. Reads no validator secret, and works while the
 /// cosigner is running.
 pub fn inventory_of(home: &Home) -> Result<Inventory, LoadError> {
+    let chains = home.settings(&Overrides::default())?.chains;
+    let entry = |id: &ChainId, key_id, generation| {
+        let own = chains.iter().find(|chain| chain.id == *id);
+        let first_id = own.and_then(|chain| chain.first_id.as_ref()).map(ChainId::to_string);
+        (id.to_string(), KeyVersion { key_id, generation, first_id })
+    };
+
     let Some(KnownMembers { cluster, certificates, .. }) = known_members(home)? else {
         let version = |chain: &ChainSettings| {
             let key_id =
                 chain.public_key.as_ref().map(|key| key.id().to_string()).unwrap_or_default();
-            (chain.id.to_string(), KeyVersion { key_id, generation: 1 })
+            entry(&chain.id, key_id, 1)
         };
-        let keys = home.settings(&Overrides::default())?.chains.iter().map(version).collect();
+        let keys = chains.iter().map(version).collect();
         return Ok(Inventory { members: BTreeMap::new(), keys });
     };
 
     let members =
         certificates.iter().map(|(member, pins)| (member.get(), pins.current.to_string()));
-    let version = |key: &ClusterKey| {
-        (
-            key.chain.to_string(),
-            KeyVersion { key_id: key.public_key.id().to_string(), generation: key.generation },
-        )
-    };
+    let version =
+        |key: &ClusterKey| entry(&key.chain, key.public_key.id().to_string(), key.generation);
     Ok(Inventory {
         members: members.collect(),
         keys: cluster.keys().values().map(version).collect(),

@@ -23,9 +23,10 @@ fn missed_by<'s>(own: &'s Status, peer: &'s Status) -> Option<Vec<(&'s str, &'s 
 
     let mut missed = Vec::new();
     for (from, key) in own_keys {
-        for (to, _) in
-            peer_keys.iter().filter(|(to, other)| *to != from && other.key_id == key.key_id)
-        {
+        let same_chain = peer_keys
+            .iter()
+            .filter(|(_, other)| other.key_id == key.key_id && other.first_id == key.first_id);
+        for (to, _) in same_chain.filter(|(to, _)| *to != from) {
             // An ID that is listed here but not served was left out on purpose.
             let is_behind = !own_keys.contains_key(to) || (serves(own, to) && !serves(peer, from));
             if is_behind && serves(own, from) && serves(peer, to) {

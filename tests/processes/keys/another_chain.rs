@@ -183,8 +183,6 @@ fn join_refuses_invalid_additions_and_changes_nothing() {
 
     run(&with(join_args(&ceremony, SECOND), "--threshold", "1"))
         .assert_exit(2, &["1-of-3 threshold is unsafe"]);
-    run(&with(join_args(&ceremony, SECOND), "--key-file", &ceremony.path("key.json")))
-        .assert_exit(3, &["already uses this key for chain", CHAIN]);
     run(&with(join_args(&ceremony, SECOND), "--chain-id", CHAIN))
         .assert_exit(3, &["a different key", CHAIN]);
     run(&without(join_args(&ceremony, SECOND), "--state-height"))
@@ -400,29 +398,35 @@ fn removed_chain_keeps_its_watermark_when_added_again() {
 }
 
 #[test]
-fn key_can_be_reused_after_a_chain_id_change() {
+fn stopped_cosigners_accept_a_key_for_another_chain_with_a_warning() {
     let ceremony = split();
     run(&join_args(&ceremony, SECOND)).assert_success();
     let key = ceremony.path(&format!("{SECOND}.json"));
     let next = with(join_args(&ceremony, "second-2"), "--key-file", &key);
-    run(&next)
-        .assert_exit(3, &["already uses this key for chain", SECOND, "cosigner chain rename"]);
-
-    (1..=3).for_each(|id| remove_chain(&ceremony, id, SECOND));
-    run(&next).assert_success();
+    let assert_warns = |stderr: &str, chains: &str| {
+        assert_eq!(stderr.matches(&format!("{chains} have the same key")).count(), 1, "{stderr}");
+        assert!(!stderr.contains("chain remove"), "{stderr}");
+    };
+    let output = run(&next);
+    assert_warns(&output.stderr, "second-1 and second-2");
+    output.assert_success();
     assert_added(&ceremony, "second-2");
 
-    // The same with share files, while the importing cosigner still serves the old chain.
+    // The same with share files.
     let key = ceremony.path("second-2.json");
     fs::rename(ceremony.path(&format!("{SECOND}.json")), &key).unwrap();
     let output = run(&with(members_args(&ceremony, "second-3"), "--key-file", &key));
-    assert!(output.stderr.contains("chain second-2 already uses this key"), "{}", output.stderr);
+    assert_warns(&output.stderr, "second-1, second-2 and second-3");
     output.assert_success();
 
     let file = share_file(&ceremony, "second-3", 1);
-    import(&ceremony, 1, &file, &[]).assert_exit(3, &["already uses this key for chain second-2"]);
-    remove_chain(&ceremony, 1, "second-2");
-    import(&ceremony, 1, &file, &[]).assert_success();
+    let output = import(&ceremony, 1, &file, &[]);
+    assert_warns(&output.stderr, "second-1, second-2 and second-3");
+    output.assert_success();
+
+    let settings = &config_texts(&ceremony)[0].settings;
+    let first_ids = Vec::from_iter(settings.lines().filter(|line| line.starts_with("first_id")));
+    assert_eq!(first_ids, ["first_id = \"second-2\"", "first_id = \"second-3\""]);
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::support::wait::{self, TIMEOUT};
 
 const NEW: &str = "renamed-2";
 
-fn rename(from: &str, to: &str) -> String {
+pub(super) fn rename(from: &str, to: &str) -> String {
     format!("chain rename --chain-id {from} --to {to}")
 }
 
@@ -36,7 +36,7 @@ fn remove(chain: &str) -> String {
     format!("chain remove --chain-id {chain}")
 }
 
-fn begin(chain: &str, height: i64) -> String {
+pub(super) fn begin(chain: &str, height: i64) -> String {
     format!("begin --chain-id {chain} --state-height {height}")
 }
 
@@ -48,7 +48,7 @@ fn key_state(cluster: &Cluster, id: usize, chain: &str) -> Option<String> {
 }
 
 #[track_caller]
-fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&str>) {
+pub(super) fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&str>) {
     for id in cluster.running() {
         let is_reached = || {
             cluster.try_status(id).is_some() && key_state(cluster, id, chain).as_deref() == expected
@@ -58,21 +58,21 @@ fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&str>) {
 }
 
 /// Waits until a cosigner has finished state recovery, which `/status` reports as `fence`.
-fn wait_proven(cluster: &Cluster, id: usize) {
+pub(super) fn wait_proven(cluster: &Cluster, id: usize) {
     let is_recovered = || cluster.try_status(id).is_some_and(|status| status["fence"].is_null());
     wait::until(TIMEOUT, || cluster.log(id), is_recovered);
 }
 
-fn remove_on_all(cluster: &Cluster, chain: &str) {
+pub(super) fn remove_on_all(cluster: &Cluster, chain: &str) {
     changes_all(cluster, &remove(chain));
     wait_key_state(cluster, chain, None);
 }
 
-fn conflicting(height: i64) -> NodeRequest {
+pub(super) fn conflicting(height: i64) -> NodeRequest {
     NodeRequest::new(Kind::Precommit, height, [2; 32])
 }
 
-fn settings(home: &Path) -> String {
+pub(super) fn settings(home: &Path) -> String {
     fs::read_to_string(home.join("cosigner.toml")).unwrap()
 }
 

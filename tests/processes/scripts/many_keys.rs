@@ -142,7 +142,6 @@ fn invalid_list_of_keys_writes_nothing() {
         ("empty", "", 2, "found 0"),
         ("many", &too_many, 2, "found 101"),
         ("twice", &table.repeat(2), 2, "listed twice"),
-        ("same", &format!("{table}{}", table.replace("\"a-1\"", "\"b-1\"")), 3, "the same key"),
         ("missing", &table.replace("a-1.json", "none.json"), 2, "none.json"),
         ("misspelled", &table.replace("validators", "validator"), 2, "line 4"),
     ] {
@@ -155,7 +154,7 @@ fn invalid_list_of_keys_writes_nothing() {
 #[test]
 fn directory_of_horcrux_shards_is_imported_with_one_restart() {
     let (cluster, _first) = started(ClusterSpec::new(2, 3));
-    for (seed, chain) in [(1, "a-1"), (2, "b-1"), (3, "c-1")] {
+    for (seed, chain) in [(1, "a-1"), (2, "b-1"), (1, "c-1")] {
         let dealt = deal(&[seed; 32], Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap();
         for id in 1..=3 {
             let directory = cluster.directory().join(format!("horcrux-{id}"));
@@ -173,4 +172,6 @@ fn directory_of_horcrux_shards_is_imported_with_one_restart() {
     assert_idempotent_on_all(&cluster, &format!("{import} --state-later"));
     assert_eq!(restarts(&cluster), [1; 3]);
     assert_eq!(cluster.status(3)["chains"].as_array().unwrap().len(), 4);
+    let settings = fs::read_to_string(cluster.home(3).join("cosigner.toml")).unwrap();
+    assert!(settings.contains("\nfirst_id = \"c-1\""), "a-1 has the same key: {settings}");
 }

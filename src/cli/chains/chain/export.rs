@@ -9,6 +9,7 @@ use crate::cli::chains::request::{Client, unexpected_reply};
 use crate::cli::common::files::Output;
 use crate::cli::common::rpc::chosen_rpc;
 use crate::cli::common::script::is_json;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::shell_quote;
@@ -45,7 +46,8 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
-    let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    KeyUses::from_home(home).warn_of_export(&chain, key.id());
     let out = Output::new(args.out.as_deref())?;
     let request = Request {
         rpc: chosen_rpc(home, &chain, &[])?,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use cosigner_core::added_key::KeyOrigin;
 use zeroize::Zeroizing;
 
-use super::lists::{adopts_list, check_unused};
+use super::lists::{adopts_list, check_same_key};
 use crate::cli::common::values::now;
 use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
@@ -160,13 +160,9 @@ impl LockedHome {
             return Err(self.other_cluster());
         };
 
-        check_unused(
-            self.root(),
-            &self.list,
-            |chain| self.serves(chain),
-            chain,
-            &cluster_key.public_key,
-        )?;
+        if self.serves(chain) {
+            check_same_key(self.root(), &self.list, chain, &cluster_key.public_key)?;
+        }
 
         let key = cluster_key.public_key.id();
         let is_whole = cluster_key.threshold.is_none();

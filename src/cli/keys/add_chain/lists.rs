@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::{LockedHome, already_added};
-use crate::backend::ConsensusKeys;
 use crate::cli::Failure;
 use crate::fs::shell_quote;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey, members_and_verb};
@@ -35,40 +34,17 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
     list.with_key(ClusterKey { generation, ..key }).map_err(Failure::refused)
 }
 
-/// Refuses a key that this cosigner uses for another chain, and a different key for a chain that it
-/// serves. Chains that were removed from `cosigner.toml` do not count.
-pub(in crate::cli) fn check_unused(
+/// Refuses a different key for a chain that this cosigner serves.
+pub(in crate::cli) fn check_same_key(
     home: &Path,
     list: &Cluster,
-    serves: impl Fn(&ChainId) -> bool,
+
     chain: &ChainId,
     key: &PublicKey,
 ) -> Result<(), Failure> {
-    let served = list.keys().iter().filter(|(listed, _)| serves(listed));
-    let (own, others): (Vec<_>, Vec<_>) = served.partition(|(listed, _)| *listed == chain);
-    if own.iter().any(|(_, listed)| listed.public_key != *key) {
-        return Err(different_key_failure(home, chain));
-    }
-
-    // After a rename, two chains have this key.
-    if !own.is_empty() {
-        return Ok(());
-    }
-
-    // Compare the curve points, because the same key under another algorithm's name is still the
-    // same key.
-    let others = others.into_iter().map(|(chain, listed)| (chain, &listed.public_key));
-    match ConsensusKeys::new(others).chain_of(key) {
-        Some(known) => Err(Failure::refused(format!(
-            "{}: this cosigner already uses this key for chain {known}. Each chain needs its own \
-             key, or one chain's signer could be used against the other chain. If {known} \
-             continues under a new chain ID, run `cosigner chain rename --chain-id {quoted_known} \
-             --to {chain}` instead",
-            home.display(),
-            quoted_known = shell_quote(&known),
-            chain = shell_quote(&chain)
-        ))),
-        None => Ok(()),
+    match list.keys().get(chain) {
+        Some(listed) if listed.public_key != *key => Err(different_key_failure(home, chain)),
+        _ => Ok(()),
     }
 }
 

@@ -80,8 +80,7 @@ impl Import<'_> {
             let settings = self.options.settings(&chain)?;
             text += &describe(&public_key, &settings.bech32_prefix());
             text += &network::required_setting_lines(&chain);
-            let tables = self.options.is_given().then(|| settings.render());
-            keys.push((chain, public_key, first, tables));
+            keys.push((chain, public_key, first, settings.render()));
         }
 
         let running = RunningMember::from_home(home)?.ok_or_else(|| {
@@ -93,7 +92,6 @@ impl Import<'_> {
 
         let mut new_keys = Vec::new();
         for (chain, public_key, first, tables) in &keys {
-            let tables = tables.as_ref().map(|tables| tables.as_str());
             new_keys.push(NewChainKey { chain, public_key, first: first.as_ref(), tables });
         }
         text += &self.next_steps();

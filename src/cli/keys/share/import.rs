@@ -16,6 +16,7 @@ use super::{PassphraseArgs, share_file_failure};
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
@@ -23,7 +24,7 @@ use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::ChainOptions;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, common::network};
-use crate::config::{parse_cluster, with_required_settings, with_rpc};
+use crate::config::{parse_cluster, with_first_id, with_required_settings, with_rpc};
 use crate::custody::SigningHistory;
 use crate::home::{Home, InitialWatermark, KnownMembers};
 use crate::key_share::KeyShare;
@@ -266,10 +267,8 @@ fn import_while_running(
 
         let past = Some(SigningHistory::from_record(first));
         let shard = Shard::new(chain, *me, threshold.t(), public_key, share, past);
-        imports.push((
-            NewChainKey { chain, public_key, first: Some(first), tables: Some(settings) },
-            shard,
-        ));
+        imports
+            .push((NewChainKey { chain, public_key, first: Some(first), tables: settings }, shard));
     }
 
     let next_steps =
@@ -308,6 +307,8 @@ fn import_while_stopped(
     for share in &file.shares {
         plan(&locked, &file, share, watermark_from_flags, origin)?;
     }
+    let added = file.shares.iter().map(|share| (&share.key.chain, &share.key.public_key));
+    KeyUses::from_list(&locked.list).warn_of_additions(added);
     drop(locked);
     if file.shares.is_empty() {
         return report_import((Outcome::Unchanged, Vec::new()), "");
@@ -356,6 +357,10 @@ fn plan<'h>(
 
     let share =
         KeyShare::from_bytes(share.algorithm(), &share.to_bytes()).map_err(Failure::refused)?;
+    // An exported share has no watermark, and its tables already show whether its chain was renamed.
+    let new_tables = with_first_id(settings, &key.chain, &key.public_key, &locked.list)?;
+    let settings = if initial_watermark.is_some() { new_tables.as_str() } else { settings };
+
     let OpenedShareFile { list, list_text, .. } = file;
     locked.plan(Addition {
         chain: &key.chain,

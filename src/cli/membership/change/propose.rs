@@ -5,6 +5,7 @@ use super::approve::{Answers, approve, wait_until_complete};
 use super::members;
 use crate::cli::Outcome;
 use crate::cli::common::failure::Exit;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::member;
 use crate::cli::membership::certificate::next_or_new;
 use crate::cli::membership::member::{JoinRequest, parse_join_requests, read_arguments};
@@ -133,6 +134,9 @@ fn propose(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return Err(Failure::usage("nothing to change: the cluster already matches this proposal"));
     }
 
+    if !args.certificate {
+        KeyUses::from_home(home).warn_of_old_shares(&list, None);
+    }
     note(format_args!("You are proposing this change:"));
     approve(home, &known, change, &args.answers)
 }

@@ -3,7 +3,7 @@
 use crate::cli::Failure;
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::common::renamed::warn_of_shared_key;
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::state::confirm;
 use crate::config::render_cluster;
 use crate::fs::replace;
@@ -41,10 +41,13 @@ pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<Outcome, Failure
     }
 
     let _lock = home.lock().map_err(Failure::refused)?;
-    let next = list_without_key(home, home.cluster()?, chain).map_err(Failure::usage)?;
+    let list = home.cluster()?;
+    let next = list_without_key(home, list.clone(), chain).map_err(Failure::usage)?;
 
-    let consequence = "The dropped shares stay in keys/, and no reshare will replace them";
-    warn_of_shared_key(&home.cluster()?, chain, consequence);
+    if let Some(key) = list.keys().get(chain).filter(|key| key.threshold.is_some()) {
+        let consequence = "The dropped shares stay in keys/, and no reshare will replace them";
+        KeyUses::from_list(&list).warn(chain, key.public_key.id(), consequence);
+    }
     confirm(
         format_args!(
             "This cluster will never sign with the key of chain {chain} again. Type the chain ID \

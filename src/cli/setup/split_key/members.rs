@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 
 use super::report::tolerance;
 use super::{Args, KeyInput, checked_threshold, read_key, split_and_test};
-use crate::backend::ConsensusKeys;
 use crate::cli::Outcome;
 use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
+use crate::cli::common::shared_key::KeyUses;
 use crate::cli::keys::add_chain::{already_added, extended};
 use crate::cli::provision::already_set_up;
 use crate::cli::provision::{
@@ -22,7 +22,7 @@ use crate::config::{ConfigError, parse_cluster, render_cluster};
 use crate::fs::{read_up_to, shell_quote};
 use crate::home::read_cluster;
 use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share};
-use crate::types::{ChainId, Cluster, MemberId, PublicKey, Threshold};
+use crate::types::{ChainId, Cluster, MemberId, Threshold};
 use crate::watermark::{FileError, Stored};
 
 pub(super) fn run(args: &Args, sources: &[KeyInput<'_>], list: &Path) -> Result<Outcome, Failure> {
@@ -36,7 +36,7 @@ pub(super) fn run(args: &Args, sources: &[KeyInput<'_>], list: &Path) -> Result<
     for source in sources {
         let (key, seed) = read_key(*source, &mut warnings)?;
         check_distinct(&keys, &key)?;
-        warnings.extend(conflict_warning(&current, &source.chain.chain_id, &key.public_key));
+        warnings.extend(conflict_warning(&current, &source.chain.chain_id));
         keys.push(key);
         seeds.push(seed);
     }
@@ -54,6 +54,8 @@ pub(super) fn run(args: &Args, sources: &[KeyInput<'_>], list: &Path) -> Result<
         return Err(already_added(list, &key.args.chain_id));
     }
     crate::cli::warn(&warnings);
+    KeyUses::from_list(&current)
+        .warn_of_additions(keys.iter().map(|key| (&key.args.chain_id, &key.public_key)));
 
     // Prompt now, because testing the signing sets can take several seconds.
     let passphrase = args.passphrase.read_new().map_err(|failure| match failure.exit {
@@ -114,13 +116,7 @@ fn check_distinct(earlier: &[NewKey<'_>], key: &NewKey<'_>) -> Result<(), Failur
     if earlier.iter().any(|other| other.args.chain_id == *chain) {
         return Err(Failure::usage(format!("--keys: chain {chain} is listed twice")));
     }
-    match earlier.iter().find(|other| other.public_key == key.public_key) {
-        Some(other) => Err(Failure::refused(format!(
-            "--keys: chains {} and {chain} have the same key. Each chain needs its own",
-            other.args.chain_id
-        ))),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 /// Whether an earlier run has written a member's file, with these keys, states and settings.
@@ -148,24 +144,12 @@ fn has_file(
         && keys.iter().zip(&contents).all(matches)
 }
 
-/// Returns a warning if the member list has a conflicting chain. Every cosigner must remove that
-/// chain before it can import its share.
-fn conflict_warning(list: &Cluster, chain: &ChainId, key: &PublicKey) -> Option<String> {
-    let keys = list.keys().iter().map(|(chain, listed)| (chain, &listed.public_key));
-    let keys = ConsensusKeys::new(keys);
-    let (conflicting, reason) = match keys.chain_of(key) {
-        Some(known) if known != chain => (known, format!("chain {known} already uses this key")),
-        _ if list.keys().contains_key(chain) => {
-            (chain, format!("chain {chain} has a different key or threshold in this member list"))
-        }
-        _ => return None,
-    };
-
-    Some(format!(
-        "{reason}. Before you import the share files, remove chain {conflicting} from all cosigners with \
-         `cosigner chain remove --chain-id {quoted_conflicting}`",
-        quoted_conflicting = shell_quote(&conflicting)
-    ))
+/// Returns a warning if the member list already has the chain.
+fn conflict_warning(list: &Cluster, chain: &ChainId) -> Option<String> {
+    list.keys().contains_key(chain).then(|| format!(
+            "chain {chain} has a different key or threshold in this member list. Before you import \
+             the share files, remove it from all cosigners with `cosigner chain remove --chain-id {}`",
+shell_quote(chain)))
 }
 
 /// Explains why `--members` cannot be read. If the path is a directory or is not named

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::key_share::KeyShare;
 use crate::store::Batch;
-use crate::types::{ChainId, Cluster, ClusterKey, MemberId, Reader, SetupHash};
+use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId, Reader, SetupHash};
 
 /// The namespace of the generations, by chain and setup hash.
 const GENERATIONS: &str = "generation";
@@ -167,6 +167,14 @@ impl Keystore {
             batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
         }
         self.records.commit(batch)
+    }
+
+    /// Like [`Self::forget_all`], unless the chain has a share of another key.
+    pub fn forget_key(&self, chain: &ChainId, key: KeyId) -> Result<(), KeystoreError> {
+        match self.current_share(chain)? {
+            Some(share) if share.public_key.id() != key => Ok(()),
+            _ => self.forget_all(chain),
+        }
     }
 
     /// The share of the generation in `cluster`, if a reshare has stored it.

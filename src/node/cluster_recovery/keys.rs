@@ -125,7 +125,10 @@ impl HomeKeys {
         for key in &plan.keys {
             if matches!(key.share_of(me), ShareState::Unmatched | ShareState::Missing) {
                 self.unlist(home, key)?;
-                self.forget_superseded(plan, key)?;
+                // Without a generation, a backup that is found later may still need the share.
+                if key.generation.is_some() {
+                    self.keystore.forget_key(&key.chain, key.key)?;
+                }
             }
         }
         for key in plan.keys.iter().filter(|key| key.share_of(me) != ShareState::Stale) {
@@ -159,17 +162,6 @@ impl HomeKeys {
             replace(&home.cosigner_toml(), next.as_bytes())?;
         }
         self.write_list(home, self.list.clone().without_key(chain))
-    }
-
-    /// Deletes a share only if the participants can create another one. Otherwise a backup that is
-    /// found later may still need it.
-    fn forget_superseded(&self, plan: &Plan, key: &KeyPlan) -> Result<(), KeystoreError> {
-        let is_recovered = plan.keys.iter().any(|it| it.key == key.key && it.generation.is_some());
-        let share = self.keystore.current_share(&key.chain)?;
-        if is_recovered && share.is_none_or(|share| share.public_key.id() == key.key) {
-            self.keystore.forget_all(&key.chain)?;
-        }
-        Ok(())
     }
 
     /// The member list with the planned generation. `None` if there is none, or if this list

@@ -256,7 +256,15 @@ impl KeyShares<'_> {
         let next = cluster.with_key(key.clone())?;
         let to = &key.chain;
         let read = |chain| read_watermark(self.home, chain, &key.public_key.id());
-        let old = if read(to)?.is_none() { read(from)? } else { None };
+        let own = read(to)?;
+
+        // A cluster recovery keeps a share that too few participants have. The copy replaces it.
+        let is_recovered = own.as_ref().is_some_and(|own| own.record.recovery_stop().is_some());
+        if is_recovered && !cluster.keys().contains_key(to) {
+            self.keystore.forget_key(to, key.public_key.id())?;
+        }
+
+        let old = if own.is_none() { read(from)? } else { None };
         let first = renamed_key(old.as_ref().map(|stored| &stored.record), now);
         self.init_watermark(&cluster, key, &first, now)?;
 

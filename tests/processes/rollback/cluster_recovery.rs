@@ -377,6 +377,36 @@ fn dropped_key_returns_with_a_backup_that_is_found_later() {
     signs(&mut nodes[1], 21);
 }
 
+/// Adds the chain `same-key-1` with shares of its own, and restores older backups of these cosigners.
+fn with_backups_before_a_second_chain_of_the_key(restored: &[usize]) -> Cluster {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    back_up(&cluster, restored);
+    changes_all(&cluster, &format!("chain rename --chain-id {CHAIN} --to same-key-1"));
+    run_ok(cluster.home(1), &["reshare", "--chain-id", "same-key-1"], "");
+    lose_and_restore(&mut cluster, restored);
+    stop_all(&mut cluster);
+    cluster
+}
+
+#[test]
+fn dropped_chain_keeps_its_share_although_another_chain_has_its_key() {
+    let mut cluster = with_backups_before_a_second_chain_of_the_key(&[2]);
+    recover(&mut cluster, &[1, 2], "--destroyed 3 --drop-unmatched-shares");
+
+    stop_all(&mut cluster);
+    recover(&mut cluster, &ALL, "");
+    let list = fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap();
+    assert!(list.contains("same-key-1"), "{list}");
+}
+
+#[test]
+fn rename_replaces_the_share_of_a_dropped_chain() {
+    let mut cluster = with_backups_before_a_second_chain_of_the_key(&[2, 3]);
+    let id = recover(&mut cluster, &ALL, "--drop-unmatched-shares");
+    changes_all(&cluster, &format!("chain rename --chain-id {CHAIN} --to same-key-1"));
+    changes_all(&cluster, &begin("same-key-1", id, 20));
+}
+
 #[track_caller]
 fn begin_on<const N: usize>(cluster: &Cluster, holders: [usize; N], chain: &str, id: u64) {
     let homes = holders.map(|id| (id, cluster.home(id)));

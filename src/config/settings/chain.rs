@@ -208,6 +208,11 @@ fn jump_entries(jump: &JumpLimit) -> Vec<(String, String)> {
 }
 
 impl ChainSettings {
+    /// Whether this may be the new ID of another chain with its key.
+    pub fn may_be_renamed(&self) -> bool {
+        self.first_id.as_ref() != Some(&self.id)
+    }
+
     /// The settings that should be equal on all cosigners of a cluster, with their values in TOML.
     pub fn cluster_wide_settings(&self) -> BTreeMap<String, String> {
         let agreed = RawChain::SETTINGS.iter().filter(|setting| setting.must_agree);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::RecoveryError;
-use crate::config::{Settings, parse_cluster, render_cluster, without_chain};
+use crate::config::{ChainSettings, Settings, parse_cluster, render_cluster, without_chain};
 use crate::custody::Generation;
 use crate::custody::cluster_recovery::{KeyOffer, KeyPlan, OfferedShares, Plan, ShareState};
 use crate::fs::replace;
@@ -55,10 +55,10 @@ impl HomeKeys {
             let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
 
             let own = settings.chains.iter().find(|served| served.id == chain);
-            let is_imported = own.is_some_and(|own| own.first_id.as_ref() == Some(&chain));
+            let may_be_renamed = own.is_none_or(ChainSettings::may_be_renamed);
             let shares = OfferedShares {
                 copied_from: listed
-                    .filter(|_| !is_imported)
+                    .filter(|_| may_be_renamed)
                     .map(|key| self.copies(key))
                     .unwrap_or_default(),
                 stored: self.stored(&chain, key).map_err(LoadError::from)?,

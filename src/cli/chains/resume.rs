@@ -13,7 +13,7 @@ use crate::types::{ChainId, Height};
 
 /// Resume signing with a suspended or paused key
 ///
-/// Permanently stop every other signer of the key first. Then run this command on one running
+/// Permanently stop every other signer for this chain first. Then run this command on one running
 /// cosigner.
 ///
 /// A key is suspended when the chain has a vote from it that the cosigners have no record of.

@@ -57,7 +57,7 @@ fn describe_chain_action(chain: &ChainId, action: ChainAction) -> (String, &'sta
         ChainAction::Pause(None) => (format!("pause chain {chain} now"), MISSES_BLOCKS),
         ChainAction::Resume(Some(height)) => (
             format!("resume chain {chain} above height {height}"),
-            "The validator can double-sign if another signer uses this key.\n\
+            "The validator can double-sign if another signer has this chain.\n\
              Is every other signer stopped and disabled, with nothing signed above that height?",
         ),
         ChainAction::Resume(None) => (

@@ -46,7 +46,7 @@ impl KeyUses {
         for (chain, key) in added {
             let key = key.id();
             if !self.0.get(&key).is_some_and(|chains| chains.contains(chain)) {
-                self.warn(chain, key, "That is safe, but check that you chose the right key");
+                self.warn(chain, key, "Check that this is the key that you meant to add");
                 self.add(chain, key);
             }
         }
@@ -70,8 +70,11 @@ impl KeyUses {
         }
 
         for (key, chain) in reshared {
-            self.warn(chain, key, &format!("Of these, only {chain} is reshared, so the old shares of the others can still sign for it. \
-                 See \"Use one key for several chains\" in docs/chains.md"));
+            let consequence = format!(
+                "Except for {chain}, they keep their old shares, which can still sign with it. See \
+                 \"Use one key for several chains\" in docs/chains.md"
+            );
+            self.warn(chain, key, &consequence);
         }
     }
 

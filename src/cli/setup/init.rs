@@ -244,7 +244,7 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     let home_lines = add_to_all(&homes, &key, None, args.origin.get(), &warnings, whole)?;
 
     let steps = next_steps(&[
-        stop_step(&key, "Permanently stop every other signer of this key.".to_owned()),
+        stop_step(&key, "Permanently stop every other signer for this chain.".to_owned()),
         "Make sure that every cosigner can access the key. If the key file's path is relative, \
          copy the file into each home directory."
             .to_owned(),

@@ -20,7 +20,7 @@ use crate::types::name_members;
 use crate::watermark::Record;
 
 const OTHER_SIGNERS_STOPPED: &str = "\
-    The validator can double-sign if another signer uses this key.\n\
+    The validator can double-sign if another signer has this chain.\n\
     Is every other signer stopped and disabled, including any that has not signed yet?";
 
 impl Session<'_> {

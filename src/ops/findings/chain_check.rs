@@ -12,7 +12,7 @@ use crate::types::{MemberId, name_members};
 /// A larger backlog delays the count of missed votes noticeably.
 const MAX_BACKLOG_BLOCKS: u64 = 50;
 
-const FIND_THE_SIGNER: &str = "find the other signer that uses this key and stop it permanently. \
+const FIND_THE_SIGNER: &str = "find the other signer for this chain and stop it permanently. \
                                If there is none, the cosigners' state was rolled back";
 
 pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
@@ -116,7 +116,7 @@ fn unexplained(view: &View, chain: &str) -> Option<Finding> {
         }
         LikelySigner::Unknown => (
             "too few cosigners have answered whether they signed a vote",
-            "stop any other signer that uses this key before you start or reconnect the missing \
+            "stop any other signer for this chain before you start or reconnect the missing \
              cosigners. Signing continues if the vote is theirs, and the key is suspended if it \
              is not",
         ),
@@ -213,7 +213,7 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
 fn evidence(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.evidence_height)?;
     let text = format!("a block contains evidence that this key double-signed at height {height}");
-    let remedy = "stop every signer that uses this key, keep their logs and state, and check \
+    let remedy = "stop every signer for this chain, keep their logs and state, and check \
                   whether the validator was slashed";
     Some(
         Finding::warning(Code::DoubleSignEvidence, text, remedy)

@@ -157,7 +157,7 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             Code::KeyStaged,
             "the key is staged and signs nothing until `cosigner begin` activates it",
             format!(
-                "stop the old signer permanently, and copy its final state to FILE. Then run \
+                "stop the old signer for this chain permanently, and copy its final state to FILE. Then run \
                  `cosigner begin --chain-id {id} --state-file FILE`{approval}",
                 id = shell_quote(&id)
             ),
@@ -176,7 +176,7 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
                 ("--state-height H", ", where H is a height that the chain has not reached yet")
             };
             let remedy = format!(
-                "to sign here again, permanently stop any other signer of the key. Then run \
+                "to sign here again, permanently stop any other signer for this chain. Then run \
                  `cosigner begin --chain-id {id} {state}`{note}{approval}. If the key has \
                  moved permanently, run `cosigner chain remove --chain-id {id}`",
                 id = shell_quote(&id)
@@ -197,7 +197,7 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
 pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> String {
     if has_rpc {
         return format!(
-            "to resume, first stop every other signer of the key. Then run `cosigner resume \
+            "to resume, first stop every other signer for this chain. Then run `cosigner resume \
              --chain-id {chain}`{approval}",
             chain = shell_quote(&chain)
         );

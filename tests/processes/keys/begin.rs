@@ -243,7 +243,7 @@ fn key_stays_staged_until_a_threshold_approves_the_same_state() {
         run_ok(migration.cluster.home(first), proposal, "");
         let (code, output) = withdraw(&migration.cluster, first);
         assert!(code == 0 && output.contains("approval withdrawn"), "{output}");
-        assert!(output.contains("no other signer may use its key"), "{output}");
+        assert!(output.contains("no other signer may sign for it"), "{output}");
     }
 }
 

@@ -38,7 +38,6 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
 pub(in crate::cli) fn check_same_key(
     home: &Path,
     list: &Cluster,
-
     chain: &ChainId,
     key: &PublicKey,
 ) -> Result<(), Failure> {

@@ -138,7 +138,7 @@ fn withdraw(home: &Home) -> Result<Outcome, Failure> {
         if cutover_chains.contains(chain) {
             begin::describe_abort(chain, check)
         } else {
-            format!("chain {chain} is active: no other signer may use its key\n")
+            format!("chain {chain} is active: no other signer may sign for it\n")
         }
     }));
 

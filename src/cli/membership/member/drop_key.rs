@@ -50,7 +50,7 @@ pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<Outcome, Failure
     }
     confirm(
         format_args!(
-            "This cluster will never sign with the key of chain {chain} again. Type the chain ID \
+            "This cluster will never sign for chain {chain} with this key again. Type the chain ID \
              to continue: "
         ),
         chain.as_str(),

@@ -144,7 +144,7 @@ fn stop_old_signer_step(key: &NewKey<'_>, homes: &str) -> String {
         None => "anything for this chain",
     };
     let step_text = format!(
-        "Permanently stop the old signer of this key (the node itself, tmkms, Horcrux or another \
+        "Permanently stop the old signer for this chain (the node itself, tmkms, Horcrux or another \
          cosigner). Two independent signers can double-sign. If the old signer has signed {uncovered}, \
          delete {homes} and run this command again with its current state."
     );

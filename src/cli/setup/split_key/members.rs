@@ -146,10 +146,14 @@ fn has_file(
 
 /// Returns a warning if the member list already has the chain.
 fn conflict_warning(list: &Cluster, chain: &ChainId) -> Option<String> {
-    list.keys().contains_key(chain).then(|| format!(
-            "chain {chain} has a different key or threshold in this member list. Before you import \
-             the share files, remove it from all cosigners with `cosigner chain remove --chain-id {}`",
-shell_quote(chain)))
+    list.keys().contains_key(chain).then(|| {
+        format!(
+            "chain {chain} has a different key or threshold in this member list. Before you \
+             import the share files, remove it from all cosigners with `cosigner chain remove \
+             --chain-id {}`",
+            shell_quote(chain)
+        )
+    })
 }
 
 /// Explains why `--members` cannot be read. If the path is a directory or is not named

@@ -20,7 +20,7 @@ use super::validators::Request;
 use super::world::{Pid, World};
 
 impl World {
-    fn report_if_violated(&mut self, result: Result<(), String>, hrs: &str) {
+    pub fn report_if_violated(&mut self, result: Result<(), String>, hrs: &str) {
         if let Err(property) = result {
             self.report_violation(property, Some(hrs.to_owned()));
         }
@@ -39,6 +39,10 @@ impl World {
             let Release { hrs, message, content, session, set, .. } = release;
             format!("{message} of {hrs} {} in {} {set}", &content[..8], &session[..])
         });
+
+        if release.chain != chain().as_str() {
+            return self.check_consumer_release(pid, release);
+        }
 
         let place = (release.session.as_str(), release.set);
         let is_bls = self.initial_key.key.is_split_bls();
@@ -108,8 +112,7 @@ impl World {
                     }
                 }
                 for share in shares.iter().filter(|share| share.part != Part::Vote) {
-                    let result =
-                        self.oracle.record_extension_share((pid, member), &session, share.set);
+                    let result = self.oracle.record_nonce_use((pid, member), &session, share.set);
                     self.report_if_violated(result, "extension");
                 }
             }
@@ -126,7 +129,7 @@ impl World {
                     }
                 }
             }
-            Message::Watermark(report) => {
+            Message::Watermark(report) if report.chain == *chain() => {
                 let Some(hrs) = report.fields.as_ref().map(Fields::hrs) else { return };
                 let before = self.oracle.reported.insert(pid, hrs);
                 if before.is_some_and(|before| before > hrs) {
@@ -137,7 +140,8 @@ impl World {
             // A cosigner that does not serve the chain only passes on what its peers have reported.
             Message::RecoveryAnswer(answer) if has_chain_loaded => {
                 let RecoveryBody::Given { watermarks, .. } = &answer.body else { return };
-                let marks = watermarks.iter().filter_map(|known| known.mark.as_ref());
+                let own = watermarks.iter().filter(|known| known.chain == *chain());
+                let marks = own.filter_map(|known| known.mark.as_ref());
                 let reported = marks.clone().map(watermark::Mark::hrs).max();
                 let known =
                     self.oracle.durable_when_asked.get(&(pid, answer.asked)).copied().flatten();
@@ -249,7 +253,7 @@ impl World {
 }
 
 /// Compares two `height/round/step` strings.
-fn is_above(one: &str, other: &str) -> bool {
+pub fn is_above(one: &str, other: &str) -> bool {
     let parts =
         |text: &str| -> Vec<i64> { text.split('/').map(|part| part.parse().unwrap()).collect() };
     parts(one) > parts(other)

@@ -6,7 +6,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use cosigner::watermark::{FileDisk, SLOT_BYTES, SlotDisk};
+use cosigner::types::KeyId;
+use cosigner::watermark::{FileDisk, SLOT_BYTES, SlotDisk, file_name};
+
+use super::keys::chain;
 
 /// A sector is written completely or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -62,16 +65,19 @@ impl SimulatedDisk {
     }
 }
 
-/// The sequence number that a boot record holds for the only watermark file (see
+/// The sequence number that a boot record holds for the first chain's watermark file (see
 /// `watermark::boot_record::format`).
 pub fn boot_record_seq(path: &Path) -> Option<u64> {
     let content = std::fs::read(path).ok()?;
+    let any_file = file_name(chain(), &KeyId::from_bytes([0; 32]));
+    let (chain_part, _) = any_file.split_once('-').unwrap();
+
     // After the header, each 128-byte entry has a sequence number (8 bytes), a name length (1 byte)
     // and a file name.
     let mut entries = content.chunks_exact(128).skip(1);
     let watermark_entry = entries.find(|entry| {
         let length = usize::from(entry[8]);
-        entry[9..9 + length].ends_with(b".watermark")
+        entry[9..9 + length].starts_with(chain_part.as_bytes())
     })?;
     Some(u64::from_be_bytes(watermark_entry[..8].try_into().unwrap()))
 }

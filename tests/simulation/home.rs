@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use cosigner::protocol::SignedIncarnation;
@@ -14,6 +15,7 @@ use cosigner::watermark::{
 };
 use cosigner_core::state_current::WaitingRecord;
 
+use super::consumer::CONSUMER;
 use super::keeper::INCARNATIONS_ENTRY;
 use super::key_shares::KeyShares;
 use super::keys::{InitialKey, chain};
@@ -162,6 +164,7 @@ pub struct Home {
 pub struct DiskCopy {
     /// The bytes of the watermark file, if it exists.
     content: Option<Vec<u8>>,
+    consumer_content: Option<Vec<u8>>,
     incarnations: StoredIncarnations,
     keys: KeyShares,
 }
@@ -182,6 +185,10 @@ impl Home {
             WatermarkFile::create(&dir, chain(), &key, initial_record).unwrap();
         }
 
+        if !initial_key.consumer.is_empty() {
+            WatermarkFile::create(&dir, &CONSUMER, &key, initial_record).unwrap();
+        }
+
         let incarnations = StoredIncarnations::new(own, false);
         Self { member, dir, incarnations, keys, unseen_writes: 0, key }
     }
@@ -197,7 +204,7 @@ impl Home {
             keys: self.keys.clone(),
             key: self.key,
         };
-        cloned.write_watermark_file(&self.copy());
+        cloned.write_watermark_files(&self.copy());
         cloned
     }
 
@@ -205,31 +212,39 @@ impl Home {
         self.dir.join(file_name(chain(), &self.key))
     }
 
+    pub fn consumer_file(&self) -> PathBuf {
+        self.dir.join(file_name(&CONSUMER, &self.key))
+    }
+
     pub fn copy(&self) -> DiskCopy {
         let incarnations = self.incarnations.clone();
         let keys = self.keys.clone();
-        DiskCopy { content: fs::read(self.file()).ok(), incarnations, keys }
+        let [content, consumer_content] =
+            [self.file(), self.consumer_file()].map(|path| fs::read(path).ok());
+        DiskCopy { content, consumer_content, incarnations, keys }
     }
 
     /// Rolls the directory back. No process may be running on it.
     pub fn restore(&mut self, copy: &DiskCopy) {
-        self.write_watermark_file(copy);
+        self.write_watermark_files(copy);
         self.incarnations = copy.incarnations.clone();
         self.keys = copy.keys.clone();
     }
 
-    fn write_watermark_file(&self, copy: &DiskCopy) {
+    fn write_watermark_files(&self, copy: &DiskCopy) {
         use std::os::unix::fs::OpenOptionsExt as _;
-        let Some(content) = &copy.content else {
-            // The file may not exist.
-            let _ = fs::remove_file(self.file());
-            return;
-        };
-
         let mut options = fs::OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(self.file()).unwrap();
-        std::io::Write::write_all(&mut file, content).unwrap();
+
+        for (path, content) in
+            [(self.file(), &copy.content), (self.consumer_file(), &copy.consumer_content)]
+        {
+            match content {
+                Some(content) => options.open(path).unwrap().write_all(content).unwrap(),
+                // The file may not exist.
+                None => drop(fs::remove_file(path)),
+            }
+        }
     }
 
     /// Resets the home to a new machine that has only a peer's member list.
@@ -251,12 +266,17 @@ impl Home {
         if let Some(content) = &mut copy.content {
             content[slot * SLOT_BYTES..][..512].fill(0xa5);
         }
-        self.write_watermark_file(&copy);
+        self.write_watermark_files(&copy);
     }
 
     /// Reads the watermark file. Returns `None` if it is missing or unreadable.
     pub fn watermark(&self) -> Option<Stored> {
         watermark::peek(&self.dir, chain(), &self.key).ok()
+    }
+
+    /// The readable watermark files of all chains.
+    pub fn watermarks(&self) -> Vec<Stored> {
+        watermark::list(&self.dir).unwrap().into_iter().flatten().collect()
     }
 
     /// Mirrors `KeyShares::merge_records` for a chain that no process is serving.
@@ -282,7 +302,7 @@ impl Home {
     /// The write count of each watermark file by name, plus `incarnations` as the write count of
     /// the incarnation records. A boot record stores these counts.
     pub fn sequences(&self, incarnations: u64) -> BTreeMap<String, u64> {
-        let files = watermark::list(&self.dir).unwrap().into_iter().filter_map(Result::ok);
+        let files = self.watermarks().into_iter();
         let files = files.map(|file| (file_name(&file.chain, &file.key), file.seq));
         files.chain([(INCARNATIONS_ENTRY.to_owned(), incarnations)]).collect()
     }

@@ -90,6 +90,8 @@ impl Keeper {
         for (name, slot) in slots {
             if name == INCARNATIONS_ENTRY {
                 self.incarnations = Some(slot);
+            } else if home.consumer_file().ends_with(&name) {
+                writer.consumer.as_mut().unwrap().file.prove(slot).unwrap();
             } else if writer.is_open() {
                 writer.queue.push_back(WriterCommand::AttachBootRecord(slot));
             } else {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use cosigner::backend::{Approved, Signatures};
-use cosigner::key_share::split;
+use cosigner::key_share::{KeyShare, split};
 use cosigner::privval::{Dialect, RawBytes};
 use cosigner::protocol::Identity;
 use cosigner::signing::{ChainKey, WholeKeyInfo};
@@ -14,6 +14,7 @@ use cosigner::types::{
 };
 use ed25519_dalek::{Signer as _, SigningKey};
 
+use super::consumer::CONSUMER;
 use super::plan::{KeySetup, Plan};
 use super::random::Rng;
 
@@ -26,10 +27,13 @@ pub struct InitialKey {
     pub shares: BTreeMap<MemberId, [u8; 32]>,
     /// The first member's view of the key.
     pub key: Arc<ChainKey>,
+    /// Each member's key for the second chain, if there is one.
+    pub consumer: BTreeMap<MemberId, Arc<ChainKey>>,
 }
 
-/// The key setup, the number of members without a share, and whether the key is BLS.
-type CacheKey = (KeySetup, u16, bool);
+/// The key setup, the number of members without a share, whether the key is BLS, and whether it has
+/// a second chain.
+type CacheKey = (KeySetup, u16, bool, bool);
 
 static KEYS: LazyLock<Mutex<BTreeMap<CacheKey, InitialKey>>> = LazyLock::new(Mutex::default);
 
@@ -56,11 +60,32 @@ pub fn dialect() -> Dialect {
 
 /// The key of a schedule.
 pub fn initial_key(plan: &Plan) -> InitialKey {
-    let kind = (plan.key_setup, plan.others, plan.is_bls());
-    KEYS.lock().unwrap().entry(kind).or_insert_with(|| generate_key(kind)).clone()
+    let kind = (plan.key_setup, plan.others, plan.is_bls(), plan.has_consumer());
+    let generate = || InitialKey {
+        consumer: if plan.has_consumer() { consumer_keys(kind) } else { BTreeMap::new() },
+        ..generate_key(chain(), kind, 7)
+    };
+    KEYS.lock().unwrap().entry(kind).or_insert_with(generate).clone()
 }
 
-fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
+/// Splits the same key once more, with other randomness.
+fn consumer_keys(kind: CacheKey) -> BTreeMap<MemberId, Arc<ChainKey>> {
+    let InitialKey { cluster, shares, key, .. } = generate_key(&CONSUMER, kind, 8);
+    let own_key = |me| match cluster.keys().get(&*CONSUMER) {
+        Some(listed) => {
+            let share = KeyShare::from_bytes(listed.public_key.algorithm(), &shares[&me]).unwrap();
+            Arc::new(ChainKey::new(me, listed, key.setup, share).unwrap())
+        }
+        None => Arc::clone(&key),
+    };
+    cluster.members().keys().map(|&me| (me, own_key(me))).collect()
+}
+
+fn generate_key(
+    chain: &ChainId,
+    (key_setup, others, is_bls, _): CacheKey,
+    seed: u64,
+) -> InitialKey {
     let new_member = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
@@ -70,7 +95,7 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
 
     let KeySetup::Shares(t, n) = key_setup else {
         let info = WholeKeyInfo {
-            chain: chain().clone(),
+            chain: chain.clone(),
             public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
             approvals: Threshold::majority(key_setup.n()).unwrap(),
             setup: SetupHash([1; 32]),
@@ -78,16 +103,16 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
             message_limit: Some(4096),
         };
         let key = Arc::new(ChainKey::whole(info).unwrap().with_dialect(dialect()));
-        return InitialKey { cluster, shares: BTreeMap::new(), key };
+        return InitialKey { cluster, shares: BTreeMap::new(), key, consumer: BTreeMap::new() };
     };
 
     let threshold = Threshold::new(t, n).unwrap();
     let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
     let holders = (threshold, &cluster.members().keys().copied().collect());
     let (public_key, dealt) =
-        split(algorithm, &[3; 32], holders, &mut Rng::new(7), |_, _| ()).unwrap();
+        split(algorithm, &[3; 32], holders, &mut Rng::new(seed), |_, _| ()).unwrap();
     let cluster_key = ClusterKey {
-        chain: chain().clone(),
+        chain: chain.clone(),
         public_key,
         threshold: Some(threshold),
         generation: 1,
@@ -101,9 +126,9 @@ fn generate_key((key_setup, others, is_bls): CacheKey) -> InitialKey {
 
     let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
     let (me, share) = dealt.into_iter().next().unwrap();
-    let setup = cluster.key_hash(chain()).unwrap();
+    let setup = cluster.key_hash(chain).unwrap();
     let key = ChainKey::new(me, &cluster_key, setup, share).unwrap().with_dialect(dialect());
-    InitialKey { cluster, shares, key: Arc::new(key) }
+    InitialKey { cluster, shares, key: Arc::new(key), consumer: BTreeMap::new() }
 }
 
 impl InitialKey {

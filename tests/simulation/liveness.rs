@@ -9,7 +9,7 @@ use super::validators::{Purpose, prevote};
 use super::world::{Pid, QueuedEvent, World};
 
 /// The time within which each member must sign a fresh vote.
-const LIVENESS_TIMEOUT: Micros = 2 * SECOND;
+pub const LIVENESS_TIMEOUT: Micros = 2 * SECOND;
 
 impl World {
     /// Ends fault injection, repairs the cluster and starts the liveness check.
@@ -107,6 +107,7 @@ impl World {
 
     pub fn check_next_seat(&mut self) {
         match self.unchecked_seats.pop_front() {
+            None if self.plan.has_consumer() => self.check_consumer_is_live(),
             None => self.start_node_phase(),
             Some(seat) => {
                 let since = self.now;

@@ -13,6 +13,7 @@ use tracing::{Event, Level, Metadata, Subscriber};
 /// One released share or approval, as the cosigner logged it.
 #[derive(Clone, Debug, Default)]
 pub struct Release {
+    pub chain: String,
     pub hrs: String,
     /// Hash of the fields without the timestamp, in hex.
     pub content: String,
@@ -107,6 +108,7 @@ impl Subscriber for CaptureSubscriber {
 impl Release {
     fn set_field(&mut self, name: &str, text: String) {
         match name {
+            "chain" => self.chain = text,
             "hrs" => self.hrs = text,
             "content" => self.content = text,
             "session" => self.session = text,

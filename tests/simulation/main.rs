@@ -26,6 +26,7 @@ mod begin;
 mod checks;
 mod command_line;
 mod commands;
+mod consumer;
 mod disaster;
 mod disk;
 mod effects;
@@ -68,7 +69,7 @@ mod writer;
 use std::env;
 
 use crate::disaster::DISASTER_OFFSET;
-use crate::plan::FIRST_PLAYBOOK_SEED;
+use crate::plan::{FIRST_CONSUMER_SEED, FIRST_PLAYBOOK_SEED};
 use crate::run::ScheduleResult;
 
 /// The number of schedules if `COSIGNER_SIM_RUNS` is unset. `scripts/test` and `scripts/simulate`
@@ -80,6 +81,9 @@ const PLAYBOOK_COST: u64 = 10;
 
 /// One disaster is run for this many other schedules.
 const DISASTER_COST: u64 = 4;
+
+/// One schedule with two chains is run for this many other schedules.
+const CONSUMER_COST: u64 = 20;
 
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -114,6 +118,13 @@ fn threshold_of_shares_leads_back_to_signing() {
     let first = DISASTER_OFFSET + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
     println!("{}", run::run_schedules(first, runs));
     println!("{}", run::run_schedules(FIRST_PLAYBOOK_SEED + first, runs.div_ceil(PLAYBOOK_COST)));
+}
+
+#[test]
+fn two_chains_with_one_key_are_independent() {
+    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(CONSUMER_COST);
+    let first = FIRST_CONSUMER_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+    println!("{}", run::run_schedules(first, runs));
 }
 
 #[test]

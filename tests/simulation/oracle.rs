@@ -237,11 +237,11 @@ impl Oracle {
         }
     }
 
-    /// Records a share of a vote extension. The oracle sees these only when they are sent.
+    /// Records only the nonce of a share, for a vote extension or the second chain.
     ///
     /// # Errors
     /// Returns the violated property.
-    pub fn record_extension_share(
+    pub fn record_nonce_use(
         &mut self,
         signer: (Pid, MemberId),
         session: &str,
@@ -254,7 +254,7 @@ impl Oracle {
             .unwrap_or_default();
         match known.first() {
             Some(requested) => self.spend_nonce(signer, requested, (session, set)),
-            None => Err("a share of an extension is released only on request".to_owned()),
+            None => Err("a share is released only on request".to_owned()),
         }
     }
 

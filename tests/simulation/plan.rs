@@ -17,6 +17,9 @@ pub const SECOND: Micros = 1_000_000;
 /// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
 const NORMAL_SKEW_MS: u64 = 10_000_000;
 
+/// The seeds from this one up to the playbooks have a second chain with the same key.
+pub const FIRST_CONSUMER_SEED: u64 = 500_000_000_000;
+
 /// All seeds from this one on run a playbook.
 pub const FIRST_PLAYBOOK_SEED: u64 = 1_000_000_000_000;
 
@@ -213,6 +216,9 @@ impl Plan {
         if seed >= FIRST_PLAYBOOK_SEED {
             return Self::with_playbook(seed, key_setup, rng);
         }
+        if seed >= FIRST_CONSUMER_SEED {
+            return Self::with_consumer(seed, key_setup, rng);
+        }
         // Each of these two scenarios takes one seed in twenty. The remainders are arbitrary.
         if key_setup.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, key_setup, rng);
@@ -323,6 +329,21 @@ impl Plan {
             skews: (0..key_setup.n()).map(|_| rng.pick(&[0, NORMAL_SKEW_MS])).collect(),
             ..Self::with_same_holders(seed, key_setup, rng)
         }
+    }
+
+    /// A cluster with two chains and one key. Only the first chain is reshared.
+    fn with_consumer(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
+        use FaultKind::{HandOver, Raise, Rejoin, Reshare, TrustDisk};
+        let key_setup = if key_setup.n() > 1 { key_setup } else { KeySetup::Shares(2, 3) };
+        let mut plan = Self::with_same_holders(seed, key_setup, rng);
+        // The simulated commands for a stopped cosigner know only one chain.
+        plan.faults.retain(|fault| ![HandOver, Raise, Rejoin, TrustDisk].contains(fault));
+        plan.faults.extend((!key_setup.is_whole() && seed.is_multiple_of(2)).then_some(Reshare));
+        Self { faults_end_at: plan.faults_end_at / 2, ..plan }
+    }
+
+    pub fn has_consumer(&self) -> bool {
+        (FIRST_CONSUMER_SEED..FIRST_PLAYBOOK_SEED).contains(&self.seed)
     }
 
     /// A cluster that hands its key over to another signer.

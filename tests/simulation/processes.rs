@@ -298,6 +298,9 @@ impl World {
         while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
             let _ = process.writer.write(home, WriteOutcome::Complete);
         }
+        if let Some(consumer) = &mut process.writer.consumer {
+            while consumer.write_next().is_some() {}
+        }
         self.expect_state_current(process.seat, None);
         Some(process)
     }

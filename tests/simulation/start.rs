@@ -25,6 +25,7 @@ use cosigner::watermark::{
 };
 use cosigner_core::state_current::{ContentHash, WaitingStart};
 
+use super::consumer::ConsumerWriter;
 use super::disk::{FaultInjector, SimulatedDisk};
 use super::home::{Home, boot_record_path};
 use super::keeper::Keeper;
@@ -85,6 +86,10 @@ impl Startup<'_> {
 
         let (mut writer, record, receipt) =
             self.open_writer(opened, key.is_some()).map_err(refused)?;
+        let consumer_key = self.initial_key.consumer.get(&self.home.member);
+        let (consumer_writer, consumer) =
+            consumer_key.map(|key| ConsumerWriter::open(&self.home.dir, key)).unzip();
+        writer.consumer = consumer_writer;
         self.maybe_die()?;
 
         let mut keeper = Keeper::new(boot_record, self.home.member);
@@ -140,9 +145,15 @@ impl Startup<'_> {
             incarnations: self.home.incarnations.recorded.clone(),
             predecessors: self.home.incarnations.predecessors(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
-            chains: starting.map(|state| (state, self.give_up_after)).into_iter().collect(),
+            chains: starting
+                .into_iter()
+                .chain(consumer)
+                .map(|state| (state, self.give_up_after))
+                .collect(),
             session_base: rng.next(),
-            replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
+            replica: Box::new(move |id, _, _| {
+                read.lock().unwrap().clone().filter(|_| id == chain())
+            }),
         };
 
         let engine = Engine::new(options, rng, self.now, self.wall);
@@ -279,7 +290,7 @@ impl Startup<'_> {
             is_vouched_for: incarnations.trusted,
             stop_record: incarnations.stop_record,
             waiting_record: incarnations.waiting_record,
-            contents: ContentHash::new(self.home.watermark().as_slice()),
+            contents: ContentHash::new(self.home.watermarks().as_slice()),
             ..DiskAtStart::default()
         };
         let start = disk.start(

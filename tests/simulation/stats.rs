@@ -87,6 +87,7 @@ counters! {
     replayed: "messages replayed",
     tampered: "messages corrupted by a malicious member",
     injections: "injections by a malicious member",
+    consumer_votes: "votes of a second chain with the same key",
     node_phases: "schedules with a node phase",
     hiccups: "hiccups",
     stages: "stages of persistent faults",

@@ -21,6 +21,7 @@ use super::adversary::Adversary;
 use super::availability::Availability;
 use super::begin::OldSigner;
 use super::commands::HandOver;
+use super::consumer::ConsumerNode;
 use super::hiccups::Hiccups;
 use super::home::{DiskCopy, Home};
 use super::keeper::Keeper;
@@ -240,6 +241,7 @@ pub struct World {
     pub stats: Stats,
     /// The nodes that send requests while random faults are injected.
     pub validators: Validators,
+    pub consumer: ConsumerNode,
     pub adversary: Adversary,
     /// Whether fault injection has ended and the liveness check has started.
     pub faults_ended: bool,
@@ -319,6 +321,7 @@ impl World {
             stats: Stats::default(),
             validators,
             adversary,
+            consumer: ConsumerNode::default(),
             faults_ended: false,
             unchecked_seats: VecDeque::new(),
             node: Node::default(),

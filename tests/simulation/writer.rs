@@ -11,6 +11,7 @@ use cosigner::watermark::{
     BootRecordSlot, FileDisk, FileError, Repair, Transition, WatermarkFile, Watermarked,
 };
 
+use super::consumer::ConsumerWriter;
 use super::disk::{FaultInjector, SimulatedDisk, WriteOutcome};
 use super::home::Home;
 use super::keys::chain;
@@ -45,6 +46,7 @@ pub struct Writer {
     pub wrong_order: Rc<Cell<bool>>,
     boot_record: PathBuf,
     key: KeyId,
+    pub consumer: Option<ConsumerWriter>,
 }
 
 impl Writer {
@@ -56,7 +58,17 @@ impl Writer {
         key: KeyId,
     ) -> Self {
         let queue = VecDeque::new();
-        Self { state, queue, busy: false, failed: false, injector, wrong_order, boot_record, key }
+        Self {
+            state,
+            queue,
+            busy: false,
+            failed: false,
+            injector,
+            wrong_order,
+            boot_record,
+            key,
+            consumer: None,
+        }
     }
 
     /// The watermark that is known to be on disk.

@@ -23,5 +23,5 @@ pub use comparison::{Comparison, ComparisonStep};
 pub use error::RpcError;
 pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, LaterVote, Node, Search, most_current};
-pub use standing::StandingReader;
+pub use standing::{StandingError, StandingReader};
 pub use url::{RpcUrl, RpcUrls};

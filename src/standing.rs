@@ -57,8 +57,8 @@ pub enum StandingState {
     NotRegistered,
     /// The validator has replaced this key with another one.
     Rotated,
-    /// The staking module gives no answer, as on a consumer chain. A state that only a newer
-    /// release knows is also read as this one.
+    /// The staking module gives no answer, or the blocks contradict it, as on a consumer chain. A
+    /// state that only a newer release knows is also read as this one.
     #[default]
     #[serde(other)]
     Unknown,
@@ -144,6 +144,17 @@ impl Standing {
             window: allowance.window,
             start_height: signing.map(|record| record.start_height),
             jailed_until: jailed_until.filter(|until| *until > 0 && state == StandingState::Jailed),
+        }
+    }
+
+    /// The standing of a validator that the blocks show in the validator set. The blocks outrank
+    /// the staking record, which a consumer chain may keep only for governance. A tombstone stays,
+    /// because it comes from the slashing module and is permanent.
+    pub fn in_validator_set(self) -> Self {
+        if self.is_excluded() && !self.is_tombstoned() {
+            Self { state: StandingState::Unknown, jailed_until: None, ..self }
+        } else {
+            self
         }
     }
 

@@ -1,15 +1,46 @@
 //! Reports the validator's standing on a chain: whether it is in the validator set, close to being
 //! jailed, jailed or tombstoned.
 
+use std::time::Duration;
+
 use super::{Check, Finding};
-use crate::rpc::{RpcUrls, StandingReader, block_on};
-use crate::standing::Standing;
+use crate::rpc::{ChainReader, RpcError, RpcUrls, StandingError, StandingReader};
+use crate::standing::{Advice, Standing};
 use crate::types::{ChainId, PublicKey, UnixMillis};
 
-/// Reads the standing from an RPC. Returns `None` if the chain has no slashing module, or if the
-/// RPC fails. `compare_with_chain` already reports a failing RPC.
-pub fn read_standing(urls: &RpcUrls, chain: &ChainId, key: &PublicKey) -> Option<Standing> {
-    block_on(StandingReader::new(urls, chain, key).ok()?.read()).ok()?.ok()
+/// Reads the standing from the first RPC that shows it. Returns `None` if the chain has no slashing
+/// module, or if no node of the chain responds, which `compare_with_chain` reports.
+pub async fn read_standing(
+    rpcs: impl Iterator<Item = RpcUrls>,
+    chain: &ChainId,
+    key: &PublicKey,
+) -> Result<Option<Standing>, RpcError> {
+    let mut result = Ok(None);
+    for urls in rpcs {
+        match read_from(&urls, chain, key).await {
+            Ok(standing) => return Ok(Some(standing)),
+            Err(StandingError::Unreadable(error)) => result = Err(error),
+            Err(StandingError::NoNode(_) | StandingError::NoModule) => {}
+        }
+    }
+    result
+}
+
+async fn read_from(
+    urls: &RpcUrls,
+    chain: &ChainId,
+    key: &PublicKey,
+) -> Result<Standing, StandingError> {
+    let standing = StandingReader::new(urls, chain, key).map_err(RpcError::Failed)?.read().await?;
+
+    let blocks = ChainReader::new(urls, Duration::ZERO, chain, key).map_err(RpcError::Failed)?;
+    let is_in_set = blocks.is_in_set(standing.height).await == Ok(Some(true));
+    Ok(if is_in_set { standing.in_validator_set() } else { standing })
+}
+
+pub fn unreadable_standing(chain: &ChainId, error: &RpcError) -> Finding {
+    let Advice { text, remedy, .. } = Advice::unreadable(&error.to_string());
+    Finding::warning(Check::Standing, format!("chain {chain}: {text}"), remedy)
 }
 
 /// Grades the standing. Only a tombstone is a problem, because a validator may join the set after

@@ -15,6 +15,7 @@ impl View {
         let mut own = self.members.remove(&self.me)?.ok()?;
         for chain in &mut own.chains {
             chain.standing = overview.iter().find(|row| row.chain_id == chain.id)?.standing;
+            chain.standing_error.take_if(|_| chain.standing.is_some());
         }
         Some(Status { findings: self.findings, overview, ..own })
     }
@@ -90,7 +91,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         node_connected: view.nodes(&chain.id).any(|(_, node)| node.connected),
         votes: votes.clone().count(),
         missed_votes: votes.filter(|vote| vote.missed).count(),
-        standing: standing.copied(),
+        standing,
     }
 }
 

@@ -331,6 +331,9 @@ pub struct ChainStatus {
     /// what this cosigner has read itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standing: Option<Standing>,
+    /// Why this cosigner's queries for the standing are failing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standing_error: Option<String>,
     /// The height of the foreign vote that caused the key to be suspended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub suspended_height: Option<i64>,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::status::{ChainStatus, Finding, NodeState, Status, ValidatorStatus};
-use crate::history::Vote;
+use crate::history::{Vote, VoteVerdict};
 use crate::standing::Standing;
 use crate::types::{MemberId, UnixMillis};
 use crate::validator::NodeFault;
@@ -73,9 +73,29 @@ impl View {
     }
 
     /// The validator's standing, from the cosigner with the lowest ID that reports one. That
-    /// cosigner is the one that keeps polling for it.
-    pub fn standing(&self, chain: &str) -> Option<&Standing> {
-        self.statuses().find_map(|status| status.chain(chain)?.standing.as_ref())
+    /// cosigner is the one that keeps polling for it. The blocks outrank its report.
+    pub fn standing(&self, chain: &str) -> Option<Standing> {
+        let reported = self.chain_statuses(chain).find_map(|(_, status)| status.standing)?;
+        Some(if self.is_in_set(chain) == Some(true) {
+            reported.in_validator_set()
+        } else {
+            reported
+        })
+    }
+
+    /// Why no cosigner can read the validator's standing.
+    pub fn standing_error(&self, chain: &str) -> Option<&str> {
+        let error =
+            self.statuses().find_map(|status| status.chain(chain)?.standing_error.as_deref());
+        error.filter(|_| self.standing(chain).is_none())
+    }
+
+    /// Whether the validator was in the validator set at the latest height for which that is known.
+    pub fn is_in_set(&self, chain: &str) -> Option<bool> {
+        self.votes.get(chain)?.iter().rev().find_map(|vote| match vote.verdict {
+            VoteVerdict::NotInSet => Some(false),
+            _ => vote.is_known().then_some(true),
+        })
     }
 
     /// The cosigner that polls a chain's RPC: the one that reports the lowest rank (`turn`), with

@@ -98,7 +98,7 @@ impl ChainReader {
     }
 
     /// Whether the validator is in the set of a height, or `None` if that is pruned.
-    pub(super) async fn is_in_set(&self, height: i64) -> Result<Option<bool>, RpcError> {
+    pub async fn is_in_set(&self, height: i64) -> Result<Option<bool>, RpcError> {
         let mut seen = 0;
         for page in 1..=MAX_PAGES {
             let mut call = self.at_height(&route::VALIDATORS, height);

@@ -165,8 +165,14 @@ pub(super) const ABCI_QUERY: Route = Route {
     path: "/abci_query",
     result: Shape::object(&[(
         "response",
-        Shape::object(&[("code", SCALAR), ("value", SCALAR), ("height", SCALAR)]),
+        Shape::object(&[
+            ("code", SCALAR),
+            ("codespace", SCALAR),
+            ("value", SCALAR),
+            ("height", SCALAR),
+        ]),
     )]),
-    // The longest answer is a validator with its description, at about 6 KB.
-    limits: Limits { max_bytes: 32 << 10, ..Limits::DEFAULT },
+    // The longest answer is a validator with its description, at about 6 KB. A query can wait
+    // for seconds while the application is executing a block.
+    limits: Limits { max_bytes: 32 << 10, timeout: Duration::from_secs(10) },
 };

@@ -19,6 +19,15 @@ impl Advice {
     fn new(summary: &'static str, remedy: impl Into<String>) -> Self {
         Self { summary, text: summary.to_owned(), remedy: remedy.into() }
     }
+
+    /// The advice for a standing that cannot be read.
+    pub fn unreadable(reason: &str) -> Self {
+        let advice = Self::new(
+            "the validator's standing cannot be read, so nothing warns of jail",
+            "add a node that is up to date and answers /abci_query to `rpc` in cosigner.toml",
+        );
+        Self { text: format!("{} ({reason})", advice.summary), ..advice }
+    }
 }
 
 impl Standing {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use futures_util::future::join_all;
 use serde_json::json;
 
 use super::preflight::{Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry};
@@ -16,6 +17,7 @@ use crate::config::{
 use crate::doctor::{
     Check, Finding, Level, StagedNode, check_disk, check_machine, check_standing, check_status,
     compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
+    unreadable_standing,
 };
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
@@ -24,7 +26,7 @@ use crate::home::{
 use crate::node::changes_since_backup;
 use crate::ops::{Code, Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
-use crate::rpc::{RpcUrl, RpcUrls};
+use crate::rpc::{RpcUrl, RpcUrls, block_on};
 use crate::standing::Standing;
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{self, KeyState};
@@ -215,12 +217,21 @@ impl Report {
 
     /// Asks the chains of a stopped cosigner. The `given` URLs replace the configured ones.
     fn read_standings(&mut self, keys: &[(ChainSettings, PublicKey)], given: &[RpcUrl]) {
-        for (ChainSettings { id, rpc, .. }, key) in keys {
+        let readings = keys.iter().map(|(ChainSettings { id, rpc, .. }, key)| async move {
             let configured = rpc.clone().filter(|_| given.is_empty());
-            let mut urls = given.iter().cloned().map(RpcUrls::from).chain(configured);
-            if let Some(standing) = urls.find_map(|urls| read_standing(&urls, id, key)) {
-                self.findings.push(check_standing(id.as_str(), &standing, now()));
-                self.standings.insert(id.to_string(), standing);
+            let rpcs = given.iter().cloned().map(RpcUrls::from).chain(configured);
+            (id, read_standing(rpcs, id, key).await)
+        });
+
+        // If no runtime can be started, `compare_with_chain` reports that.
+        for (id, reading) in block_on(join_all(readings)).unwrap_or_default() {
+            match reading {
+                Ok(Some(standing)) => {
+                    self.findings.push(check_standing(id.as_str(), &standing, now()));
+                    self.standings.insert(id.to_string(), standing);
+                }
+                Ok(None) => {}
+                Err(error) => self.findings.push(unreadable_standing(id, &error)),
             }
         }
     }

@@ -349,6 +349,7 @@ impl StatusSource {
             rpc,
             chain_check: facts.watched.status(),
             standing: self.standings.get(chain),
+            standing_error: self.standings.error(chain),
             recovery: record.as_ref().and_then(|record| record.recovery_stop()),
             suspended_height: record
                 .as_ref()

@@ -13,10 +13,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::history::VoteVerdict;
 use crate::node::chains::KeyFacts;
 use crate::ops::View;
-use crate::rpc::{RpcError, StandingReader};
+use crate::rpc::{StandingError, StandingReader};
 use crate::standing::Standing;
 use crate::types::ChainId;
 
@@ -26,8 +25,9 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// For a chain that has never shown a slashing module.
 const UNSUPPORTED_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
-/// An older standing is not reported, unless it is a tombstone.
-const MAX_STANDING_AGE: Duration = Duration::from_secs(60);
+/// An older standing is not reported, unless it is a tombstone. This covers the poll interval and a
+/// reading whose queries all take nearly their timeout.
+const MAX_STANDING_AGE: Duration = Duration::from_secs(90);
 
 /// The standings that this cosigner has read itself.
 #[derive(Clone)]
@@ -36,7 +36,34 @@ pub(in crate::node) struct Standings(Arc<BTreeMap<ChainId, PolledChain>>);
 struct PolledChain {
     /// `None` while a peer is polling.
     turn: watch::Sender<Option<RecentVotes>>,
-    latest: watch::Receiver<Option<(Instant, Standing)>>,
+    latest: watch::Receiver<Readings>,
+}
+
+#[derive(Default)]
+struct Readings {
+    last_success: Option<(Instant, Standing)>,
+    /// Why the readings have been failing since then.
+    error: Option<String>,
+}
+
+impl Readings {
+    fn record(&mut self, result: Result<Standing, StandingError>) {
+        self.error = match result {
+            Ok(standing) => {
+                self.last_success = Some((Instant::now(), standing));
+                None
+            }
+            // The finding `rpc_silent` covers an RPC without a usable node.
+            Err(StandingError::NoNode(_)) => None,
+            Err(error) if self.lacks_module(&error) => None,
+            Err(error) => Some(error.to_string()),
+        };
+    }
+
+    /// If the chain has ever shown a slashing module, its absence is a failure of the RPC.
+    fn lacks_module(&self, error: &StandingError) -> bool {
+        *error == StandingError::NoModule && self.last_success.is_none()
+    }
 }
 
 /// What the recent votes show. If it changes, the standing has probably changed too.
@@ -51,7 +78,7 @@ impl Standings {
         let start = |(chain, facts): (&ChainId, &KeyFacts)| {
             let (urls, id, key) = (facts.rpc.clone()?, chain.clone(), facts.public_key.clone());
             let (turn, turns) = watch::channel(None);
-            let (results, latest) = watch::channel(None);
+            let (results, latest) = watch::channel(Readings::default());
 
             // Loading the root certificates reads the disk.
             let reader = spawn_blocking(move || StandingReader::new(&urls, &id, &key));
@@ -67,8 +94,12 @@ impl Standings {
     }
 
     pub(in crate::node) fn get(&self, chain: &ChainId) -> Option<Standing> {
-        let (read_at, standing) = (*self.0.get(chain)?.latest.borrow())?;
+        let (read_at, standing) = self.0.get(chain)?.latest.borrow().last_success?;
         (read_at.elapsed() < MAX_STANDING_AGE || standing.is_tombstoned()).then_some(standing)
+    }
+
+    pub(in crate::node) fn error(&self, chain: &ChainId) -> Option<String> {
+        self.0.get(chain)?.latest.borrow().error.clone()
     }
 
     /// Takes the cluster's view, once a second. To spare the RPC, a cosigner polls only while none
@@ -76,10 +107,9 @@ impl Standings {
     pub(in crate::node) fn observe(&self, view: &View) {
         for (chain, polled) in self.0.iter() {
             let votes = view.votes.get(chain.as_str()).map_or(&[][..], Vec::as_slice);
-            let last_verdict = votes.last().map(|vote| &vote.verdict);
             let recent = RecentVotes {
                 missed: votes.iter().filter(|vote| vote.missed).count(),
-                is_outside_set: last_verdict == Some(&VoteVerdict::NotInSet),
+                is_outside_set: view.is_in_set(chain.as_str()) == Some(false),
             };
 
             let mut statuses = view.chain_statuses(chain.as_str());
@@ -95,21 +125,43 @@ async fn poll(
     chain: &ChainId,
     mut reader: StandingReader,
     mut turns: watch::Receiver<Option<RecentVotes>>,
-    results: watch::Sender<Option<(Instant, Standing)>>,
+    results: watch::Sender<Readings>,
 ) {
     while turns.wait_for(Option::is_some).await.is_ok() {
-        match reader.read().await {
-            Ok(standing) => drop(results.send_replace(Some((Instant::now(), standing)))),
-            Err(error) => {
-                debug!(%chain, %error, "cannot read the validator's standing");
-                if matches!(error, RpcError::Unsupported(_)) && results.borrow().is_none() {
-                    sleep(UNSUPPORTED_POLL_INTERVAL).await;
-                }
+        let result = reader.read().await;
+        let mut pause = MIN_POLL_INTERVAL;
+        if let Err(error) = &result {
+            debug!(%chain, %error, "cannot read the validator's standing");
+            if results.borrow().lacks_module(error) {
+                pause = UNSUPPORTED_POLL_INTERVAL;
             }
         }
+        results.send_modify(|readings| readings.record(result));
 
-        sleep(MIN_POLL_INTERVAL).await;
+        sleep(pause).await;
         // Either outcome starts the next poll.
         let _ = timeout(MAX_POLL_INTERVAL - MIN_POLL_INTERVAL, turns.changed()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::RpcError;
+
+    #[test]
+    fn missing_module_is_an_error_only_if_the_chain_has_shown_one() {
+        let mut readings = Readings::default();
+        for (result, is_reported) in [
+            (Err(StandingError::Unreadable(RpcError::Lagging)), true),
+            (Err(StandingError::NoModule), false),
+            (Err(StandingError::NoNode(RpcError::RateLimited)), false),
+            (Ok(Standing::default()), false),
+            (Err(StandingError::NoModule), true),
+            (Ok(Standing::default()), false),
+        ] {
+            readings.record(result.clone());
+            assert_eq!(readings.error.is_some(), is_reported, "{result:?}");
+        }
     }
 }

@@ -106,7 +106,7 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         }
         // A node falls behind while it waits for a signature.
         Code::NodeBehind => cause.code != Code::NodeBehind && stops_votes(cause),
-        Code::ChainUnchecked => cause.code == Code::RpcSilent,
+        Code::ChainUnchecked | Code::StandingUnreadable => cause.code == Code::RpcSilent,
         // The chain check needs the RPC to read a block, and a threshold to judge its vote.
         Code::ChainCheckBlind => {
             matches!(cause.code, Code::RpcSilent | Code::RpcBehind | Code::BelowThreshold)

@@ -1,18 +1,24 @@
-//! Findings about the validator's [`Standing`] on its chain: tombstoned, close to being jailed, or
-//! outside the validator set.
+//! Findings about the validator's standing on its chain: tombstoned, close to being jailed, outside
+//! the validator set, or unreadable.
 
 use super::{Code, Finding};
 use crate::fs::shell_quote;
 use crate::history::{Vote, VoteVerdict};
 use crate::ops::view::View;
-use crate::standing::{Advice, Standing};
+use crate::standing::Advice;
 
 pub(super) fn finding(view: &View, chain: &str) -> Option<Finding> {
-    let standing = view.standing(chain)?;
+    let Some(standing) = view.standing(chain) else {
+        let advice = Advice::unreadable(view.standing_error(chain)?);
+        return Some(from_advice(Code::StandingUnreadable, advice));
+    };
     if standing.is_tombstoned() {
         return Some(from_advice(Code::Tombstoned, exclusion(view, chain)?).problem_if(true));
     }
-    Some(from_advice(Code::JailNear, standing.jail_warning(chain)?))
+
+    // The count cannot rise while no vote is due.
+    let warning = standing.jail_warning(chain).filter(|_| view.is_in_set(chain) != Some(false))?;
+    Some(from_advice(Code::JailNear, warning))
 }
 
 /// The blocks decide whether the validator is in the set. The standing only supplies the reason.
@@ -54,7 +60,7 @@ pub(super) const fn is_moot_if_tombstoned(code: &Code) -> bool {
 pub(super) fn replace_moot_remedies(view: &View, findings: &mut [Finding]) {
     for finding in findings.iter_mut().filter(|finding| is_moot_if_tombstoned(&finding.code)) {
         let chain = finding.chain_id.as_deref();
-        let chain = chain.filter(|chain| view.standing(chain).is_some_and(Standing::is_tombstoned));
+        let chain = chain.filter(|chain| view.standing(chain).is_some_and(|it| it.is_tombstoned()));
         if let Some(advice) = chain.and_then(|chain| exclusion(view, chain)) {
             finding.remedy = advice.remedy;
         }

@@ -56,6 +56,7 @@ fn status(chain: &str, validator: &str) -> Status {
             rpc: None,
             chain_check: crate::ops::ChainCheckStatus::default(),
             standing: None,
+            standing_error: None,
             suspended_height: None,
             recovery: None,
             compared_height: None,

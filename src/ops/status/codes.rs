@@ -140,6 +140,9 @@ code_enum! {
         // Maintenance.
         /// Finding: The validator has used up at least half of the misses that the chain allows.
         JailNear,
+        /// Finding: No cosigner can read the [standing](../monitoring.md#the-validators-standing),
+        /// so `jail_near` cannot appear.
+        StandingUnreadable,
         /// Finding: A cosigner has less than 100 MiB free.
         DiskSpace,
         /// Finding: Clocks differ by more than 2 s.

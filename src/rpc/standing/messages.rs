@@ -93,10 +93,19 @@ pub(super) fn prefix(value: &[u8]) -> Option<Hrp> {
     infos.iter().find_map(|info| Some(bech32::decode(&info.address).ok()?.0))
 }
 
-/// Refuses the record of another address, which a cache that ignores the query could serve.
-pub(super) fn signing_record(value: &[u8], address: &str) -> Option<SigningRecord> {
+pub(super) fn signing_record(value: &[u8], address: &[u8]) -> Option<SigningRecord> {
     let [info] = <[SigningInfo; 1]>::try_from(SigningInfos::decode(value).ok()?.infos).ok()?;
-    if !info.address.is_empty() && info.address != address {
+    record_of(info, address)
+}
+
+pub(super) fn stored_signing_record(value: &[u8], address: &[u8]) -> Option<SigningRecord> {
+    record_of(SigningInfo::decode(value).ok()?, address)
+}
+
+/// Refuses the record of another address, which a cache that ignores the query could serve. The
+/// prefix may differ, because a record keeps the one that the chain had when it was created.
+fn record_of(info: SigningInfo, address: &[u8]) -> Option<SigningRecord> {
+    if !info.address.is_empty() && bech32::decode(&info.address).ok()?.1 != address {
         return None;
     }
 

@@ -82,3 +82,31 @@ fn evidence_alone_withholds_the_advice_to_resume() {
     let text = render_findings(&view(all, vec![])).concat();
     assert!(text.contains("key_suspended") && !text.contains("resume"), "{text}");
 }
+
+#[test]
+fn blocks_outrank_the_staking_record() {
+    use StandingState::{Active, Inactive, Jailed, NotRegistered, Rotated, Unknown};
+
+    for state in [Active, Inactive, Jailed, NotRegistered, Rotated, Unknown] {
+        let near = || reported(Standing { missed_blocks: Some(16), ..standing(state) });
+        let absent = (20..=30).map(|height| vote(height, "absent"));
+        let votes = absent.chain([vote(31, "forgotten")]).collect();
+        assert_findings(near(), votes, &[&["Problem votes_missed"], &["Warning jail_near"]]);
+        assert_findings(near(), outside_the_set(), &[&["Problem not_in_set"]]);
+    }
+
+    let tombstoned = reported(standing(StandingState::Tombstoned));
+    assert_findings(tombstoned, vec![vote(30, "signed")], &[&["Problem tombstoned"]]);
+}
+
+#[test]
+fn standing_is_unreadable_only_if_no_cosigner_reads_it() {
+    let fail = |all: &mut Vec<Status>| all[2].chains[0].standing_error = Some("HTTP 403".into());
+    assert_one_finding(fail, &["Warning standing_unreadable", "HTTP 403"]);
+
+    let covered = |all: &mut Vec<Status>| {
+        fail(all);
+        reported(standing(StandingState::Active))(all);
+    };
+    assert_findings(covered, vec![], &[]);
+}

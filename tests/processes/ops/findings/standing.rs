@@ -122,3 +122,35 @@ fn chain_without_the_module_is_asked_once_and_gets_no_warning() {
     assert!(!get(&rig.cluster, 1, "/status").contains("standing"));
     assert_eq!(queries.load(Ordering::Relaxed), 1);
 }
+
+#[test]
+fn jailed_governance_record_hides_nothing_while_the_key_is_in_the_set() {
+    let rig = Rig::new(ClusterSpec::file(1));
+    let governor = Slashing { missed: 16, jailed_until: FAR_FUTURE, ..Slashing::default() };
+    advance(&rig, governor, "");
+    let mut rig = rig.started();
+    advance(&rig, governor, "aaaa");
+
+    wait_standing(&rig, 1, "height", 7);
+    wait_finding(&rig.cluster, 1, "jail_near");
+    wait_finding(&rig.cluster, 1, "votes_missed");
+    let metric = format!("cosigner_slashing_missed_blocks{{chain_id=\"{CHAIN}\"}} 16\n");
+    assert!(get(&rig.cluster, 1, "/metrics").contains(&metric));
+
+    rig.cluster.terminate(1);
+    let text = doctor(&rig, 1);
+    assert!(text.contains("approaching jail") && !text.contains("unjail"), "{text}");
+}
+
+#[test]
+fn blocked_queries_are_reported() {
+    let mut rig = Rig::new(ClusterSpec::file(1));
+    rig.chain().proxy =
+        Some(Box::new(|path| path.starts_with("/abci_query").then(|| (403, "".into()))));
+    let stopped = doctor(&rig, 1);
+    rig.start_all();
+
+    for text in [stopped, wait_finding(&rig.cluster, 1, "standing_unreadable")] {
+        assert!(text.contains("standing cannot be read") && text.contains("HTTP 403"), "{text}");
+    }
+}

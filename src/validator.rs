@@ -17,6 +17,7 @@ mod fault;
 mod give_way;
 mod let_go;
 mod messages;
+mod origin;
 mod pass_on;
 mod probe;
 pub mod relay_pong;
@@ -30,6 +31,7 @@ pub use fault::NodeFault;
 pub use give_way::Doubt;
 pub(crate) use give_way::bind_shared;
 pub use let_go::Response;
+pub use origin::{Origin, OtherValidator};
 pub use pass_on::{NodeActivity, pass_on};
 pub use probe::{ProbeResult, RelayDescription, probe};
 pub use relayed::{RelaySignal, Relayed};
@@ -84,12 +86,12 @@ pub trait Sign: Clone + Send + Sync + 'static {
         request: SignRequest,
     ) -> impl Future<Output = SignVerdict> + Send;
 
-    /// Like [`Self::sign`], for a request from a relay.
-    fn sign_relayed(
+    /// Like [`Self::sign`], with what the connection knows about the request.
+    fn sign_from(
         &self,
         chain: ChainId,
         request: SignRequest,
-        _relayed: Relayed,
+        _origin: Origin,
     ) -> impl Future<Output = SignVerdict> + Send {
         self.sign(chain, request)
     }

@@ -30,7 +30,7 @@ code_enum! {
         Key,
         /// The signer was overloaded.
         Busy,
-        /// The settings forbid the request.
+        /// The settings forbid the request, or the vote names another validator.
         Settings,
 
         // Only the block shows these.

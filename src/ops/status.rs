@@ -511,6 +511,9 @@ pub struct ValidatorStatus {
     /// The height of the last request, while the node is using this cosigner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub height: Option<i64>,
+    /// The address that the node's last vote named, if it is another validator's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_validator: Option<String>,
     /// When the connection was established, in seconds since the Unix epoch.
     pub since: Option<u64>,
     /// How many connections the node has accepted since this cosigner started.

@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use tokio::sync::watch;
 
 use super::fault::Stage;
+use super::origin::OtherValidator;
 use super::{Address, NodeFault};
 use crate::types::{ChainId, Height, UnixMillis};
 
@@ -42,6 +43,8 @@ pub struct Connection {
     pub is_relay: Option<bool>,
     /// The height of the last request in this state.
     pub height: Option<Height>,
+    /// Set if the last vote in this state named another validator.
+    pub other_validator: Option<OtherValidator>,
     /// When this state began.
     pub since: UnixMillis,
     /// How often the node has accepted the connection since startup.
@@ -113,6 +116,7 @@ impl Control {
             fault: None,
             is_relay: None,
             height: None,
+            other_validator: None,
             since: now(),
             connects: 0,
             losses: 0,
@@ -167,6 +171,7 @@ impl Entry {
             }
             connection.state = state;
             connection.height = None;
+            connection.other_validator = None;
             connection.since = now();
         }
     }

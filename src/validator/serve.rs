@@ -19,7 +19,9 @@ use super::fault::{NodeFault, Stage};
 use super::give_way::Doubt;
 use super::let_go::{NodeChain, Response};
 use super::messages::{REPLY_LINGER, read, write};
-use super::{Address, ConnectionState, RelaySignal, Relayed, Sign, relay_pong};
+use super::{
+    Address, ConnectionState, Origin, OtherValidator, RelaySignal, Relayed, Sign, relay_pong,
+};
 use crate::privval::{
     Dialect, Echo, Extension, InvalidRequest, MessageReader, RawAllowed, RawMessage, RawRefused,
     Reply, ReplyKind, Request, RequestError, SignRequest, VoteEncoding, parse_for,
@@ -270,14 +272,25 @@ impl<S: Sign> Responder<S> {
         (usage.is_relay && signal.is_none()).then(|| Relayed::new(is_second_opinion))
     }
 
-    /// Shows in the status that the node belongs to this chain, and which height it has reached.
+    /// Shows in the status that the node belongs to this chain, which height it has reached, and
+    /// whether it is voting as another validator.
     fn show_request(&self, entry: &Entry, request: &Request) {
         if named_chain(request).is_some_and(|(_, chain)| chain == self.chain.as_str()) {
             entry.passed(Stage::Request);
-            if let Request::Sign { request, .. } = request {
-                entry.update(|connection| connection.height = Some(request.fields.hrs().height));
+            if let Request::Sign { request, echo, .. } = request {
+                entry.update(|connection| {
+                    connection.height = Some(request.fields.hrs().height);
+                    if echo.kind() == ReplyKind::Vote {
+                        connection.other_validator = self.other_validator(echo);
+                    }
+                });
             }
         }
+    }
+
+    fn other_validator(&self, echo: &Echo) -> Option<OtherValidator> {
+        let key = self.signer.public_key(self.chain.as_str())?;
+        OtherValidator::detect(echo.validator_address()?, &key)
     }
 
     /// Ends the connection if this cosigner's settings rule out a request that another signer may
@@ -330,14 +343,6 @@ impl<S: Sign> Responder<S> {
         }
     }
 
-    async fn sign(&self, request: SignRequest, relayed: Option<&Relayed>) -> SignVerdict {
-        let chain = self.chain.clone();
-        match relayed {
-            Some(relayed) => self.signer.sign_relayed(chain, request, relayed.clone()).await,
-            None => self.signer.sign(chain, request).await,
-        }
-    }
-
     /// Answers one request. An error means that the connection must be closed.
     async fn answer(
         &mut self,
@@ -372,7 +377,10 @@ impl<S: Sign> Responder<S> {
             }
             Ok(Request::Sign { request, echo, .. }) => {
                 self.check_settings(dialect, &request);
-                let verdict = timeout(ANSWER_TIMEOUT, self.sign(request, relayed)).await;
+                let other_validator = self.other_validator(&echo);
+                let origin = Origin { relayed: relayed.cloned(), other_validator };
+                let signing = self.signer.sign_from(self.chain.clone(), request, origin);
+                let verdict = timeout(ANSWER_TIMEOUT, signing).await;
                 if matches!(verdict, Ok(SignVerdict::Repeated(_))) {
                     self.rate_limiter.repeated().await;
                 }

@@ -114,6 +114,11 @@ impl Echo {
         }
     }
 
+    /// The validator that a vote names, if any. The signature does not cover this address.
+    pub const fn validator_address(&self) -> Option<[u8; 20]> {
+        self.validator_address
+    }
+
     /// Kind of the request, for error replies.
     pub const fn kind(&self) -> ReplyKind {
         match self.fields {

@@ -27,10 +27,10 @@ use crate::peer::{self, Link, Permit};
 use crate::privval::SignRequest;
 use crate::protocol::LinkId;
 use crate::signing::{
-    CommandResult, Conclusion, Effect, Engine, Input, RawReply, RawVerdict, SignVerdict,
+    Cause, CommandResult, Conclusion, Effect, Engine, Input, RawReply, RawVerdict, SignVerdict,
 };
 use crate::types::{ChainId, MemberId};
-use crate::validator::Control;
+use crate::validator::{Control, Origin};
 use crate::watermark::Transition;
 
 /// Peer messages handled in a row before the sockets are polled again, so that a burst from one
@@ -464,11 +464,19 @@ impl EngineThread {
         if let Some((received, requester)) = self.requests.remove(&reply.ticket) {
             reply.trace.received = received;
             let is_gone = requester.reply.send(reply.verdict.clone()).is_err();
-            if requester.relayed.is_some_and(|relayed| relayed.is_duplicate(&reply.verdict)) {
+            let Origin { relayed, other_validator } = requester.origin;
+            if relayed.is_some_and(|relayed| relayed.is_duplicate(&reply.verdict)) {
                 return;
             }
-            if is_gone && matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_))
-            {
+
+            // The node has its reply. A signature that it cannot use is recorded as a failure.
+            let is_signed =
+                matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_));
+            if is_signed && let Some(other) = other_validator {
+                let reason = format!("signed with the wrong key: the vote names validator {other}");
+                reply.verdict = SignVerdict::GivenUp(reason);
+                reply.cause = Cause::Settings;
+            } else if is_signed && is_gone {
                 // The engine keeps the signature, and returns it if the node asks again.
                 let reason = "signed too late: the node had stopped waiting".to_owned();
                 reply.verdict = SignVerdict::NotNow(reason);

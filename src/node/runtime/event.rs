@@ -14,7 +14,7 @@ use crate::signing::{
     CommandResult, Input, KeyCommand, RawVerdict, RouteReport, SignVerdict, Snapshot,
 };
 use crate::types::{ChainId, Incarnation, MemberId};
-use crate::validator::Relayed;
+use crate::validator::Origin;
 
 /// An event for the engine. Peer messages arrive on a separate channel.
 pub(in crate::node) enum EngineEvent {
@@ -50,7 +50,7 @@ pub(in crate::node) enum EngineEvent {
 /// The connection that is waiting for the verdict on a signing request.
 pub(in crate::node) struct Requester {
     pub(in crate::node) reply: oneshot::Sender<SignVerdict>,
-    pub(in crate::node) relayed: Option<Relayed>,
+    pub(in crate::node) origin: Origin,
 }
 
 /// What `/status` shows of the engine.

@@ -25,7 +25,7 @@ use crate::privval::noise::Identity;
 use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
 use crate::signing::{Input, NodeEvent, RawVerdict, RouteReport, SignVerdict};
 use crate::types::{ChainId, MemberId, PublicKey};
-use crate::validator::{self, Address, Control, Relayed, Sign};
+use crate::validator::{self, Address, Control, Origin, Sign};
 
 pub(in crate::node) struct EngineParts {
     pub(in crate::node) thread: EngineThread,
@@ -150,26 +150,6 @@ pub(in crate::node) struct Signer {
     pub(in crate::node) has_peers: bool,
 }
 
-impl Signer {
-    async fn ask(
-        &self,
-        chain: ChainId,
-        request: SignRequest,
-        relayed: Option<Relayed>,
-    ) -> SignVerdict {
-        if let Some(facts) = self.chains.get(&chain)
-            && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
-        {
-            return verdict;
-        }
-
-        let (reply, verdict) = oneshot::channel();
-        // If the engine has stopped, `reply` is dropped, which is handled below.
-        let _ = self.events.send(EngineEvent::Sign(chain, request, Requester { reply, relayed }));
-        verdict.await.unwrap_or_else(|_| SignVerdict::NotNow(STOPPING.to_owned()))
-    }
-}
-
 impl Sign for Signer {
     fn public_key(&self, chain: &str) -> Option<PublicKey> {
         Some(self.chains.get(&ChainId::new(chain).ok()?)?.public_key.clone())
@@ -210,16 +190,20 @@ impl Sign for Signer {
     }
 
     async fn sign(&self, chain: ChainId, request: SignRequest) -> SignVerdict {
-        self.ask(chain, request, None).await
+        self.sign_from(chain, request, Origin::default()).await
     }
 
-    async fn sign_relayed(
-        &self,
-        chain: ChainId,
-        request: SignRequest,
-        relayed: Relayed,
-    ) -> SignVerdict {
-        self.ask(chain, request, Some(relayed)).await
+    async fn sign_from(&self, chain: ChainId, request: SignRequest, origin: Origin) -> SignVerdict {
+        if let Some(facts) = self.chains.get(&chain)
+            && let Err(verdict) = facts.watched.admit(request.fields.hrs().height).await
+        {
+            return verdict;
+        }
+
+        let (reply, verdict) = oneshot::channel();
+        // If the engine has stopped, `reply` is dropped, which is handled below.
+        let _ = self.events.send(EngineEvent::Sign(chain, request, Requester { reply, origin }));
+        verdict.await.unwrap_or_else(|_| SignVerdict::NotNow(STOPPING.to_owned()))
     }
 
     async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {

@@ -411,6 +411,7 @@ impl StatusSource {
                 fault: connection.fault.clone(),
                 is_relay: connection.is_relay,
                 height: connection.height.filter(|_| connected).map(Height::get),
+                other_validator: connection.other_validator.map(|other| other.to_string()),
                 since: connected.then_some(connection.since.0 / 1000),
                 connects: connection.connects,
                 losses: connection.losses,

@@ -138,5 +138,6 @@ const fn disables_a_cosigner(code: &Code) -> bool {
 /// node of the chain may be voting. But if votes are missing, it still explains them.
 fn stops_votes(cause: &Finding) -> bool {
     let is_problem = cause.level == Level::Problem && cause.code != Code::VotesMissed;
-    is_problem || matches!(cause.code, Code::ValidatorMismatch | Code::NodeBehind)
+    is_problem
+        || matches!(cause.code, Code::ValidatorMismatch | Code::OtherValidator | Code::NodeBehind)
 }

@@ -18,6 +18,7 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     let mut findings = faults(view, chain);
     findings.extend(unreachable_nodes(view, own, &chain.id));
     findings.extend(occupied(view, own, &chain.id));
+    findings.extend(view.nodes(&chain.id).filter_map(|(_, node)| other_validator(chain, node)));
     findings.extend(lagging(view, &chain.id));
     findings.extend(view.statuses().filter_map(|status| misplaced(status, &chain.id)));
     findings
@@ -113,6 +114,20 @@ fn occupied(view: &View, own: &Status, chain: &str) -> Option<Finding> {
                   node or its relay is hanging, or the port belongs to another program";
     let finding = Finding::warning(Code::NodeOccupied, text, remedy).problem_if(true);
     is_occupied.then(|| finding.with_summary("the node is not accepting any cosigner"))
+}
+
+fn other_validator(chain: &ChainStatus, node: &ValidatorStatus) -> Option<Finding> {
+    let text = format!(
+        "the node at {} requested a vote for validator {}, but this key's address is {}",
+        node.address,
+        node.other_validator.as_ref()?,
+        chain.address
+    );
+    let remedy = "connect the node only to the signer of the key that is in the validator set. If \
+                  the chain has halted, also restart the node. See \
+                  docs/chains.md#rotate-a-validator-key";
+    let finding = Finding::warning(Code::OtherValidator, text, remedy);
+    Some(finding.with_summary("a node requested a vote for another validator"))
 }
 
 fn lagging(view: &View, chain: &str) -> Vec<Finding> {

@@ -87,6 +87,7 @@ fn status(chain: &str, validator: &str) -> Status {
             is_relay: None,
             height: None,
             misplaced: None,
+            other_validator: None,
             chain_id: chain.to_owned(),
             address: validator.to_owned(),
             connected: false,

@@ -100,6 +100,9 @@ code_enum! {
         /// Finding: The validator is jailed or not bonded. The text and the remedy follow its
         /// [standing](../monitoring.md#the-validators-standing), if that is known.
         NotInSet,
+        /// Finding: A node's last vote named another validator's address. It was signed, but counts
+        /// as failed. Only Ed25519 and ML-DSA keys are compared.
+        OtherValidator,
         /// Finding: Cosigners dial one `noise://` node with different identities.
         IdentityDiffers,
         /// Finding: A [relay](../relay.md) is stopped or unreachable.

@@ -4,6 +4,7 @@
 mod blocks;
 mod machines;
 mod members;
+mod other_validator;
 mod standing;
 
 use std::fs;

@@ -108,6 +108,7 @@ mod ops {
 /// Real CometBFT nodes.
 mod real_nodes {
     pub mod equal_validators;
+    pub mod key_rotation;
     pub mod node_matrix;
     pub mod noise_node;
     pub mod real_node;

@@ -321,6 +321,20 @@ impl Comet {
         self.rpc("/status").map_or(0, |status| number(&status["sync_info"]["latest_block_height"]))
     }
 
+    /// Has the kvstore application set the voting power of an Ed25519 key. 0 removes the key.
+    pub fn submit_power(&self, key: &PublicKey, power: u64) {
+        let transaction = format!("val=ed25519!{}!{power}", STANDARD.encode(key.as_bytes()));
+        let result = self.rpc(&format!("/broadcast_tx_sync?tx=0x{}", hex::encode(transaction)));
+        assert_eq!(result.unwrap()["code"], 0);
+    }
+
+    /// Whether the key is in the validator set of the coming block. `None` without an answer.
+    pub fn lists_validator(&self, key: &PublicKey) -> Option<bool> {
+        let address = hex::encode_upper(key.address());
+        let result = self.rpc("/validators")?;
+        Some(result["validators"].as_array()?.iter().any(|entry| entry["address"] == address))
+    }
+
     /// Panics with the reason if consensus has stopped or the process has exited.
     pub fn assert_healthy(&mut self) {
         let ended = self.process.as_mut().unwrap().ended();

@@ -20,6 +20,8 @@
 
 #[cfg(feature = "awskms")]
 mod awskms;
+#[cfg(feature = "awskms")]
+mod blocking;
 mod fault;
 mod file;
 mod open;

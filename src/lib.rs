@@ -26,6 +26,8 @@
 
 mod code;
 mod connect;
+#[doc(hidden)]
+mod http;
 pub mod privval;
 pub mod watermark;
 #[doc(inline)]

@@ -7,7 +7,6 @@ mod answers;
 mod client;
 mod comparison;
 mod error;
-mod http;
 #[cfg(test)]
 mod mock;
 mod projection;
@@ -16,6 +15,8 @@ mod reader;
 mod route;
 mod standing;
 mod url;
+
+use crate::http;
 
 pub use answers::{Commit, NodeStatus, UnverifiedVote};
 pub use client::RpcClient;

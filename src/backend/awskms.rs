@@ -23,16 +23,13 @@ mod search;
 #[cfg(test)]
 mod tests;
 
-use std::future::Future;
-use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use aws_sdk_kms::config::SharedHttpClient;
-use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::timeout;
 
+use super::blocking::BlockingRuntime;
 use super::{AwsKmsSource, KeyFault, Permit, Signatures, ToSign, WholeKey};
 use crate::types::{Algorithm, PublicKey};
 use connect::Connection;
@@ -111,7 +108,7 @@ impl AwsKms {
     /// Connects to KMS. With `expected`, a fault that may be transient is not an error here, and
     /// [`WholeKey::health`] reports it instead.
     fn connect_with(setup: Setup, expected: Option<&PublicKey>) -> Result<Self, KeyFault> {
-        let blocking = BlockingRuntime::new()?;
+        let blocking = BlockingRuntime::new("awskms")?;
         let credentials_cache = CredentialsCache::new(Arc::clone(&setup.load), blocking.handle());
 
         let first_attempt = blocking.run(async {
@@ -256,66 +253,5 @@ impl AwsKms {
                 || cached.credentials_version.is_some_and(|used| used != version)
         });
         self.cached_fault.as_ref().map(|cached| cached.fault.clone())
-    }
-}
-
-/// Limits the threads for DNS lookups, which would otherwise pile up if the resolver hangs.
-const MAX_LOOKUP_THREADS: usize = 4;
-
-/// A runtime with one worker thread, for use from blocking code.
-///
-/// A current-thread runtime would not run between two signatures. It would not notice that KMS has
-/// closed a connection, or that the credentials are about to expire.
-struct BlockingRuntime {
-    /// `None` only during `drop`.
-    runtime: Option<Runtime>,
-    handle: Handle,
-}
-
-impl BlockingRuntime {
-    fn new() -> Result<Self, KeyFault> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .max_blocking_threads(MAX_LOOKUP_THREADS)
-            .thread_name("awskms")
-            .enable_all()
-            .build()
-            .map_err(|error| KeyFault::Other(format!("cannot start a thread: {error}")))?;
-        let handle = runtime.handle().clone();
-        Ok(Self { runtime: Some(runtime), handle })
-    }
-
-    /// The handle for tasks that continue between calls.
-    const fn handle(&self) -> &Handle {
-        &self.handle
-    }
-
-    /// Blocks until `future` completes. A runtime's thread must not block on another runtime, so a
-    /// helper thread is used in that case.
-    fn run<F>(&self, future: F) -> Result<F::Output, KeyFault>
-    where
-        F: Future + Send,
-        F::Output: Send,
-    {
-        let handle = &self.handle;
-        if Handle::try_current().is_err() {
-            return Ok(handle.block_on(future));
-        }
-
-        thread::scope(|scope| {
-            let helper = thread::Builder::new()
-                .spawn_scoped(scope, || handle.block_on(future))
-                .map_err(|error| KeyFault::Other(format!("cannot start a thread: {error}")))?;
-            Ok(helper.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        })
-    }
-}
-
-impl Drop for BlockingRuntime {
-    fn drop(&mut self) {
-        // Do not wait for the worker, because that panics if the key is dropped inside a runtime.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }

@@ -31,27 +31,27 @@ const MAX_BUFFER_BYTES: usize = 32 << 10;
 const MAX_SHORT_BODY_BYTES: usize = 32 << 10;
 
 #[derive(Clone, Copy)]
-pub(super) struct Limits {
-    pub(super) max_bytes: usize,
+pub(crate) struct Limits {
+    pub(crate) max_bytes: usize,
     /// Limits the whole request, however slowly its response arrives.
-    pub(super) timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl Limits {
     /// A commit of 10 000 validators has 3 MB.
-    pub(super) const DEFAULT: Self = Self { max_bytes: 8 << 20, timeout: Duration::from_secs(3) };
+    pub(crate) const DEFAULT: Self = Self { max_bytes: 8 << 20, timeout: Duration::from_secs(3) };
 }
 
-pub(super) struct Get<'a> {
-    pub(super) url: &'a str,
-    pub(super) authorization: Option<String>,
-    pub(super) limits: Limits,
+pub(crate) struct Get<'a> {
+    pub(crate) url: &'a str,
+    pub(crate) authorization: Option<String>,
+    pub(crate) limits: Limits,
     /// A long body waits for one of these permits before it gets its thread.
-    pub(super) threads: Option<&'a Semaphore>,
+    pub(crate) threads: Option<&'a Semaphore>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HttpError {
+pub(crate) enum HttpError {
     /// No connection could be established.
     #[error("{0}")]
     Connect(String),
@@ -64,11 +64,11 @@ pub(super) enum HttpError {
 }
 
 #[derive(Clone)]
-pub(super) struct HttpClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
+pub(crate) struct HttpClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
 
 impl HttpClient {
     /// With `uses_tls`, this reads the system's certificate authorities.
-    pub(super) fn new(uses_tls: bool) -> Result<Self, String> {
+    pub(crate) fn new(uses_tls: bool) -> Result<Self, String> {
         let mut roots = RootCertStore::empty();
         if uses_tls {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -93,7 +93,7 @@ impl HttpClient {
     }
 
     /// Follows no redirect, because that could send credentials to another host.
-    pub(super) async fn get<T: Send + 'static>(
+    pub(crate) async fn get<T: Send + 'static>(
         &self,
         Get { url, authorization, limits, threads }: Get<'_>,
         parse: impl FnOnce(&mut dyn Read) -> T + Send + 'static,

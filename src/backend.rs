@@ -1,4 +1,4 @@
-//! Whole keys: the [`WholeKey`] trait and its three backends.
+//! Whole keys: the [`WholeKey`] trait and its backends.
 //!
 //! A [`WholeKey`] signs only with a [`Permit`], which wraps a receipt: a value that proves that the
 //! required checks have passed.
@@ -17,10 +17,10 @@
 //! - `file`: a key file, loaded into memory.
 //! - `pkcs11`: a token, accessed through its PKCS#11 module. Cargo feature `pkcs11`.
 //! - `awskms`: AWS KMS. Cargo feature `awskms`.
+//! - `vault`: Vault's Transit engine.
 
 #[cfg(feature = "awskms")]
 mod awskms;
-#[cfg(feature = "awskms")]
 mod blocking;
 mod fault;
 mod file;
@@ -31,6 +31,7 @@ mod pkcs11;
 mod secret_file;
 mod service;
 mod source;
+mod vault;
 #[cfg_attr(
     not(all(feature = "pkcs11", feature = "awskms")),
     allow(dead_code, reason = "partly for keys that are not in this process")
@@ -54,7 +55,7 @@ pub use secret_file::{SecretFileError, read as read_secret_file};
 pub use service::{
     ConsensusKeys, DIGEST_BYTES, NotADigest, ServiceKey, ServiceKeyError, ServiceMessage, ToSign,
 };
-pub use source::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token};
+pub use source::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token, VaultSource};
 
 /// A whole private key in any backend. Calls block, so each key has its own thread.
 pub trait WholeKey: Send {

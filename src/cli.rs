@@ -35,7 +35,7 @@ use common::script::{self, Outcome};
 pub use help::GROUPS;
 
 /// A remote signer for CometBFT validators, with the key split among several machines or kept whole
-/// in a file, a PKCS#11 token or AWS KMS
+/// in a file, a PKCS#11 token, AWS KMS or Vault
 #[derive(Debug, Parser)]
 #[command(
     name = "cosigner",

@@ -1,5 +1,5 @@
-//! HTTP/1.1 requests with a deadline and a size limit, over connections that are kept alive. A
-//! body is parsed as it arrives, and is never held in memory as a whole.
+//! HTTP/1.1 requests with a deadline and a size limit, over connections that are kept alive.
+//! The client follows no redirect and uses no proxy, so credentials reach only the URL's host.
 
 use std::error::Error;
 use std::io::{self, Cursor, Read};
@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
-use hyper::{Request, Response, StatusCode};
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use hyper::http::response::Parts;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -40,6 +41,13 @@ pub(crate) struct Limits {
 impl Limits {
     /// A commit of 10 000 validators has 3 MB.
     pub(crate) const DEFAULT: Self = Self { max_bytes: 8 << 20, timeout: Duration::from_secs(3) };
+
+    async fn within_timeout<T>(
+        self,
+        exchange: impl Future<Output = Result<T, HttpError>>,
+    ) -> Result<T, HttpError> {
+        timeout(self.timeout, exchange).await.unwrap_or(Err(HttpError::Timeout(self.timeout)))
+    }
 }
 
 pub(crate) struct Get<'a> {
@@ -64,15 +72,27 @@ pub(crate) enum HttpError {
 }
 
 #[derive(Clone)]
-pub(crate) struct HttpClient(Client<HttpsConnector<HttpConnector>, Empty<Bytes>>);
+pub(crate) struct HttpClient {
+    client: Client<HttpsConnector<HttpConnector>, String>,
+    trust_remedy: &'static str,
+}
 
 impl HttpClient {
     /// With `uses_tls`, this reads the system's certificate authorities.
     pub(crate) fn new(uses_tls: bool) -> Result<Self, String> {
-        let mut roots = RootCertStore::empty();
-        if uses_tls {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
+        Self::with_roots(
+            if uses_tls { system_roots() } else { RootCertStore::empty() },
+            "Install the system's root certificates, or set SSL_CERT_FILE to that of a private \
+             authority",
+        )
+    }
+
+    /// Trusts only `roots`. The error for a certificate from another authority ends with
+    /// `trust_remedy`.
+    pub(crate) fn with_roots(
+        roots: RootCertStore,
+        trust_remedy: &'static str,
+    ) -> Result<Self, String> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -89,31 +109,71 @@ impl HttpClient {
         let mut client = Client::builder(TokioExecutor::new());
         client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
         client.http1_max_buf_size(MAX_BUFFER_BYTES);
-        Ok(Self(client.build(connector.wrap_connector(tcp))))
+        Ok(Self { client: client.build(connector.wrap_connector(tcp)), trust_remedy })
     }
 
-    /// Follows no redirect, because that could send credentials to another host.
+    /// Parses the body as it arrives, and never holds all of it in memory.
     pub(crate) async fn get<T: Send + 'static>(
         &self,
         Get { url, authorization, limits, threads }: Get<'_>,
         parse: impl FnOnce(&mut dyn Read) -> T + Send + 'static,
     ) -> Result<Response<T>, HttpError> {
+        limits
+            .within_timeout(async {
+                let (head, body) = self.send(url, authorization, None, limits).await?;
+                Ok(Response::from_parts(head, body.parse(threads, parse).await?))
+            })
+            .await
+    }
+
+    /// Sends a POST if there is `json`, and otherwise a GET. The response is read into memory, which
+    /// is faster than parsing it on another thread.
+    pub(crate) async fn fetch(
+        &self,
+        url: &str,
+        authorization: Option<String>,
+        json: Option<String>,
+        limits: Limits,
+    ) -> Result<Response<Vec<u8>>, HttpError> {
+        limits
+            .within_timeout(async {
+                let (head, mut body) = self.send(url, authorization, json, limits).await?;
+                Ok(Response::from_parts(head, body.read_past(limits.max_bytes).await?))
+            })
+            .await
+    }
+
+    async fn send(
+        &self,
+        url: &str,
+        authorization: Option<String>,
+        json: Option<String>,
+        limits: Limits,
+    ) -> Result<(Parts, Body), HttpError> {
         let invalid = || HttpError::Other("the URL is invalid".to_owned());
         let mut request = Request::get(url).header(USER_AGENT, "cosigner");
+        if json.is_some() {
+            request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");
+        }
         if let Some(authorization) = authorization {
             let mut value = HeaderValue::try_from(authorization).map_err(|_| invalid())?;
             value.set_sensitive(true);
             request = request.header(AUTHORIZATION, value);
         }
-        let request = request.body(Empty::new()).map_err(|_| invalid())?;
+        let request = request.body(json.unwrap_or_default()).map_err(|_| invalid())?;
 
-        let exchange = async {
-            let (head, body) = self.0.request(request).await.map_err(classify)?.into_parts();
-            let body = Body { frames: Limited::new(body, limits.max_bytes), limits };
-            Ok(Response::from_parts(head, body.parse(threads, parse).await?))
-        };
-        timeout(limits.timeout, exchange).await.unwrap_or(Err(HttpError::Timeout(limits.timeout)))
+        let response = self.client.request(request).await;
+        let (head, body) =
+            response.map_err(|error| classify(&error, self.trust_remedy))?.into_parts();
+        Ok((head, Body { frames: Limited::new(body, limits.max_bytes), limits }))
     }
+}
+
+/// Reads the system's certificate authorities.
+pub(crate) fn system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots
 }
 
 struct Body {
@@ -132,19 +192,24 @@ impl Body {
         }
     }
 
+    /// Reads until the body ends, or until more than `length` bytes have arrived.
+    async fn read_past(&mut self, length: usize) -> Result<Vec<u8>, HttpError> {
+        let mut bytes = Vec::new();
+        while bytes.len() <= length
+            && let Some(chunk) = self.next_chunk().await?
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(bytes)
+    }
+
     /// Parses on another thread, because megabytes would delay Raft, which shares this one.
     async fn parse<T: Send + 'static>(
         mut self,
         threads: Option<&Semaphore>,
         parse: impl FnOnce(&mut dyn Read) -> T + Send + 'static,
     ) -> Result<T, HttpError> {
-        let mut start = Vec::new();
-        while start.len() <= MAX_SHORT_BODY_BYTES
-            && let Some(chunk) = self.next_chunk().await?
-        {
-            start.extend_from_slice(&chunk);
-        }
-
+        let start = self.read_past(MAX_SHORT_BODY_BYTES).await?;
         let is_long = start.len() > MAX_SHORT_BODY_BYTES;
         let _permit = match threads.filter(|_| is_long) {
             Some(threads) => threads.acquire().await.ok(),
@@ -186,21 +251,23 @@ impl Read for BodyReader {
 }
 
 /// A failed TLS handshake is also a connector error, but it shows that a server is reachable.
-fn classify(error: hyper_util::client::legacy::Error) -> HttpError {
+fn classify(error: &hyper_util::client::legacy::Error, trust_remedy: &str) -> HttpError {
     // hyper-rustls wraps TLS errors in `io::Error`.
     match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
-        Some(source) if error.is_connect() => HttpError::Other(describe_handshake(source)),
-        None if error.is_connect() => HttpError::Connect(root_cause(&error)),
-        _ => HttpError::Other(root_cause(&error)),
+        Some(source) if error.is_connect() => {
+            HttpError::Other(describe_handshake(source, trust_remedy))
+        }
+        None if error.is_connect() => HttpError::Connect(root_cause(error)),
+        _ => HttpError::Other(root_cause(error)),
     }
 }
 
-fn describe_handshake(error: &io::Error) -> String {
+fn describe_handshake(error: &io::Error, trust_remedy: &str) -> String {
     use CertificateError as Certificate;
 
     let inner = error.get_ref();
     if let Some(nested) = inner.and_then(|inner| inner.downcast_ref::<io::Error>()) {
-        return describe_handshake(nested);
+        return describe_handshake(nested, trust_remedy);
     }
 
     let explanation = match inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
@@ -215,8 +282,7 @@ fn describe_handshake(error: &io::Error) -> String {
                 "the server's certificate is for another host name"
             }
             _ => {
-                "the server's certificate is not from a trusted authority. Install the system's \
-                 root certificates, or set SSL_CERT_FILE to that of a private authority"
+                &format!("the server's certificate is not from a trusted authority. {trust_remedy}")
             }
         },
         Some(rustls::Error::InvalidMessage(_)) => "the server does not speak TLS. Try http://",

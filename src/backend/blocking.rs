@@ -34,6 +34,7 @@ impl BlockingRuntime {
     }
 
     /// The handle for tasks that continue between calls.
+    #[cfg(feature = "awskms")]
     pub(super) const fn handle(&self) -> &Handle {
         &self.handle
     }

@@ -1,6 +1,7 @@
 //! Opens the configured whole keys, either immediately or on first use.
 
 use super::file::{FileKey, FileKeyError};
+use super::vault::VaultKey;
 use super::{KeyFault, Permit, Signatures, Source, WholeKey};
 use crate::types::PublicKey;
 
@@ -39,7 +40,7 @@ impl Backends {
         let _ = source;
     }
 
-    /// Opens a key. `expected` is its public key, if known. With `expected`, a token or KMS key
+    /// Opens a key. `expected` is its public key, if known. With `expected`, a remote key
     /// opens even if it is unreachable, and [`WholeKey::health`] reports the fault until it clears.
     pub fn open(
         &mut self,
@@ -57,13 +58,14 @@ impl Backends {
             #[cfg(feature = "awskms")]
             Source::AwsKms(kms) => super::awskms::open(kms, expected)
                 .map_err(|fault| OpenError::Fault { backend: "awskms", fault }),
+            Source::Vault(vault) => boxed_vault_key(VaultKey::open(vault, expected)),
             #[cfg(not(all(feature = "pkcs11", feature = "awskms")))]
             other => Err(OpenError::NotBuilt { backend: other.name() }),
         }
     }
 
-    /// Opens a key with a known public key at startup. A key in a token, or in a missing or
-    /// unreadable file, is opened on its first use or health check. A missing or hanging key
+    /// Opens a key with a known public key at startup. A key in a token, in Vault, or in a missing
+    /// or unreadable file, is opened on its first use or health check. A missing or hanging key
     /// therefore affects only its own chain.
     ///
     /// Fails if the key is already known to be wrong or unusable.
@@ -92,9 +94,14 @@ impl Backends {
                     super::pkcs11::open(&token, Some(known), module.clone())
                 }))
             }
+            Source::Vault(vault) => boxed_vault_key(VaultKey::deferred(vault, expected)),
             other => self.open(other, Some(expected)),
         }
     }
+}
+
+fn boxed_vault_key(opened: Result<VaultKey, KeyFault>) -> Result<Box<dyn WholeKey>, OpenError> {
+    Ok(Box::new(opened.map_err(|fault| OpenError::Fault { backend: "vault", fault })?))
 }
 
 impl OpenError {

@@ -13,6 +13,7 @@ pub enum Source {
     File(FileSource),
     Pkcs11(Pkcs11Source),
     AwsKms(AwsKmsSource),
+    Vault(VaultSource),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,6 +67,19 @@ pub struct AwsKmsSource {
     pub endpoint: Option<String>,
 }
 
+/// An Ed25519 key in Vault's Transit engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VaultSource {
+    /// `https://`, or `http://` to a loopback address, without a trailing slash.
+    pub url: String,
+    /// The path of the Transit engine, without slashes at its ends.
+    pub mount: String,
+    pub key_name: String,
+    pub token_file: PathBuf,
+    /// If `None`, the system's certificate authorities are trusted.
+    pub ca_file: Option<PathBuf>,
+}
+
 impl Source {
     /// The name of the backend in `cosigner.toml`.
     pub const fn name(&self) -> &'static str {
@@ -73,6 +87,7 @@ impl Source {
             Self::File(_) => "file",
             Self::Pkcs11(_) => "pkcs11",
             Self::AwsKms(_) => "awskms",
+            Self::Vault(_) => "vault",
         }
     }
 
@@ -81,6 +96,7 @@ impl Source {
             Self::File(file) => file.algorithm,
             Self::Pkcs11(token) => token.algorithm,
             Self::AwsKms(kms) => kms.algorithm,
+            Self::Vault(_) => Algorithm::Ed25519,
         }
     }
 }

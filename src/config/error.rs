@@ -61,7 +61,7 @@ pub(crate) fn share_without_cluster(chain: &ChainId) -> String {
     format!(
         "chain {chain} has key = {{ backend = \"threshold\" }}, which needs a [node] section and a \
          cluster.toml, as written by `cosigner split-key`. For a standalone signer, use backend = \
-         \"file\", \"pkcs11\" or \"awskms\""
+         \"file\", \"pkcs11\", \"awskms\" or \"vault\""
     )
 }
 

@@ -7,6 +7,7 @@
 mod backends;
 mod endpoint;
 mod render;
+mod vault;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -67,8 +68,8 @@ impl KeyFields {
         let known = BACKENDS.iter().find(|(name, _)| *name == self.backend);
         let Some((backend, allowed)) = known else {
             let problem = format!(
-                "unknown backend {:?}; use file, pkcs11 or awskms for a whole key, or threshold \
-                 for a share",
+                "unknown backend {:?}; use file, pkcs11, awskms or vault for a whole key, or \
+                 threshold for a share",
                 self.backend
             );
             return Err(bad_field("backend", problem));
@@ -92,6 +93,7 @@ impl KeyFields {
             }
             "pkcs11" => Source::Pkcs11(self.pkcs11(root, algorithm)?),
             "awskms" => Source::AwsKms(self.awskms(algorithm)?),
+            "vault" => Source::Vault(self.vault(root)?),
             _ => return Ok(KeySource::Threshold),
         };
         Ok(KeySource::Whole(source))
@@ -276,6 +278,10 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
             "the {backend} backend does not support {algorithm} keys, only ed25519, secp256k1 and \
              secp256k1eth. Use a key file (backend = \"file\"), on a standalone signer or in a \
              cluster"
+        ),
+        ("vault", _) if algorithm != Algorithm::Ed25519 => format!(
+            "the vault backend does not support {algorithm} keys, only ed25519. Use another \
+             backend, such as a key file (backend = \"file\")"
         ),
         _ => return Ok(()),
     };

@@ -41,6 +41,7 @@ const WHOLE_KEY_COMMENT: &str = "\
 #   { backend = \"file\", path }
 #   { backend = \"pkcs11\", module, token_label or slot, key_label or key_id, pin_env or pin_file or pin }
 #   { backend = \"awskms\", key_id, and optionally region, profile, endpoint }
+#   { backend = \"vault\", url, key_name, token_file, and optionally mount, ca_file }
 # If the key is not Ed25519, add \
 algorithm = \"secp256k1\", \"secp256k1eth\", \"ml_dsa_65\" or \"bls12_381\".
 ";

@@ -10,12 +10,13 @@
 #![allow(clippy::string_slice, clippy::cast_possible_truncation)]
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
-/// Whole keys in tokens and AWS KMS, and the gRPC service.
+/// Whole keys in tokens, AWS KMS and Vault, and the gRPC service.
 mod backends {
     pub mod awskms_backend;
     pub mod key_faults;
     pub mod signer_service;
     pub mod signer_service_backends;
+    pub mod vault;
 }
 
 /// Detecting another signer of the key, or a stale state, from the chain's blocks.

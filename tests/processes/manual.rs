@@ -13,6 +13,7 @@ mod machines;
 mod page;
 mod procedures;
 mod setup;
+mod vault;
 
 use std::fs;
 

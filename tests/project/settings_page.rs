@@ -23,6 +23,7 @@ chain = [
     { id = "b", key = { backend = "file", path = "k" }, height_jump = {} },
     { id = "c", key = { backend = "pkcs11", module = "m", slot = 0, key_label = "k", pin = "1" } },
     { id = "d", key = { backend = "awskms", key_id = "k" } },
+    { id = "e", key = { backend = "vault", url = "https://v", key_name = "k", token_file = "t" } },
 ]
 validator = [{ chain_id = "b", address = "tcp://127.0.0.1:1" }]
 service = { key = [{ id = "s", key = { backend = "file", path = "k" } }] }
@@ -39,6 +40,7 @@ fn parse_changed(
         "file" => "/chain/1/key".to_owned(),
         "pkcs11" => "/chain/2/key".to_owned(),
         "awskms" => "/chain/3/key".to_owned(),
+        "vault" => "/chain/4/key".to_owned(),
         "service.key" => "/service/key/0".to_owned(),
         _ => format!("/{table}"),
     };

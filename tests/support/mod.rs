@@ -53,6 +53,7 @@ pub mod standalone;
 pub mod starts;
 pub mod states;
 pub mod trace;
+pub mod vault;
 pub mod votes;
 pub mod wait;
 

@@ -218,8 +218,10 @@ fn files(home: &Home, settings: &Settings) -> Vec<PathBuf> {
     files.extend(optional.into_iter().filter(|path| path.exists()));
 
     for source in whole_keys(settings) {
-        if let Source::File(file) = source {
-            files.push(file.path.clone());
+        match source {
+            Source::File(file) => files.push(file.path.clone()),
+            Source::Vault(vault) => files.extend(vault.ca_file.clone()),
+            Source::Pkcs11(_) | Source::AwsKms(_) => {}
         }
     }
     let tls = settings.service.iter().filter_map(|service| service.tls.as_ref());
@@ -277,6 +279,7 @@ fn external_requirements(home: &Home, settings: &Settings) -> Vec<String> {
             }
             Source::Pkcs11(_) => Some("the key in the PKCS#11 token, and its PIN".to_owned()),
             Source::AwsKms(_) => Some("the key in AWS KMS, and the credentials for it".to_owned()),
+            Source::Vault(_) => Some("the key in Vault, and a token for it".to_owned()),
         });
     }
 

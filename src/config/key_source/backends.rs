@@ -8,9 +8,10 @@ use crate::types::Algorithm;
 type Field = Descriptor<()>;
 
 pub(super) const DEFAULT_ALGORITHM: Algorithm = Algorithm::Ed25519;
+pub(super) const DEFAULT_MOUNT: &str = "transit";
 
-pub(in crate::config) const BACKENDS: [(&str, &[Field]); 4] =
-    [("file", FILE), ("pkcs11", PKCS11), ("awskms", AWS_KMS), ("threshold", &[])];
+pub(in crate::config) const BACKENDS: [(&str, &[Field]); 5] =
+    [("file", FILE), ("pkcs11", PKCS11), ("awskms", AWS_KMS), ("vault", VAULT), ("threshold", &[])];
 
 const FILE: &[Field] = &[
     Field {
@@ -93,6 +94,33 @@ const AWS_KMS: &[Field] = &[
         ..Field::new("endpoint", "A custom endpoint, such as a VPC endpoint.")
     },
     ALGORITHM,
+];
+
+const VAULT: &[Field] = &[
+    Field {
+        values: "`https://` URL, or `http://` on loopback",
+        if_unset: "required",
+        ..Field::new("url", "Vault's address, as in `VAULT_ADDR`.")
+    },
+    Field {
+        values: r#"such as `"validators/transit"`"#,
+        default: Some(|| quoted(DEFAULT_MOUNT)),
+        ..Field::new("mount", "The path of the Transit engine.")
+    },
+    Field {
+        values: "name",
+        if_unset: "required",
+        ..Field::new("key_name", "The Transit key, which must be Ed25519.")
+    },
+    Field {
+        values: "path, permissions 0600",
+        if_unset: "required",
+        ..Field::new("token_file", "The file that holds the token. It is read for every request.")
+    },
+    Field {
+        values: "path",
+        ..Field::new("ca_file", "The CA certificates (PEM) to trust instead of the system's.")
+    },
 ];
 
 const ALGORITHM: Field = Field {

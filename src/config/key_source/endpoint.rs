@@ -1,4 +1,4 @@
-//! Validates `endpoint`, which overrides the region's default AWS KMS URL.
+//! Validates the URL of a backend: `endpoint` for AWS KMS, and `url` for Vault.
 
 use crate::config::{HostPort, ValueError};
 
@@ -21,9 +21,10 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         return Err(credentials_error());
     }
     if authority.contains(['?', '#']) || path.contains(['?', '#']) {
-        return Err(ValueError::new(format!(
-            "{url:?} must not have a query or a fragment; use https://host:port"
-        )));
+        // The URL is not shown, because a query may hold a token.
+        return Err(ValueError::new(
+            "the URL must not have a query or a fragment; use https://host:port".to_owned(),
+        ));
     }
 
     // A colon starts the port, unless it is inside the brackets of an IPv6 address.
@@ -40,7 +41,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     }
     Err(ValueError::new(format!(
         "{url:?} is not encrypted and is not a loopback address, so an attacker on the network \
-         could read the signed requests and impersonate the KMS. Use https:// or a loopback \
+         could read the credentials and impersonate the server. Use https:// or a loopback \
          address"
     )))
 }
@@ -48,7 +49,8 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
 /// Does not show the URL, because there may be a password before the @.
 fn credentials_error() -> ValueError {
     ValueError::new(
-        "expected a URL without a user (user@host); set `profile` to choose AWS credentials"
+        "expected a URL without a user (user@host); set `profile` for AWS credentials, or \
+         `token_file` for Vault"
             .to_owned(),
     )
 }

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use super::backends::DEFAULT_MOUNT;
 use super::{DEFAULT_ALGORITHM, KeySource};
-use crate::backend::{Pin, Pkcs11Source, Source, Token};
+use crate::backend::{Pin, Pkcs11Source, Source, Token, VaultSource};
 use crate::config::text::{joined, quoted};
 
 /// Whether to render a PIN that is written in `cosigner.toml` itself.
@@ -31,6 +32,7 @@ pub(in crate::config) fn render(key: &KeySource, show: ShowPin) -> Zeroizing<Str
             match source {
                 Source::File(file) => put("path", quoted(file.path.display())),
                 Source::Pkcs11(token) => pkcs11(token, show, &mut put),
+                Source::Vault(source) => vault(source, &mut put),
                 Source::AwsKms(kms) => {
                     put("key_id", quoted(&kms.key_id));
                     let optional = [&kms.region, &kms.profile, &kms.endpoint];
@@ -75,6 +77,18 @@ fn pkcs11(token: &Pkcs11Source, show: ShowPin, put: &mut impl FnMut(&str, String
     }
 }
 
+fn vault(source: &VaultSource, put: &mut impl FnMut(&str, String)) {
+    put("url", quoted(&source.url));
+    if source.mount != DEFAULT_MOUNT {
+        put("mount", quoted(&source.mount));
+    }
+    put("key_name", quoted(&source.key_name));
+    put("token_file", quoted(source.token_file.display()));
+    if let Some(file) = &source.ca_file {
+        put("ca_file", quoted(file.display()));
+    }
+}
+
 /// Returns a copy of `source` with `change` applied to each of its paths.
 pub fn with_paths(source: &Source, change: impl Fn(&Path) -> PathBuf) -> Source {
     let mut source = source.clone();
@@ -87,6 +101,10 @@ pub fn with_paths(source: &Source, change: impl Fn(&Path) -> PathBuf) -> Source 
             }
         }
         Source::AwsKms(_) => {}
+        Source::Vault(vault) => {
+            vault.token_file = change(&vault.token_file);
+            vault.ca_file = vault.ca_file.as_deref().map(&change);
+        }
     }
 
     source

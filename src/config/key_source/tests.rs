@@ -153,9 +153,9 @@ fn only_ed25519_and_bls_keys_can_be_split() {
 
 #[test]
 fn unknown_or_missing_backend_error_lists_the_backends() {
-    let four = ["file", "pkcs11", "awskms", "threshold"];
-    assert_refused("backend = \"vault\"", &[&["\"vault\""], four.as_slice()].concat());
-    assert_refused("path = \"x\"", &[&["needs a `backend`"], four.as_slice()].concat());
+    let all = ["file", "pkcs11", "awskms", "vault", "threshold"];
+    assert_refused("backend = \"ledger\"", &[&["\"ledger\""], all.as_slice()].concat());
+    assert_refused("path = \"x\"", &[&["needs a `backend`"], all.as_slice()].concat());
     assert_refused("backend = 1", &["needs a `backend`"]);
 }
 
@@ -318,4 +318,42 @@ fn key_flags_are_validated_like_settings_and_named_as_flags() {
 
     let pin = text("pkcs11", &[("module", "m"), ("token_label", "t"), ("key_label", "k")]);
     assert_eq!(pin, "the pkcs11 backend takes exactly one of --pin-env and --pin-file; found none");
+}
+
+const VAULT: &str = r#"backend = "vault", url = "https://v", key_name = "k", token_file = "t""#;
+
+#[test]
+fn vault_source_is_normalised_and_rendered() {
+    let shown = |source| render(&KeySource::Whole(source), ShowPin::Hidden).to_string();
+    let relative = |source| with_paths(&source, |path| path.strip_prefix("/h").unwrap().into());
+    assert_eq!(shown(relative(source(VAULT))), format!("{{ {VAULT} }}"));
+
+    let full = VAULT.replace("//v", "//v/") + r#", mount = "/a/b/", ca_file = "c""#;
+    let expected = VAULT.replace("key_name", r#"mount = "a/b", key_name"#);
+    assert_eq!(shown(relative(source(&full))), format!(r#"{{ {expected}, ca_file = "c" }}"#));
+}
+
+#[test]
+fn vault_url_must_be_encrypted_or_on_loopback() {
+    assert_refused(&VAULT.replace("https", "http"), &["`url`", "not encrypted"]);
+    source(&VAULT.replace("https://v", "http://127.0.0.1:8200"));
+}
+
+#[test]
+fn invalid_vault_fields_are_refused_without_showing_a_token() {
+    let token = "hvs.0123456789abcdefghijklmn";
+    for (key, expected) in [
+        (VAULT.replace("//v", "//v/v1/transit"), "without /v1"),
+        (VAULT.replace("//v", "//v/a b"), "`url`"),
+        (VAULT.replace("//v", &format!("//v?token={token}")), "query"),
+        (VAULT.replace("//v", &format!("//{token}@v")), "`token_file`"),
+        (VAULT.replace("\"k\"", "\"transit/keys/k\""), "`key_name`"),
+        (VAULT.replace("\"t\"", &format!("{token:?}")), "not the token itself"),
+        (format!("{VAULT}, token = {token:?}"), "does not accept `token`"),
+        (format!("{VAULT}, mount = \"a/../sys\""), "`mount`"),
+        (format!("{VAULT}, mount = \"/\""), "`mount`"),
+        (format!("{VAULT}, algorithm = \"secp256k1\""), "only ed25519"),
+    ] {
+        assert!(!assert_refused(&key, &[expected]).contains(token), "{key}");
+    }
 }

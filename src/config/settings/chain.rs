@@ -422,7 +422,9 @@ pub(super) fn parse_key_source(
     }
 
     let Some(toml::Value::String(backend)) = values.remove("backend") else {
-        return Err(table_line.refuse("`key` needs a `backend`: file, pkcs11, awskms or threshold"));
+        return Err(
+            table_line.refuse("`key` needs a `backend`: file, pkcs11, awskms, vault or threshold")
+        );
     };
     KeyFields::new(&backend, values, Spelling::Keys).source(context.root).map_err(|bad| {
         let line = bad.field.and_then(|field| lines.get(&field));

@@ -185,7 +185,7 @@ fn parse_service_key(
         KeySource::Threshold => {
             return Err(key_line.refuse(format_args!(
                 "service key {id:?} has backend = \"threshold\", which is only for consensus keys; \
-                 use file, pkcs11 or awskms"
+                 use file, pkcs11, awskms or vault"
             )));
         }
     };

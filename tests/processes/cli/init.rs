@@ -311,7 +311,7 @@ fn init_refuses_flags_of_another_backend() {
 fn init_refuses_unknown_backends_and_missing_or_invalid_fields() {
     let ceremony = Ceremony::new();
     let backend = |name: &str| with(ceremony.init_args(0), "--backend", name);
-    run(&backend("vault")).assert_exit(2, &["vault", "file, pkcs11 or awskms"]);
+    run(&backend("ledger")).assert_exit(2, &["ledger", "file, pkcs11, awskms or vault"]);
     let bare = |name: &str| without(backend(name), "--path");
     run(&bare("threshold")).assert_exit(2, &["split-key"]);
     run(&bare("file")).assert_exit(2, &["needs --path"]);

@@ -382,9 +382,11 @@ fn config_check_reports_invalid_settings_with_file_and_line() {
     ceremony.split().assert_success();
     ceremony.edit(1, "cosigner.toml", "listen = ", "listn = ");
     ceremony.check(1).assert_exit(2, &["cosigner.toml:4: ", "did you mean `listen`?"]);
-    ceremony.edit(2, "cosigner.toml", "\"threshold\"", "\"vault\"");
-    ceremony.check(2).assert_exit(2, &["cosigner.toml:", "vault", "file, pkcs11 or awskms"]);
-    ceremony.edit(2, "cosigner.toml", "\"vault\"", "\"file\", path = \"key.json\"");
+    ceremony.edit(2, "cosigner.toml", "\"threshold\"", "\"ledger\"");
+    ceremony
+        .check(2)
+        .assert_exit(2, &["cosigner.toml:", "ledger", "file, pkcs11, awskms or vault"]);
+    ceremony.edit(2, "cosigner.toml", "\"ledger\"", "\"file\", path = \"key.json\"");
     ceremony.check(2).assert_exit(2, &["cosigner.toml", "lists a split key", "\"threshold\""]);
     ceremony.edit(3, "cosigner.toml", "id = 3", "id = 4");
     ceremony.check(3).assert_exit(2, &["id = 4", "lists only cosigners 1, 2 and 3"]);

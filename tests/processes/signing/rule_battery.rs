@@ -201,3 +201,13 @@ fn aws_kms_key_conforms_standalone() {
     let environment = crate::support::kms::Environment::new();
     assert_conforms(ClusterSpec::standalone(environment.mock_backend(&kms)));
 }
+
+#[test]
+#[ignore = "needs micromamba; step: vault"]
+fn vault_key_conforms_standalone_and_in_a_cluster() {
+    let vault = crate::support::vault::Vault::start();
+    let public_key = vault.import_key();
+    for members in [1, 3] {
+        assert_conforms(ClusterSpec::with_backend(vault.backend(&public_key), members));
+    }
+}

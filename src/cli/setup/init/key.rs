@@ -15,7 +15,7 @@ use crate::config::{KeyFields, KeySource, Spelling};
 #[command(next_help_heading = "Key location")]
 pub(super) struct KeyArgs {
     /// Select the backend that holds the key
-    #[arg(long, value_name = "file|pkcs11|awskms")]
+    #[arg(long, value_name = "file|pkcs11|awskms|vault")]
     #[serde(skip)]
     backend: String,
     /// Set the key's algorithm: ed25519, secp256k1 or secp256k1eth. Key files also support
@@ -59,6 +59,22 @@ pub(super) struct KeyArgs {
     /// awskms: use this endpoint (https://host:port) instead of the region's default
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
+    /// vault: connect to this address (https://host:port)
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// vault: use the Transit engine at this path [default: transit]
+    #[arg(long, value_name = "PATH")]
+    mount: Option<String>,
+    /// vault: select the Transit key by name
+    #[arg(long, value_name = "NAME")]
+    key_name: Option<String>,
+    /// vault: read the token from this file for every request. There is no flag for the token
+    /// itself
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<String>,
+    /// vault: trust the CA certificates in this PEM file instead of the system's
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<String>,
 }
 
 /// How relative paths in the flags are treated.
@@ -76,7 +92,7 @@ impl KeyArgs {
         let values = Table::try_from(self).map_err(Failure::usage)?;
         let mut values: BTreeMap<String, Value> = values.into_iter().collect();
         if paths == Paths::Absolute {
-            for name in ["path", "module", "pin_file"] {
+            for name in ["path", "module", "pin_file", "token_file", "ca_file"] {
                 if let Some(Value::String(path)) = values.get_mut(name) {
                     *path = absolute(name, path)?;
                 }
@@ -88,8 +104,8 @@ impl KeyArgs {
         match source.map_err(|invalid| Failure::usage(format!("--backend: {}", invalid.error)))? {
             KeySource::Whole(source) => Ok(source),
             KeySource::Threshold => Err(Failure::usage(
-                "--backend threshold: `cosigner init` supports only whole keys (file, pkcs11 or \
-                 awskms). To split a key file, use `cosigner split-key`",
+                "--backend threshold: `cosigner init` supports only whole keys (file, pkcs11, \
+                 awskms or vault). To split a key file, use `cosigner split-key`",
             )),
         }
     }

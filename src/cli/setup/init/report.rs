@@ -56,12 +56,18 @@ pub(super) fn cluster(
     let signer = &written.1;
 
     let steps = if is_trial(new) {
-        // With a relative path, each home directory needs its own copy of the key file.
-        let key_access = match source {
-            Source::File(file) if file.path.is_relative() => {
-                format!("\n{}", wrapped("", &key_access_step(source)))
+        // With a relative path, each home directory needs its own copy of the file.
+        let has_relative_path = match source {
+            Source::File(file) => file.path.is_relative(),
+            Source::Vault(vault) => {
+                vault.ca_file.iter().chain([&vault.token_file]).any(|path| path.is_relative())
             }
-            _ => String::new(),
+            Source::Pkcs11(_) | Source::AwsKms(_) => false,
+        };
+        let key_access = if has_relative_path {
+            format!("\n{}", wrapped("", &key_access_step(source)))
+        } else {
+            String::new()
         };
         let warning = "Never let any other signer use this key.";
         key_access + &trial_steps(new, signer, "access to the key", warning)
@@ -119,6 +125,9 @@ fn describe(source: &Source) -> String {
             Some(region) => format!("awskms, {} in {region}", kms.key_id),
             None => format!("awskms, {}", kms.key_id),
         },
+        Source::Vault(vault) => {
+            format!("vault, {}/keys/{} at {}", vault.mount, vault.key_name, vault.url)
+        }
     }
 }
 
@@ -154,7 +163,7 @@ fn stop_old_signer_step(key: &NewKey<'_>, homes: &str) -> String {
 fn key_file_step(key: &NewKey<'_>, source: &Source) -> String {
     match source {
         Source::File(_) => delete_key_file_step(&[&key.args.chain_id]),
-        Source::Pkcs11(_) | Source::AwsKms(_) => String::new(),
+        Source::Pkcs11(_) | Source::AwsKms(_) | Source::Vault(_) => String::new(),
     }
 }
 
@@ -191,6 +200,16 @@ fn key_access_step(source: &Source) -> String {
              kms:GetPublicKey and kms:Sign on {}.",
             kms.key_id
         ),
+        Source::Vault(vault) => {
+            let ca = vault.ca_file.as_ref();
+            let ca = ca.map(|file| format!(", and the CA certificate in {}", file.display()));
+            format!(
+                "Every cosigner needs a Vault token in {}, with permissions 0600{}. A relative \
+                 path starts in the home directory.",
+                vault.token_file.display(),
+                ca.unwrap_or_default()
+            )
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! This process has its keys in memory or is logged in to their tokens, so it does not notice a
 //! deleted key file, a changed PIN or expired credentials. Key files are simply read again. A
-//! process can load a PKCS#11 module only once, so a child process tries the tokens and AWS KMS.
+//! process can load a PKCS#11 module only once, so a child process tries all other keys.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
@@ -63,7 +63,7 @@ pub(super) fn failing_keys(status: &Status) -> BTreeSet<String> {
     chain_keys.chain(service_keys.map(|key| service_key_name(&key.id))).collect()
 }
 
-/// Refuses the `next` settings if a key file cannot be read, or if a key in a token or in AWS KMS
+/// Refuses the `next` settings if a key file cannot be read, or if a key in another backend
 /// works now but would stop working.
 pub(super) fn check_keys(
     home: &Home,
@@ -117,7 +117,7 @@ fn wait_for(mut child: Child) -> Result<(), String> {
         if Instant::now() > deadline {
             child.kill().and_then(|()| child.wait()).map_err(cannot_try)?;
             return Err(format!(
-                "a PKCS#11 token or AWS KMS did not answer within {CHILD_TIMEOUT:?}"
+                "a PKCS#11 token, AWS KMS or Vault did not answer within {CHILD_TIMEOUT:?}"
             ));
         }
         std::thread::sleep(POLL_INTERVAL);

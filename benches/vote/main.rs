@@ -41,6 +41,7 @@ mod start;
 #[path = "../../tests/support/mod.rs"]
 mod support;
 mod table;
+mod vault;
 mod waterfall;
 
 use std::env;
@@ -152,6 +153,7 @@ const GROUPS: &[Group] = &[
     Group { name: "shares", measure: healthy::shares },
     Group { name: "bls", measure: healthy::bls },
     Group { name: "key file", measure: healthy::files },
+    Group { name: "vault", measure: vault::measure },
     Group { name: "far apart", measure: far::measure },
     Group { name: "trouble: dead", measure: |run| members::measure(run, MemberFault::Dead) },
     Group { name: "trouble: stopped", measure: |run| members::measure(run, MemberFault::Stopped) },

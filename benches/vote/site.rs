@@ -13,7 +13,7 @@ use crate::support::paced_node::Vote;
 use crate::support::placement::pin_leader;
 use crate::support::wait;
 
-const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);
+pub(crate) const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A prevote and its precommit.
 const VOTES_PER_HEIGHT: i64 = 2;

@@ -28,5 +28,9 @@ jobs:
         with:
           go-version: "1.26"
           cache: false
+      # scripts/vault installs Vault with it.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run

@@ -279,7 +279,7 @@ pub struct ChainCheckStatus {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChainStatus {
     pub id: String,
-    /// `threshold`, `file`, `pkcs11` or `awskms`.
+    /// `threshold`, `file`, `pkcs11`, `awskms` or `vault`.
     pub backend: String,
     /// The consensus public key, base64.
     pub public_key: String,
@@ -389,7 +389,7 @@ pub struct ServiceStatus {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceKeyStatus {
     pub id: String,
-    /// `file`, `pkcs11` or `awskms`.
+    /// `file`, `pkcs11`, `awskms` or `vault`.
     pub backend: String,
     /// `ed25519`, `secp256k1` or `secp256k1eth`.
     pub scheme: String,

@@ -60,7 +60,8 @@ code_enum! {
         StateFenced,
         /// Reason: The whole key is unusable here, but other cosigners may still sign. A cause
         /// follows, as in `key_unavailable unreachable: …`. See
-        /// [PKCS#11](../pkcs11.md#troubleshooting) or [AWS KMS](../awskms.md#troubleshooting).
+        /// [PKCS#11](../pkcs11.md#troubleshooting), [AWS KMS](../awskms.md#troubleshooting) or
+        /// [Vault](../vault.md#troubleshooting).
         KeyUnavailable,
         /// Reason: The cosigner has [no key yet](../members-first.md).
         NoKey,

@@ -13,8 +13,8 @@ use super::{KeyFault, ToSign};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
 /// The message that tests a key. It is signed when a key file is opened or a token is connected,
-/// and as the health check of a token that offers no other. No other message is signed without a
-/// [`Permit`].
+/// and as the health check of Vault, or of a token that offers no other. No other message is signed
+/// without a [`Permit`].
 ///
 /// It cannot be a consensus message on any chain. Sign bytes begin with their own length, but this
 /// message begins with the byte 99 (`c`) and has only 27 more bytes. Nor is it a protobuf message

@@ -1,4 +1,4 @@
-//! Schedules the calls to whole keys, which are in a file, a PKCS#11 token or AWS KMS. Each key
+//! Schedules the calls to whole keys, which are in a file, a token, AWS KMS or Vault. Each key
 //! signs one request at a time, with votes before raw bytes. This module also tracks whether this
 //! cosigner can access each key.
 //!

@@ -1,7 +1,7 @@
 //! Opens the keys of the gRPC service, and checks that none of them is a consensus key.
 //!
-//! The keys are opened concurrently, and the start waits at most [`OPEN_TIMEOUT`] for them. An
-//! outage of the service's KMS therefore cannot stop a chain from being signed.
+//! The keys are opened concurrently, and the start waits at most [`OPEN_TIMEOUT`] for them. No
+//! fault of a token or KMS is fatal here, so that it cannot stop a chain from being signed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ pub(super) fn open(
         let id = settings.id.as_str();
         let (key, fault) = match result {
             Ok(key) => (Some(key), None),
-            Err(OpenError::Fault { fault, .. }) if fault.may_be_transient() => (None, Some(fault)),
+            Err(OpenError::Fault { fault, .. }) => (None, Some(fault)),
             Err(source) => {
                 return Err(LoadError::ServiceKey { id: id.to_owned(), source: Box::new(source) });
             }

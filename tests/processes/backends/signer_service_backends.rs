@@ -177,6 +177,23 @@ async fn service_refuses_a_consensus_key_discovered_after_startup() {
 }
 
 #[tokio::test]
+async fn replaced_service_key_is_not_used_and_does_not_prevent_the_start() {
+    let (kms, environment) = (MockKms::start([5; 32]), Environment::new());
+    let backend = environment.mock_backend(&kms);
+    let mut home = home_with_backend("kms", &backend);
+    home.service(&format!(
+        "{}public_key = \"{}\"\n",
+        backend_key("kms", &backend),
+        file_public().base64()
+    ));
+    assert_eq!(home.check().code, 3);
+
+    home.start();
+    home.wait_fault("kms", Some("wrong_key"));
+    assert!(assert_unusable(home.client().await.sign("kms", b"m").await).ends_with("wrong_key"));
+}
+
+#[tokio::test]
 async fn kms_key_has_its_own_size_limit_and_a_hang_blocks_no_other_key() {
     let kms = MockKms::start([5; 32]);
     let environment = Environment::new();

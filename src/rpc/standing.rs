@@ -29,6 +29,9 @@ const PARAMS: &str = "/cosmos.slashing.v1beta1.Query/Params";
 const SIGNING_INFO: &str = "/cosmos.slashing.v1beta1.Query/SigningInfo";
 const SIGNING_INFOS: &str = "/cosmos.slashing.v1beta1.Query/SigningInfos";
 
+/// The SDK names one of these in every error of a slashing query.
+const SDK_CODESPACES: [&str; 3] = ["sdk", "slashing", "undefined"];
+
 /// A module's store. Its keys consist of one byte for the kind of entry, and an address.
 #[derive(Clone, Copy)]
 struct Store {
@@ -74,7 +77,7 @@ pub enum StandingError {
     /// A node of the chain responds, but its answers to the queries are missing or unusable.
     #[error(transparent)]
     Unreadable(#[from] RpcError),
-    /// No node shows a block of the chain, so it is unknown which modules the chain has.
+    /// No node shows a recent block. The chain has halted, or the chain check reports the RPC.
     #[error(transparent)]
     NoNode(RpcError),
     #[error("the node shows no slashing module")]
@@ -102,8 +105,7 @@ struct ChainRules {
 
 struct QueryResult {
     code: i64,
-    /// The SDK names a codespace with every error.
-    has_codespace: bool,
+    is_sdk_error: bool,
     value: Vec<u8>,
     height: i64,
 }
@@ -162,7 +164,7 @@ impl StandingReader {
         let is_stale = status.is_catching_up || status.stuck_for(now).is_some();
         if is_stale && !standing.is_tombstoned() {
             let reason = format!("the node is behind, at height {}", status.latest);
-            return Err(RpcError::Failed(reason).into());
+            return Err(StandingError::NoNode(RpcError::Failed(reason)));
         }
         Ok((standing, rules))
     }
@@ -182,7 +184,7 @@ impl StandingReader {
 async fn read_rules(node: &RpcClient) -> Result<ChainRules, StandingError> {
     // An application that is not built on the SDK answers with an empty value or its own error.
     let params = query(node, PARAMS, &[]).await?;
-    if params.code == UNKNOWN_REQUEST || (params.value.is_empty() && !params.has_codespace) {
+    if params.code == UNKNOWN_REQUEST || (params.value.is_empty() && !params.is_sdk_error) {
         return Err(StandingError::NoModule);
     }
     let allowance = params.read(messages::allowance)?;
@@ -306,7 +308,7 @@ async fn query(node: &RpcClient, path: &str, data: &[u8]) -> Result<QueryResult,
         // Some nodes omit the fields that are 0.
         Ok(QueryResult {
             code: number(response, "/code").unwrap_or(0),
-            has_codespace: !text("codespace").is_empty(),
+            is_sdk_error: SDK_CODESPACES.contains(&text("codespace")),
             value: STANDARD.decode(text("value")).map_err(|_| malformed_error())?,
             height: number(response, "/height").unwrap_or(0),
         })

@@ -23,8 +23,9 @@ impl Advice {
     /// The advice for a standing that cannot be read.
     pub fn unreadable(reason: &str) -> Self {
         let advice = Self::new(
-            "the validator's standing cannot be read, so nothing warns of jail",
-            "add a node that is up to date and answers /abci_query to `rpc` in cosigner.toml",
+            "the validator's standing cannot be read, so the jail warning is off",
+            "if the chain uses the Cosmos SDK, add a node that answers /abci_query to `rpc` in \
+             cosigner.toml",
         );
         Self { text: format!("{} ({reason})", advice.summary), ..advice }
     }

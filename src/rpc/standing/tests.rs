@@ -95,6 +95,7 @@ async fn missing_modules_are_not_taken_for_a_missing_validator() {
     for response in [
         json!({ "code": 6, "codespace": "sdk" }),
         json!({ "code": 1, "codespace": "" }),
+        json!({ "code": 1, "codespace": "app" }),
         json!({ "code": 0, "value": null }),
     ] {
         let found = state(1, &node_with("active", "/abci_query", response)).await;
@@ -154,7 +155,7 @@ async fn stuck_node_can_only_show_a_tombstone() {
             result["sync_info"]["latest_block_time"] = json!("2020-01-01T00:00:00Z");
         }
     };
-    assert!(state(1, &node("active", stuck)).await.is_err());
+    assert!(matches!(state(1, &node("active", stuck)).await, Err(StandingError::NoNode(_))));
     assert_eq!(state(4, &node("tombstoned", stuck)).await, Ok(StandingState::Tombstoned));
 }
 

@@ -257,10 +257,15 @@ impl KeyShares<'_> {
         let to = &key.chain;
         let read = |chain| read_watermark(self.home, chain, &key.public_key.id());
         let own = read(to)?;
+        let public_share = key.verifying_shares.get(&self.keystore.me());
+        let source_share =
+            |public: &Vec<u8>| self.share(from, public)?.ok_or_else(|| no_share_error(to));
 
-        // A cluster recovery keeps a share that too few participants have. The copy replaces it.
+        // A cluster recovery keeps a share that too few participants have. Delete it only if
+        // there is a share to replace it.
         let is_recovered = own.as_ref().is_some_and(|own| own.record.recovery_stop().is_some());
         if is_recovered && !cluster.keys().contains_key(to) {
+            public_share.map(source_share).transpose()?;
             self.keystore.forget_key(to, key.public_key.id())?;
         }
 
@@ -268,12 +273,10 @@ impl KeyShares<'_> {
         let first = renamed_key(old.as_ref().map(|stored| &stored.record), now);
         self.init_watermark(&cluster, key, &first, now)?;
 
-        let public_share = key.verifying_shares.get(&self.keystore.me());
         if let Some(public_share) = public_share
             && self.keystore.keys(&next, [to]).is_err()
         {
-            let share = self.share(from, public_share)?.ok_or_else(|| no_share_error(to))?;
-            self.keystore.hold(&cluster, &next, to, &share)?;
+            self.keystore.hold(&cluster, &next, to, &source_share(public_share)?)?;
         }
         if !cluster.keys().contains_key(to) {
             replace(&self.home.cluster_toml(), render_cluster(&next).as_bytes())?;

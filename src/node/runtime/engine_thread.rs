@@ -473,7 +473,7 @@ impl EngineThread {
             let is_signed =
                 matches!(reply.verdict, SignVerdict::Signed(_) | SignVerdict::Repeated(_));
             if is_signed && let Some(other) = other_validator {
-                let reason = format!("signed with the wrong key: the vote names validator {other}");
+                let reason = format!("signed, but the vote names validator {other}");
                 reply.verdict = SignVerdict::GivenUp(reason);
                 reply.cause = Cause::Settings;
             } else if is_signed && is_gone {

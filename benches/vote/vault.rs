@@ -1,5 +1,5 @@
-//! Compares a vote that Vault signs with a bare Transit request to the same server. The two
-//! alternate, so that they see the same load.
+//! Compares a vote that Vault signs with a bare Transit request to the same server, and with a vote
+//! from a key file. They alternate, so that they see the same load.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -28,15 +28,23 @@ pub(crate) fn measure(run: &mut Run) {
     let public_key = vault.import_key();
 
     for (members, name) in [(1, "standalone signer with Vault"), (3, "3 cosigners with Vault")] {
-        let mut site = Site::start(ClusterSpec::with_backend(vault.backend(&public_key), members));
-        let leader = if members == 1 { 1 } else { site.leader() };
-        site.votes(leader, WARM_UP_HEIGHTS);
+        let start = |spec| {
+            let mut site = Site::start(spec);
+            let leader = if members == 1 { 1 } else { site.leader() };
+            site.votes(leader, WARM_UP_HEIGHTS);
+            (site, leader)
+        };
+        let (mut site, leader) =
+            start(ClusterSpec::with_backend(vault.backend(&public_key), members));
+        let (mut file_site, file_leader) = start(ClusterSpec::file(members));
         let mut client = BareClient::connect(&vault);
 
         let mut votes = Votes::default();
+        let mut file_votes = Votes::default();
         let mut bare = Vec::new();
         for _ in 0..run.heights {
             votes.extend(site.votes(leader, 1));
+            file_votes.extend(file_site.votes(file_leader, 1));
             bare.extend([client.time_request(), client.time_request()]);
             thread::sleep(HEIGHT_INTERVAL / 2);
         }
@@ -45,6 +53,7 @@ pub(crate) fn measure(run: &mut Run) {
         run.add(
             votes
                 .row(name)
+                .figure("p50 with a key file", file_votes.percentile(50), "ms", Goal::Informational)
                 .figure("p50 of a bare Transit request", bare, "ms", Goal::Informational)
                 .figure("p50 above that", votes.percentile(50) - bare, "ms", Goal::AtMost(2.0)),
         );

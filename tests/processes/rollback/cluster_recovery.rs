@@ -404,7 +404,8 @@ fn rename_replaces_the_share_of_a_dropped_chain() {
     let mut cluster = with_backups_before_a_second_chain_of_the_key(&[2, 3]);
     let id = recover(&mut cluster, &ALL, "--drop-unmatched-shares");
     changes_all(&cluster, &format!("chain rename --chain-id {CHAIN} --to same-key-1"));
-    changes_all(&cluster, &begin("same-key-1", id, 20));
+    // The key was staged, so its stop has the next ID.
+    changes_all(&cluster, &begin("same-key-1", id + 1, 20));
 }
 
 #[track_caller]

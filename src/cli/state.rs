@@ -4,7 +4,7 @@
 //! A command that writes to a watermark first locks the home directory, so it fails while the
 //! cosigner is running. It then writes through [`StoppedDisk`], which checks the disk for a
 //! rollback before the write can hide one. These commands contact no other signer,
-//! so they rely on the operator to stop every other signer for this chain.
+//! so they rely on the operator to stop every other signer for the chain.
 //!
 //! Some commands take a chain back: they activate a key that is
 //! [inactive](crate::watermark::KeyState).
@@ -83,8 +83,8 @@ pub(in crate::cli) struct ShowArgs {
 /// With --height H, it never signs at or below H. Choose a height that the chain has not reached, a
 /// few blocks above the latest block, because the key may already have signed at the next height.
 ///
-/// Permanently stop every other signer for this chain first. The cosigner starts signing as soon as the
-/// chain passes H.
+/// Permanently stop every other signer for this chain first. The cosigner starts signing as soon
+/// as the chain passes H.
 ///
 /// This command never overwrites an existing watermark.
 #[derive(Debug, clap::Args)]

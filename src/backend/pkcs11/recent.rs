@@ -51,7 +51,8 @@ impl RecentAnswers {
     }
 
     /// Records the result of a request for random numbers, and returns whether only a signature can
-    /// show that the token works. A repeated error is a missing permission, but a new one may be an outage.
+    /// show that the token works. A repeated error is a missing permission, but a new one may be
+    /// an outage.
     pub(super) fn needs_test_signature(
         &mut self,
         random: Result<(), KeyFault>,

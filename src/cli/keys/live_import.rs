@@ -206,8 +206,8 @@ impl<'h> RunningMember<'h> {
                 "the key is staged. To activate it, pass the old signer's final state to \
                  `cosigner begin`"
             } else if stored_record.state().is_active() {
-                "the key is active, so no other signer may have the chain. Run `cosigner state show` to \
-                 see its watermark"
+                "the key is active, so no other signer may have the chain. Run `cosigner state \
+                 show` to see its watermark"
             } else {
                 "the key was handed over. To take it back, stop the other signer permanently and \
                  pass its final state to `cosigner begin`"

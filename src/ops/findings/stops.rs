@@ -157,8 +157,8 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             Code::KeyStaged,
             "the key is staged and signs nothing until `cosigner begin` activates it",
             format!(
-                "stop the old signer for this chain permanently, and copy its final state to FILE. Then run \
-                 `cosigner begin --chain-id {id} --state-file FILE`{approval}",
+                "stop the old signer for this chain permanently, and copy its final state to \
+                 FILE. Then run `cosigner begin --chain-id {id} --state-file FILE`{approval}",
                 id = shell_quote(&id)
             ),
         ),

@@ -17,7 +17,8 @@ const CONSUMER: &str = "consumer-1";
 const PLANNED: &str = "planned-1";
 const RENAMED: &str = "provider-2";
 
-/// Splits the cluster's own key for both consumers. Returns the first one's node, and the import command.
+/// Splits the cluster's own key for both consumers. Returns the first one's node, and the import
+/// command.
 fn split_for_consumers(cluster: &Cluster) -> (MockNode, String) {
     let mut node = MockNode::listen_for(CONSUMER);
     node.verify_with(cluster.public_key());

@@ -45,8 +45,10 @@ impl FaultAdvice {
                 Code::HandshakeRefused,
                 "refuses the cosigner's identity",
                 format!(
-                    "run `{init} --signer {signer}` on the node's machine, and restart the relay. \
-                     Without a relay, put that ID into the node's priv_validator_laddr"
+                    "if the chain expects this cosigner's key, run `{init} --signer {signer}` on \
+                     the node's machine, and restart the relay. Without a relay, put that ID into \
+                     the node's priv_validator_laddr. In a key rotation, the unused key must stay \
+                     disconnected"
                 ),
             ),
             NodeFault::RelayWithoutNode | NodeFault::OtherChain | NodeFault::Other(_) => {

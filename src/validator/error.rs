@@ -31,9 +31,9 @@ pub(super) enum ConnectionError {
     /// The node closed the connection as soon as it learned this cosigner's identity.
     #[error(
         "the relay or node closed the connection right after the handshake, so it probably pins \
-         another signer. This signer's peer ID is {ours}. Pass it to `cosigner relay init \
-         --signer`. Without a relay, set priv_validator_laddr = \"noise://{ours}@{at}\" in the \
-         node's config.toml"
+         another signer. This signer's peer ID is {ours}. If the chain expects its key, pass that \
+         to `cosigner relay init --signer`. Without a relay, set priv_validator_laddr = \
+         \"noise://{ours}@{at}\" in the node's config.toml"
     )]
     IdentityRejected { ours: PeerId, at: SocketAddr },
     #[error("a noise:// address requires an identity. See `cosigner peer-id --help`")]

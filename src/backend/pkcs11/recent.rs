@@ -1,5 +1,5 @@
-//! Remembers a token's recent answers, to spare it needless signatures. A hardware token makes only
-//! a few signatures a second, and the votes of all its keys wait behind them.
+//! Remembers a token's recent answers, to spare it needless signatures. A hardware token may make
+//! only a few signatures a second, and the votes of all its keys wait behind them.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use crate::backend::{KeyFault, ToSign};
 const TEST_SIGNATURE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a refused message is kept from the token. This outlasts a node's retries, but must end,
-/// because the token's error may have had another cause than the length.
+/// because the token's error may have had a cause other than the length.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

@@ -179,7 +179,7 @@ fn staged_nodes<'s>(home: &Home, settings: &'s Settings) -> Vec<StagedNode<'s>> 
         let key = staged.find(|it| it.chain == node.chain)?.key;
         let same_key = stored.iter().filter(|it| it.key == key).map(|it| it.chain.clone());
         let own = settings.chains.iter().find(|chain| chain.id == node.chain)?;
-        let previous_ids = same_key.filter(|id| is_removed(id) && own.may_be_renamed()).collect();
+        let previous_ids = same_key.filter(|id| is_removed(id) && own.may_be_new_id()).collect();
         Some(StagedNode { settings: node, previous_ids })
     });
     nodes.collect()

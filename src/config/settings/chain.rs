@@ -209,7 +209,7 @@ fn jump_entries(jump: &JumpLimit) -> Vec<(String, String)> {
 
 impl ChainSettings {
     /// Whether this may be the new ID of another chain with its key.
-    pub fn may_be_renamed(&self) -> bool {
+    pub fn may_be_new_id(&self) -> bool {
         self.first_id.as_ref() != Some(&self.id)
     }
 

@@ -1,7 +1,7 @@
 //! Opens the keys of the gRPC service, and checks that none of them is a consensus key.
 //!
-//! The keys are opened concurrently, and the start waits at most [`OPEN_TIMEOUT`] for them. No
-//! fault of a token or KMS is fatal here, so that it cannot stop a chain from being signed.
+//! The keys are opened concurrently, and the start waits at most [`OPEN_TIMEOUT`] for them. A
+//! fault in a service key's backend is not fatal, so it cannot stop the chains.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

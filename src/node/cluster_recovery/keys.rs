@@ -55,10 +55,10 @@ impl HomeKeys {
             let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
 
             let own = settings.chains.iter().find(|served| served.id == chain);
-            let may_be_renamed = own.is_none_or(ChainSettings::may_be_renamed);
+            let may_be_new_id = own.is_none_or(ChainSettings::may_be_new_id);
             let shares = OfferedShares {
                 copied_from: listed
-                    .filter(|_| may_be_renamed)
+                    .filter(|_| may_be_new_id)
                     .map(|key| self.copies(key))
                     .unwrap_or_default(),
                 stored: self.stored(&chain, key).map_err(LoadError::from)?,

@@ -25,11 +25,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use cosigner_engine::VERSION;
+use cosigner_home::Home;
+use cosigner_home::failure::Failure;
+use cosigner_monitor::write_exit_message;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
-use crate::home::Home;
-use crate::ops::{VERSION, write_exit_message};
-use common::failure::Failure;
 use common::script::{self, Outcome};
 #[doc(hidden)]
 pub use help::GROUPS;

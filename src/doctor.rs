@@ -12,9 +12,8 @@ mod machine;
 mod signer_port;
 mod standing;
 
+use cosigner_monitor::Code;
 use serde::Serialize;
-
-use crate::ops::Code;
 
 pub use chain::compare_with_chain;
 pub use check::Check;

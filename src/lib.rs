@@ -13,21 +13,15 @@
 //! The smaller crate `cosigner-core` has the same four modules without tokio, openraft, sled and
 //! AWS. It lacks only the node transports, and the import and export of other signers' state files.
 //!
-//! A signature travels through the modules in this order: `validator` receives the request,
-//! `privval` parses it into validated fields, `signing` coordinates it, `watermark` applies the
-//! double-sign rule on every cosigner, `frost` creates the signature shares, and `peer` carries
-//! them. `node` connects the modules.
+//! The rest of this crate is the command line, with `doctor`, the relay and the demo cluster. It may
+//! use the terminal, and calls the crates in `crates/` for keys and for decisions about signing.
 
-// `println!` panics on a closed pipe and blocks on a full one.
-#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
-// Only `watermark::transition` changes the state of a key, and only `rollback` opens a watermark
-// for writing. See clippy.toml.
-#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
+// `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the methods.
+#![cfg_attr(
+    not(test),
+    deny(clippy::print_stdout, clippy::print_stderr, clippy::disallowed_methods)
+)]
 
-mod code;
-mod connect;
-#[doc(hidden)]
-mod http;
 pub mod privval;
 pub mod watermark;
 #[doc(inline)]
@@ -36,60 +30,12 @@ pub use cosigner_core::{frost, types};
 #[doc(hidden)]
 pub use cosigner_core::{access, bls, fs, key_share};
 #[doc(hidden)]
-pub mod backend;
-#[doc(hidden)]
-pub mod backoff;
-#[doc(hidden)]
-pub mod call;
-#[doc(hidden)]
 pub mod cli;
-#[doc(hidden)]
-pub mod config;
 #[doc(hidden)]
 pub mod conformance;
 #[doc(hidden)]
-pub mod custody;
-#[doc(hidden)]
 pub mod doctor;
-#[doc(hidden)]
-pub mod history;
-#[doc(hidden)]
-pub mod home;
-#[doc(hidden)]
-pub mod key_state;
-#[doc(hidden)]
-pub mod keystore;
 #[doc(hidden)]
 pub mod localnet;
 #[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod ops;
-#[doc(hidden)]
-pub mod peer;
-#[doc(hidden)]
-pub mod protocol;
-#[doc(hidden)]
-pub mod raft;
-#[doc(hidden)]
 pub mod relay;
-#[doc(hidden)]
-pub mod rollback;
-#[doc(hidden)]
-pub mod rpc;
-#[doc(hidden)]
-pub mod service;
-#[doc(hidden)]
-pub mod signing;
-#[doc(hidden)]
-pub mod standing;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
-pub mod validator;
-#[doc(hidden)]
-pub mod wire_text;
-
-/// The helpers in `tests/support` refer to this crate as `cosigner`, also in unit tests.
-#[cfg(test)]
-extern crate self as cosigner;

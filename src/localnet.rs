@@ -22,7 +22,7 @@ use self::process::with_context;
 use cluster::PrecommitLog;
 use node::drive::Block;
 
-pub use throwaway::{free_port, write_throwaway_key};
+pub use throwaway::write_throwaway_key;
 
 const CHAIN: &str = "localnet-1";
 /// How long to wait for one block.

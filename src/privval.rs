@@ -1,11 +1,8 @@
-//! CometBFT's remote signer protocol (privval). The messages and sign bytes come from
-//! `cosigner-core`. This module adds the transports: framing, SecretConnection and Noise.
-
-mod framing;
-pub mod noise;
-mod sealed;
-pub mod secret_connection;
+//! CometBFT's remote signer protocol (privval): its messages, their sign bytes, and its transports.
 
 #[doc(inline)]
 pub use cosigner_core::privval::*;
-pub use framing::{FramingError, MAX_REQUEST_BYTES, MessageReader, write_message};
+#[doc(inline)]
+pub use cosigner_net::transport::{
+    FramingError, MAX_REQUEST_BYTES, MessageReader, noise, secret_connection, write_message,
+};

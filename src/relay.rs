@@ -19,6 +19,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
+use cosigner_engine::VERSION;
+use cosigner_monitor::serve_router;
+use cosigner_net::node::{NodeActivity, RelayDescription, Response, pass_on};
 use tokio::net::TcpListener;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -26,8 +29,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use tracing::{info, warn};
 
-use crate::ops::{VERSION, serve_router};
-use crate::validator::{NodeActivity, RelayDescription, Response, pass_on};
 use accept::{Connection, ConnectionEvent, Greeter};
 use metrics::Metrics;
 use node_record::NodeRecord;

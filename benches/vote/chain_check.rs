@@ -5,13 +5,14 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::ClusterSpec;
+use support::mock_node::SignOutcome;
+use support::rpc::{Chain, SignedVote, serve, set_rpc};
+use support::wait::TIMEOUT;
+
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
 use crate::site::{Site, nth_vote};
-use crate::support::cluster::ClusterSpec;
-use crate::support::mock_node::SignOutcome;
-use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
-use crate::support::wait::TIMEOUT;
 
 /// Several times as fast as any real chain.
 const BLOCK_INTERVAL: Duration = Duration::from_millis(50);

@@ -6,10 +6,9 @@ use std::path::Path;
 
 use cosigner::privval::{Fields, VoteKind};
 use cosigner::types::PublicKey;
-
-use crate::support::cluster::{CHAIN, Cluster, binary, command_of};
-use crate::support::key;
-use crate::support::node::{Node, content};
+use support::cluster::{CHAIN, Cluster, binary, command_of};
+use support::key;
+use support::node::{Node, content};
 
 /// A chain and its `VALIDATORS` mock nodes.
 pub(crate) struct Chain<const VALIDATORS: usize> {

@@ -7,11 +7,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use support::cluster::{Cluster, ClusterSpec, command_of};
+
 use crate::idle;
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
-use crate::support::cluster::{Cluster, ClusterSpec, command_of};
 
 const HEIGHTS_PER_TURN: i64 = 20;
 

@@ -12,6 +12,8 @@ use std::time::Duration;
 use cosigner::privval::proto::message::Sum;
 use cosigner::privval::{VoteKind, proto};
 use cosigner::types::PublicKey;
+use support::cluster::{Cluster, ClusterSpec};
+use support::node::{Node, Outcome, content};
 use tokio::runtime::Builder;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
@@ -19,8 +21,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::chains::{Chain, configure, make_chains, vote};
 use crate::row::percentile;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::node::{Node, Outcome, content};
 
 /// What to run.
 pub(crate) struct Plan {

@@ -18,13 +18,14 @@ mod steady;
 use std::fmt;
 use std::time::Duration;
 
+use support::cluster::CHAIN;
+use support::mock_node::MockNode;
+use support::network::links;
+use support::relay::Relay;
+use support::second_chain::SECOND;
+use support::sites::Sites;
+
 use crate::run::Run;
-use crate::support::cluster::CHAIN;
-use crate::support::mock_node::MockNode;
-use crate::support::network::links;
-use crate::support::relay::Relay;
-use crate::support::second_chain::SECOND;
-use crate::support::sites::Sites;
 
 const MEMBERS: [usize; 3] = [1, 2, 3];
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use support::cluster::ClusterSpec;
+
 use crate::row::milliseconds;
 use crate::run::{Run, at_most_ms};
 use crate::site::Site;
-use crate::support::cluster::ClusterSpec;
 
 /// Round-trip times between cosigners, each with the factor by which it slows a height down.
 const ROUND_TRIPS: [(Duration, i64); 2] =

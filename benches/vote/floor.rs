@@ -12,8 +12,9 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::network::proxy::Proxy;
+
 use crate::disk::Disk;
-use crate::support::network::proxy::Proxy;
 
 /// One sealed SecretConnection frame, which is the size of a request or reply on the wire.
 const FRAME_BYTES: usize = 1044;

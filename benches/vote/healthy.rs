@@ -3,11 +3,11 @@
 //! votes.
 
 use cosigner::types::Algorithm;
+use support::cluster::ClusterSpec;
 
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, max_memory_mib};
-use crate::support::cluster::ClusterSpec;
 
 /// The threshold, the cluster size, and the allowed latency relative to a 2-of-3 cluster.
 const SIZES: [(usize, usize, f64); 3] = [(3, 5, 1.3), (4, 7, 1.6), (8, 15, 2.5)];

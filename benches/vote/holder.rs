@@ -5,13 +5,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{self, Comet, Signer};
+use support::failover::wait_holder;
+use support::{ports, wait};
+
 use crate::log::{newest_first, now, since};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::{Run, report_skipped};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{self, Comet, Signer};
-use crate::support::failover::wait_holder;
-use crate::support::{ports, wait};
 
 /// The worst of these kills is reported.
 const KILLS: usize = 5;

@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use support::cluster::{Cluster, ClusterSpec};
+use support::node::{Node, PING_INTERVAL};
+use support::placement::holder;
+use support::wait::{self, TIMEOUT};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::chains::make_chains_with;
 use crate::row::{Goal, Row};
 use crate::run::Run;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::node::{Node, PING_INTERVAL};
-use crate::support::placement::holder;
-use crate::support::wait::{self, TIMEOUT};
 
 /// The goal if the first binary is 0.3.0.
 const MAX_CPU_RATIO: f64 = 0.5;

@@ -3,12 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::ClusterSpec;
+use support::placement::pin_leader;
+
 use crate::load::{Load, VOTE_INTERVAL, longest_gap, lost, signed_latencies};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{Site, with_lost};
-use crate::support::cluster::ClusterSpec;
-use crate::support::placement::pin_leader;
 
 /// The worst of these failovers is reported.
 const FAIL_OVERS: u32 = 5;

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::mock_node::MockNode;
+
 use crate::site::{nth_vote, vote, wait_for_signer};
-use crate::support::mock_node::MockNode;
 
 pub(crate) const VOTE_INTERVAL: Duration = Duration::from_millis(5);
 

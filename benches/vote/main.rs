@@ -38,8 +38,6 @@ mod run;
 mod site;
 mod slow_disk;
 mod start;
-#[path = "../../tests/support/mod.rs"]
-mod support;
 mod table;
 mod vault;
 mod waterfall;

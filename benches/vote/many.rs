@@ -4,6 +4,8 @@ use std::fs;
 use std::ops::Range;
 use std::time::Duration;
 
+use support::cluster::{Cluster, ClusterSpec};
+use support::node::{Outcome, content};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -12,8 +14,6 @@ use crate::chains::{Chain, configure, make_chains, vote};
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{max_memory_mib, with_lost};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::node::{Outcome, content};
 
 /// The number of chains for the throughput goal.
 const MANY_CHAINS: usize = 100;

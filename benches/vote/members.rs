@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use support::cluster::{Cluster, ClusterSpec};
 
 use crate::log::newest_first;
 use crate::row::{Goal, milliseconds};
 use crate::run::{Run, at_most_ms, report_skipped};
 use crate::site::Site;
 use crate::slow_disk::{self, NO_STRACE, SlowDisk};
-use crate::support::cluster::{Cluster, ClusterSpec};
 
 /// The delay to a distant cosigner.
 const FAR_DELAY: Duration = Duration::from_millis(200);

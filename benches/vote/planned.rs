@@ -7,13 +7,13 @@
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::placement::pin_leader;
+
 use crate::load::{Load, VOTE_INTERVAL, VoteResult, lost, signed_latencies};
-use crate::row::percentile;
-use crate::row::{Row, milliseconds};
+use crate::row::{Row, milliseconds, percentile};
 use crate::run::{Run, at_most_ms, report_skipped};
 use crate::site::{Site, with_lost};
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::placement::pin_leader;
 
 /// The worst vote of all these transfers is reported.
 const TRANSFERS: u32 = 5;

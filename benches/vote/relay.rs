@@ -3,14 +3,15 @@
 pub(crate) mod failures;
 mod tap;
 
+use support::cluster::ClusterSpec;
+use support::mock_node::MockNode;
+use support::placement::{holder, pin_leader};
+use support::relay::Relay;
+use support::wait::{self, TIMEOUT};
+
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, Votes, WARM_UP_HEIGHTS};
-use crate::support::cluster::ClusterSpec;
-use crate::support::mock_node::MockNode;
-use crate::support::placement::{holder, pin_leader};
-use crate::support::relay::Relay;
-use crate::support::wait::{self, TIMEOUT};
 
 const HEIGHTS_PER_TURN: i64 = 20;
 

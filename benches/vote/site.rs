@@ -3,15 +3,15 @@
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::network::Network;
+use support::paced_node::Vote;
+use support::placement::pin_leader;
+use support::wait;
+
 use crate::floor::{Floor, FloorSample};
-use crate::row::percentile;
-use crate::row::{Goal, Row};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::network::Network;
-use crate::support::paced_node::Vote;
-use crate::support::placement::pin_leader;
-use crate::support::wait;
+use crate::row::{Goal, Row, percentile};
 
 pub(crate) const HEIGHT_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
+use support::cluster::ClusterSpec;
+
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
 use crate::site::{Site, nth_vote, vote, wait_for_signer};
-use crate::support::cluster::ClusterSpec;
 
 /// The slowest of these starts is reported.
 const STARTS: i64 = 5;

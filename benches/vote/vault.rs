@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use support::cluster::ClusterSpec;
+use support::vault::{KEY_NAME, MOUNT, Vault, install};
 
 use crate::row::{Goal, percentile};
 use crate::run::{Run, report_skipped};
 use crate::site::{HEIGHT_INTERVAL, Site, Votes, WARM_UP_HEIGHTS};
-use crate::support::cluster::ClusterSpec;
-use crate::support::vault::{KEY_NAME, MOUNT, Vault, install};
 
 /// The approximate length of a vote's sign bytes in base64.
 const INPUT_CHARS: usize = 160;

@@ -3,11 +3,12 @@
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::{Cluster, ClusterSpec};
+
 use crate::log::{newest_first, now, since};
 use crate::row::{TimedStep, Waterfall};
 use crate::run::{Run, report_skipped};
 use crate::site::{Site, nth_vote, vote};
-use crate::support::cluster::{Cluster, ClusterSpec};
 
 /// Makes the cosigners log each step of a vote.
 const LOG_LEVEL: &str = "info,cosigner::steps=trace";

@@ -44,6 +44,8 @@ mod slot;
 mod slot_tests;
 mod transition;
 
+use crate::types::{Hrs, Round, Step};
+
 pub use boot_record::{
     BootId, BootRecord, BootRecordContent, BootRecordError, BootRecordLock, BootRecordSlot,
     Sharing, Tag, Unproven,
@@ -104,4 +106,10 @@ pub fn adopt<'m>(
     now: crate::types::UnixMillis,
 ) -> Option<Record> {
     merge(own, reported, now)
+}
+
+/// Whether `hrs` is a height that an operator has set, as [`Record::floor`] writes it, rather than
+/// the position of a signature.
+pub fn is_floor(hrs: Hrs) -> bool {
+    hrs.round == Round::MAX && hrs.step == Step::Precommit
 }

@@ -1,9 +1,10 @@
 //! `address`, and the formatting and parsing of keys, addresses and chain IDs for other commands.
 
+use cosigner_home::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
+use cosigner_home::{Home, consensus_keys};
+
 use crate::cli::Failure;
-use crate::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
 use crate::fs::shell_quote;
-use crate::home::{Home, consensus_keys};
 use crate::privval::Version;
 use crate::types::{ChainId, PublicKey};
 

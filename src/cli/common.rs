@@ -1,8 +1,7 @@
-//! What several commands share: errors, prompts, flags, and clients of the running cosigner.
+//! What several commands share: prompts, flags, and clients of the running cosigner.
 
 pub(super) mod approval;
 pub(super) mod chain_table;
-pub(super) mod failure;
 pub(super) mod files;
 pub(super) mod network;
 pub(super) mod overrides;

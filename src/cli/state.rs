@@ -24,16 +24,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_home::config::{ChainSettings, ConfigError, Overrides};
+use cosigner_home::rollback::{StoppedDisk, record_rollback};
+use cosigner_home::{Home, LoadError, LockedState, consensus_keys, lock_state};
+use cosigner_monitor::{RECOVERED_KEY, key_state_code, recovery_advice};
+
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
 use crate::cli::common::network;
 use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{STAGED_HINT, is_valid_signature, now, parse_height};
-use crate::config::{ChainSettings, ConfigError, Overrides};
-use crate::home::{Home, LoadError, LockedState, consensus_keys, lock_state};
-use crate::ops::{RECOVERED_KEY, key_state_code, recovery_advice};
-use crate::rollback::{StoppedDisk, record_rollback};
+use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey};
 use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
 

@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use cosigner_engine::chain::RpcUrl;
+use cosigner_home::config::ChainSettings;
+use cosigner_monitor::{RECOVERED_KEY, recovery_advice};
+use cosigner_net::rpc::{RpcClient, block_on};
+
 use super::machine::{clock_differs, clock_offset};
 use super::{Check, Finding};
-use crate::config::ChainSettings;
 use crate::fs::shell_quote;
-use crate::ops::{RECOVERED_KEY, recovery_advice};
-use crate::rpc::{RpcClient, RpcUrl, block_on};
 use crate::types::{ChainId, Height, UnixMillis};
 use crate::watermark::{Record, list};
 
@@ -232,8 +234,9 @@ mod tests {
     use std::net::TcpListener;
     use std::thread;
 
+    use cosigner_home::config::Settings;
+
     use super::*;
-    use crate::config::Settings;
     use crate::doctor::Level;
     use crate::types::{ChainId, KeyId};
     use crate::watermark::WatermarkFile;

@@ -7,6 +7,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::Request;
 use axum::http::header::DATE;
+use cosigner_engine::code::join;
+use cosigner_engine::protocol::{Certificates, Identity};
+use cosigner_monitor::{Code, MemberStatus, Status};
+use cosigner_net::connect::connect_any;
+use cosigner_net::peer::{client_config, other_certificate, root_cause};
 use futures_util::future::join_all;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
@@ -22,11 +27,6 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::machine::{clock_differs, clock_offset};
 use super::{Check, Finding};
-use crate::code::join;
-use crate::connect::connect_any;
-use crate::ops::{self, Code, MemberStatus, Status};
-use crate::peer::{client_config, other_certificate, root_cause};
-use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
 
 /// Applies separately to the connection and to the response.
@@ -243,7 +243,9 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
         )
     }];
 
-    findings.extend(ops::group(&status.findings).into_iter().map(|group| diagnosed(group.cause)));
+    findings.extend(
+        cosigner_monitor::group(&status.findings).into_iter().map(|group| diagnosed(group.cause)),
+    );
 
     let text = format!("the running cosigner is not ready: {}", join(&status.not_ready, ", "));
     let remedy = "follow the other findings, or look up the code in docs/reference/codes.md";
@@ -278,11 +280,11 @@ pub fn check_status(status: &Status, version: &str) -> Vec<Finding> {
 
 /// Grades a finding of the running cosigner. The exit code of `doctor` says whether the cluster may
 /// go live, which needs every cosigner but no node yet.
-fn diagnosed(finding: ops::Finding) -> Finding {
-    let ops::Finding { code, level, text, remedy, .. } = finding;
+fn diagnosed(finding: cosigner_monitor::Finding) -> Finding {
+    let cosigner_monitor::Finding { code, level, text, remedy, .. } = finding;
     let graded = if code.is_connection_issue() {
         Finding::problem(Check::Members, text, remedy)
-    } else if level == ops::Level::Problem && !is_normal_before_going_live(&code) {
+    } else if level == cosigner_monitor::Level::Problem && !is_normal_before_going_live(&code) {
         Finding::problem(Check::Ready, text, remedy)
     } else {
         Finding::warning(Check::Ready, text, remedy)

@@ -2,17 +2,17 @@
 //!
 //! Only a relay can be verified. A node talks to nobody but its current signer.
 
+use cosigner_home::config::ValidatorSettings;
+use cosigner_monitor::{FaultAdvice, Status};
+use cosigner_net::node::{Address, NodeFault, ProbeResult, RelayDescription, probe};
+use cosigner_net::rpc::block_on;
 use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::{Check, Finding};
-use crate::config::ValidatorSettings;
 use crate::fs::shell_quote;
-use crate::ops::{FaultAdvice, Status};
 use crate::privval::noise::Identity;
-use crate::rpc::block_on;
 use crate::types::ChainId;
-use crate::validator::{Address, NodeFault, ProbeResult, RelayDescription, probe};
 
 /// A node or relay of a staged key.
 pub struct StagedNode<'s> {

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
+use cosigner_engine::chain::{RpcError, RpcUrls};
+use cosigner_engine::standing::{Advice, Standing};
+use cosigner_net::rpc::{ChainReader, StandingError, StandingReader};
+
 use super::{Check, Finding};
-use crate::rpc::{ChainReader, RpcError, RpcUrls, StandingError, StandingReader};
-use crate::standing::{Advice, Standing};
 use crate::types::{ChainId, PublicKey, UnixMillis};
 
 /// Reads the standing from the first RPC that shows it. Returns `None` if the chain has no slashing

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use cosigner_monitor::Status;
+use cosigner_net::ports::free_address;
+use cosigner_net::rpc::get_local;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -16,10 +19,7 @@ use super::process::{
     POLL_INTERVAL, describe_exit, last_lines, run_to_completion, spawn_logged, temp_dir_in,
     wait_for, with_context,
 };
-use super::throwaway::free_address;
 use super::{CHAIN, write_throwaway_key};
-use crate::ops::Status;
-use crate::rpc::get_local;
 
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the cosigners have to exit after SIGTERM before they are killed.

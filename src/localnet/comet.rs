@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use cosigner_net::ports::free_address;
+use cosigner_net::rpc::get_local;
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::process::{
     describe_exit, last_lines, run_to_completion, spawn_logged, temp_dir_in, wait_for, with_context,
 };
-use super::throwaway::free_address;
 use super::{BLOCK_TIMEOUT, CHAIN, Row};
-use crate::rpc::get_local;
 
 /// `BlockIDFlag` of a validator that signed the block.
 const COMMITTED: i64 = 2;

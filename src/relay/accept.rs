@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cosigner_net::node::RelayDescription;
 use prost::Message as _;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -25,7 +26,6 @@ use crate::privval::noise::{
 };
 use crate::privval::{MessageReader, write_message};
 use crate::types::{Line, LineLimit};
-use crate::validator::RelayDescription;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// At this limit, a new connection closes the oldest handshake of the address that has the most.

@@ -6,14 +6,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use cosigner_home::backend::{SecretFileError, read_secret_file};
+use cosigner_net::node::Address;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::backend::{SecretFileError, read_secret_file};
 use crate::fs::replace_private;
 use crate::privval::noise::{Identity, IdentityError, PeerId};
 use crate::types::ChainId;
-use crate::validator::Address;
 
 const MAX_FILE_BYTES: usize = 16 << 10;
 const HEADER: &str =

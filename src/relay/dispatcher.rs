@@ -24,15 +24,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use cosigner_engine::signing::{Samples, travel_allowance};
+use cosigner_engine::wire_text;
+use cosigner_net::node::{RelaySignal, Response, relay_pong};
 use prost::Message as _;
 
 use super::link::{Awaited, Link};
 use crate::privval::delimited;
-use crate::privval::proto::{Message, message::Sum};
-use crate::signing::{Samples, travel_allowance};
+use crate::privval::proto::Message;
+use crate::privval::proto::message::Sum;
 use crate::types::MemberId;
-use crate::validator::{RelaySignal, Response, relay_pong};
-use crate::wire_text;
 
 /// The relay lets go of the node after this long. CometBFT closes the connection itself after 5 s,
 /// which uses up exactly one of its 50 tries. An earlier close would use up two on a Unix socket.

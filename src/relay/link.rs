@@ -6,8 +6,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::signing::{MEASURING_INTERVAL, RoundTrips, RouteReport};
-use crate::validator::RelaySignal;
+use cosigner_engine::signing::{MEASURING_INTERVAL, RoundTrips, RouteReport};
+use cosigner_net::node::RelaySignal;
 
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A cosigner is unresponsive once a ping has taken this much longer than two round trips.

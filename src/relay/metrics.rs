@@ -6,6 +6,7 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use cosigner_monitor::METRICS_CONTENT_TYPE;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -14,7 +15,6 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
 use super::dispatcher::{Answer, Outcome};
-use crate::ops::METRICS_CONTENT_TYPE;
 use crate::types::ChainId;
 
 /// Clones share their values.

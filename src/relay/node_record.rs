@@ -6,13 +6,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use cosigner_net::node::{Address, Doubt};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use crate::fs::replace_private;
 use crate::privval::noise::PeerId;
-use crate::validator::{Address, Doubt};
 
 /// The file `PEERID.node`, which holds the address of the served node, or nothing.
 #[derive(Clone)]

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use allocation_counter::measure;
-use cosigner::protocol::{Identity, Message, SignedIncarnation};
-use cosigner::signing::{Effect, KEEP_OPEN, SignVerdict};
 use cosigner::types::{Algorithm, ChainId, MemberId};
 use cosigner::watermark::Record;
-
-use crate::support::driver::{
-    Driver, Observer, Process, SECRET, START_TIME, SimCosigner, id, split_keys,
-};
-use crate::support::mock_node::{Kind, NodeRequest};
+use cosigner_engine::protocol::{Identity, Message, SignedIncarnation};
+use cosigner_engine::signing::{Effect, KEEP_OPEN, SignVerdict};
+use support::driver::{Driver, Observer, Process, SECRET, START_TIME, SimCosigner, id, split_keys};
+use support::mock_node::{Kind, NodeRequest};
 
 /// The member ID of the leader.
 pub const LEADER: u64 = 1;

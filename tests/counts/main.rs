@@ -9,8 +9,6 @@
 
 mod calls;
 mod engines;
-#[path = "../support/mod.rs"]
-mod support;
 mod traced;
 mod waits;
 

@@ -8,11 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use super::calls::{self, Call, Counts, Threads};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::process::Process;
-use crate::support::trace;
-use crate::support::wait;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::process::Process;
+use support::trace;
+use support::wait;
 
 /// Generous, because the machine may be busy.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);

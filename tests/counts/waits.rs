@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::calls::Call;
 use super::traced::calls_while;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::trace;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::trace;
 
 const SIGN_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from tools import HUB, ScenarioError
 
-ROUTER = Path(__file__).parent.parent / "support/network/router.py"
+ROUTER = Path(__file__).parent.parent / "support/src/network/router.py"
 MACHINES = [f"10.77.0.{number}" for number in (11, 12, 13)]
 
 class Network:

@@ -30,12 +30,12 @@ use self::limits::{RunLimits, env_number};
 use self::load::{IdleNodes, Load, LoadResults};
 use self::oracle::Eras;
 use self::power_cut::Recording;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::MockNode;
-use crate::support::rng::Rng;
-use crate::support::trace;
-use crate::support::wait::TIMEOUT;
-use crate::support::{double_sign_oracle, wait};
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::MockNode;
+use support::rng::Rng;
+use support::trace;
+use support::wait::TIMEOUT;
+use support::{double_sign_oracle, wait};
 
 /// The block time of the simulated chain.
 const BLOCK_INTERVAL: Duration = Duration::from_millis(100);

@@ -165,5 +165,3 @@ mod transports {
 
 mod chaos;
 mod manual;
-#[path = "../support/mod.rs"]
-mod support;

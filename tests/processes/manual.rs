@@ -21,13 +21,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner::types::{Algorithm, PublicKey};
 use serde_json::Value;
-
-use crate::support::ceremony::key_file;
-use crate::support::kms_fault::MockKms;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::states::{Precommit, tmkms};
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, ports};
+use support::ceremony::key_file;
+use support::kms_fault::MockKms;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::states::{Precommit, tmkms};
+use support::wait::TIMEOUT;
+use support::{key, ports};
 
 use machines::Machines;
 use page::Page;
@@ -278,7 +277,7 @@ fn documented_split_works_for_berachain_and_gno_land_keys() {
     assert!(machines.run("desk", &page.take("cosigner split-key")).contains("raw_bytes"));
 
     let mut machines = Machines::new();
-    crate::support::secret::write(
+    support::secret::write(
         machines.path("desk", "root/priv_validator_key.json"),
         include_str!("../fixtures/gno/key.json"),
     );

@@ -3,8 +3,8 @@
 
 use std::fmt::Write as _;
 
-use cosigner::ops::Code;
-use cosigner::protocol::Misbehaviour;
+use cosigner_engine::protocol::Misbehaviour;
+use cosigner_monitor::Code;
 
 use crate::pages::{assert_sections_are_current, read};
 
@@ -36,7 +36,7 @@ impl Variant {
 
 #[test]
 fn codes_page_matches_the_enums() {
-    let codes = variants("src/ops/status/codes.rs", "Code");
+    let codes = variants("crates/monitor/src/status/codes.rs", "Code");
     let sections = [
         ("`Code`, paragraphs `Reason:`", reasons(&codes)),
         ("`Code`, paragraphs `Finding:`", findings(&codes)),
@@ -77,7 +77,7 @@ fn findings(codes: &[Variant]) -> String {
 }
 
 fn verdicts() -> String {
-    let verdicts = variants("src/history/verdict.rs", "VoteVerdict");
+    let verdicts = variants("crates/engine/src/history/verdict.rs", "VoteVerdict");
     let row = |verdict: &Variant| (quote(&verdict.code.replace('_', " ")), verdict.meaning());
     table("Verdict", "Meaning", verdicts.iter().map(row))
 }
@@ -93,12 +93,12 @@ fn misbehaviours() -> String {
         let kind = kind.unwrap_or_else(|| panic!("{} is not in `ALL`", variant.identifier));
         (quote(&kind.name()), variant.meaning())
     };
-    let kinds = variants("src/protocol/misbehaviour.rs", "Misbehaviour");
+    let kinds = variants("crates/engine/src/protocol/misbehaviour.rs", "Misbehaviour");
     table("Kind", "What was observed", kinds.into_iter().map(row))
 }
 
 fn exit_codes() -> String {
-    let failures = variants("src/cli/common/failure.rs", "Exit");
+    let failures = variants("crates/home/src/failure.rs", "Exit");
     let mut rows = vec![("0".to_owned(), EXIT_SUCCESS.to_owned())];
     rows.extend(failures.iter().map(|exit| (exit.code.clone(), exit.meaning())));
     rows.push(("243".to_owned(), EXIT_NO_CREDENTIAL.to_owned()));

@@ -14,11 +14,11 @@ use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::code::{root, rust_code};
 pub use crate::guards::list::guards;
 use crate::guards::list::{Edit, Test};
 use crate::guards::scratch::{apply_edits, edits_by_file};
 use crate::pages::read;
+use support::code::{root, rust_code};
 
 /// A lower count means that guards have been removed from the list.
 const MIN_GUARDS: usize = 90;
@@ -73,7 +73,7 @@ fn every_test_listed_for_a_guard_exists() {
     let mut code: BTreeMap<String, String> = BTreeMap::new();
     let mut text_of = |file: &str| {
         let read_sources = || match file {
-            "lib" => rust_code(&["src", "core/src"]).into_values().collect(),
+            "lib" => rust_code(&support::code::PRODUCT).into_values().collect(),
             "simulation" => read("tests/simulation/main.rs"),
             name => {
                 let mut files = rust_code(&["tests/processes"]);

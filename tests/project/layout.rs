@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::code::{root, rust_code};
+use support::code::{root, rust_code};
 
 /// The directories that Cargo builds as test binaries, and their shared helpers.
 const TEST_DIRECTORIES: [&str; 5] =
@@ -15,11 +15,12 @@ fn every_test_file_is_compiled() {
     for path in code.keys() {
         let (directory, file) = path.rsplit_once('/').unwrap();
         let name = file.trim_end_matches(".rs");
-        if ["main", "mod"].contains(&name) {
+        if ["lib", "main", "mod"].contains(&name) {
             continue;
         }
 
-        let parents = [".rs", "/main.rs", "/mod.rs"].map(|end| format!("{directory}{end}"));
+        let parents =
+            [".rs", "/lib.rs", "/main.rs", "/mod.rs"].map(|end| format!("{directory}{end}"));
         let parent = parents.iter().find_map(|parent| code.get(parent)).map(String::as_str);
         // A directory of `tests/processes/` may instead be an inline module of its `main.rs`.
         let topic = || {
@@ -35,7 +36,7 @@ fn every_test_file_is_compiled() {
 #[test]
 fn every_ignored_test_names_a_step() {
     let script = fs::read_to_string(root().join("scripts/test")).unwrap();
-    for (path, code) in rust_code(&["src", "core/src", "tests"]) {
+    for (path, code) in rust_code(&["src", "core/src", "crates", "tests"]) {
         for line in code.lines().map(str::trim).filter(|line| line.starts_with("#[ignore")) {
             let step = line.strip_suffix("\"]").and_then(|rest| rest.split_once("; step: "));
             assert!(

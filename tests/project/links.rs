@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::code::root;
+use support::code::root;
 
 /// All Markdown pages of the project, except those in build output and hidden directories.
 fn pages() -> Vec<PathBuf> {

@@ -5,12 +5,9 @@
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
 mod architecture;
-#[path = "../support/code.rs"]
-mod code;
 mod codes_page;
 mod commands_page;
 mod guards;
-mod layers;
 mod layout;
 mod links;
 mod model_conditions;

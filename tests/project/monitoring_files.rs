@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
-use cosigner::ops::{Metric, descriptions};
+use cosigner_monitor::{Metric, descriptions};
 use serde_json::Value;
 
 use crate::pages::{assert_sections_are_current, read};
@@ -23,7 +23,7 @@ fn metrics_page_lists_the_exported_metrics() {
         let labels = if labels.is_empty() { "–".to_owned() } else { labels.join(", ") };
         writeln!(table, "| `{name}{total}` | {kind} | {labels} | {help} |").unwrap();
     }
-    assert_sections_are_current(METRICS_PAGE, &[("src/ops/metrics/table.rs", table)]);
+    assert_sections_are_current(METRICS_PAGE, &[("crates/monitor/src/metrics/table.rs", table)]);
 }
 
 #[test]

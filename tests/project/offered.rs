@@ -113,7 +113,7 @@ fn durable_watermark_example_signs_one_block_per_height() {
 fn examples_use_only_stable_modules() {
     const STABLE: [&str; 4] = ["types::", "privval::", "frost::", "watermark::"];
 
-    for (path, code) in crate::code::rust_code(&["examples"]) {
+    for (path, code) in support::code::rust_code(&["examples"]) {
         assert!(!code.contains("cosigner_core"), "{path} must use the crate `cosigner`");
         for used in code.split("cosigner::").skip(1) {
             let line = used.lines().next().unwrap();

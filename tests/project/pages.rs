@@ -5,7 +5,7 @@
 use std::fs;
 use std::ops::Range;
 
-use crate::code::root;
+use support::code::root;
 
 /// If this variable is set, generated text is written instead of compared.
 pub const WRITE_PAGES_ENV: &str = "COSIGNER_TEST_WRITE_PAGES";

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::code::{root, rust_code};
+use support::code::{root, rust_code};
+
 use crate::pages::{self, read};
 
 const PAGES: [&str; 2] = ["tests/threats.md", "tests/invariants.md"];
@@ -25,7 +26,7 @@ fn is_test(word: &str) -> bool {
 
 #[test]
 fn every_test_that_a_page_names_exists() {
-    let code: String = rust_code(&["src", "core/src", "tests"]).into_values().collect();
+    let code: String = rust_code(&["src", "core/src", "crates", "tests"]).into_values().collect();
     for name in PAGES {
         let text = read(name);
         let tests: Vec<&str> = quoted(&text).into_iter().filter(|word| is_test(word)).collect();
@@ -39,7 +40,7 @@ fn every_test_that_a_page_names_exists() {
 #[test]
 fn every_file_and_script_that_the_security_page_names_exists() {
     let text = read("SECURITY.md");
-    let prefixes = ["src/", "core/", "tests/", "scripts/", "docs/"];
+    let prefixes = ["src/", "core/", "crates/", "tests/", "scripts/", "docs/"];
     let files = quoted(&text);
     let files: Vec<_> = files
         .iter()

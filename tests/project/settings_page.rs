@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use cosigner::config::{ReferenceRow, Settings, reference_tables};
+use cosigner_home::config::{ReferenceRow, Settings, reference_tables};
 use serde_json::{Map, Value};
 
 use crate::pages::{assert_sections_are_current, quoted, read};

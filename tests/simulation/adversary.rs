@@ -9,13 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::frost::{HedgeSecret, RawCommitment, RawShare, commit};
 use cosigner::privval::Fields;
-use cosigner::protocol::{
+use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature, Timestamp};
+use cosigner::watermark::{Denial, Mark};
+use cosigner_engine::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Failure, Forward, Forwarded, KnownWatermark,
     Message, Part, RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare,
     ShareRequest, SignVerdict, Signed, SignedIncarnation, Signer, SigningSet, Standing,
 };
-use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature, Timestamp};
-use cosigner::watermark::{Denial, Mark};
 
 use super::keys::{chain, identity};
 use super::plan::{ByzantineMode, Plan};

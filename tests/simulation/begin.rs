@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use cosigner::key_state::{Command, CommandFailure, Request, StartingPoint};
 use cosigner::types::{Height, MemberId};
+use cosigner_engine::key_state::{Command, CommandFailure, Request, StartingPoint};
 
 use super::command_line::CommandLine;
 use super::keys::chain;

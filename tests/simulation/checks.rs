@@ -4,11 +4,11 @@
 //! I1 to I8 are the invariants in docs/internals/design.md. A violation is reported as the property
 //! that should have held. Checks that need the history of a schedule are in [`super::oracle`].
 
-use cosigner::backend::Approved;
 use cosigner::privval::{Fields, parse_sign_bytes};
-use cosigner::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
 use cosigner::types::Signature;
 use cosigner::watermark::{self, Fault};
+use cosigner_core::approvals::Approved;
+use cosigner_engine::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
 
 use super::disk::boot_record_seq;
 use super::home::boot_record_path;

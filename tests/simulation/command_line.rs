@@ -4,11 +4,11 @@
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use cosigner::key_state::{
+use cosigner::types::MemberId;
+use cosigner_engine::key_state::{
     Checkpoint, CommandFailure, Conclusion, Operator, Progress, Prompt, Request, Requester,
     Withdrawal,
 };
-use cosigner::types::MemberId;
 use tokio::sync::{oneshot, watch};
 
 use super::plan::MS;

@@ -9,10 +9,12 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use cosigner::privval::{Fields, sign_bytes};
-use cosigner::signing::{ChainKey, Conclusion, Effect, InitialChainState, Input, SignVerdict};
 use cosigner::types::{ChainId, Height};
 use cosigner::watermark::{FileDisk, JumpLimit, Transition, WatermarkFile, Watermarked, file_name};
 use cosigner_core::provenance::Hold;
+use cosigner_engine::signing::{
+    ChainKey, Conclusion, Effect, InitialChainState, Input, SignVerdict,
+};
 
 use super::checks::is_above;
 use super::keys::sign_approved;

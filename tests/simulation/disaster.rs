@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use cosigner::custody::Generation;
-use cosigner::custody::cluster_recovery::{
-    KeyOffer, KeyPlan, Offer, OfferedShares, Plan, PlanError, ShareState,
-};
-use cosigner::key_state::{Command, Request, SignedSince, StartingPoint};
 use cosigner::types::{CertificatePin, Height, MemberId};
 use cosigner::watermark::{BootRecord, Opened, Record, Tag, WatermarkFile};
+use cosigner_engine::custody::Generation;
+use cosigner_engine::custody::cluster_recovery::{
+    KeyOffer, KeyPlan, Offer, OfferedShares, Plan, PlanError, ShareState,
+};
+use cosigner_engine::key_state::{Command, Request, SignedSince, StartingPoint};
 use futures_util::future::join_all;
 
 use super::command_line::CommandLine;

@@ -5,11 +5,9 @@
 //! [`Writer`](super::writer::Writer), and the results of state recovery to the
 //! [`Keeper`](super::keeper::Keeper).
 
-use cosigner::backend::{KeyFault, Signatures};
 use cosigner::privval::parse_sign_bytes;
-use cosigner::protocol::Message;
-use cosigner::raft::SettledSignature;
-use cosigner::signing::{Effect, Input};
+use cosigner_engine::protocol::{Message, SettledSignature};
+use cosigner_engine::signing::{Effect, Input, KeyFault, Signatures};
 
 use super::disk::WriteOutcome;
 use super::keeper::PersistRequest;

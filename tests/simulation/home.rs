@@ -6,14 +6,14 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use cosigner::protocol::SignedIncarnation;
-use cosigner::signing::StopRecord;
 use cosigner::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use cosigner::watermark::{
     self, KeyEvent, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
     transition,
 };
 use cosigner_core::state_current::WaitingRecord;
+use cosigner_engine::protocol::SignedIncarnation;
+use cosigner_engine::signing::StopRecord;
 
 use super::consumer::CONSUMER;
 use super::keeper::INCARNATIONS_ENTRY;

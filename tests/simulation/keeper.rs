@@ -3,10 +3,10 @@
 
 use std::collections::VecDeque;
 
-use cosigner::protocol::SignedIncarnation;
-use cosigner::signing::{Input, PlannedStop};
 use cosigner::types::{ChainId, Incarnation, KeyId, MemberId};
 use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Tag, Transition};
+use cosigner_engine::protocol::SignedIncarnation;
+use cosigner_engine::signing::{Input, PlannedStop};
 
 use super::home::Home;
 use super::keys::identity;

@@ -1,6 +1,6 @@
 //! Sends commands to a process's engine, as `node::runtime::key_commands` does.
 
-use cosigner::signing::{CommandResult, Input, KeyCommand};
+use cosigner_engine::signing::{CommandResult, Input, KeyCommand};
 use tokio::sync::oneshot;
 
 use super::keys::chain;

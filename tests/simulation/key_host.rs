@@ -8,18 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use cosigner::call::{CallError, Incoming};
-use cosigner::custody::{Bytes, FirstUse, Form, Rename};
-use cosigner::key_state::{
-    ChainFacts, ChainRpc, ExportedKey, HomeFiles, Host, KeyKeeper, ProvenKey, RenamePlan,
-    VoteEvidence,
-};
 use cosigner::privval::Fields;
-use cosigner::rpc::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
-use cosigner::signing::{ChainSnapshot, CommandError, Engine, KeyCommand, Snapshot};
 use cosigner::types::{ChainId, Height, Hrs, MemberId, Threshold, UnixMillis};
 use cosigner::watermark::ledger::Binding;
 use cosigner::watermark::{KeyState, Record};
+use cosigner_engine::call::{CallError, Incoming};
+use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
+use cosigner_engine::custody::{Bytes, FirstUse, Form, Rename};
+use cosigner_engine::key_state::{
+    ChainFacts, ChainRpc, ExportedKey, HomeFiles, Host, KeyKeeper, ProvenKey, RenamePlan,
+    VoteEvidence,
+};
+use cosigner_engine::signing::{ChainSnapshot, CommandError, Engine, KeyCommand, Snapshot};
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use serde_json::value::to_raw_value;

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use cosigner::custody::Generation;
 use cosigner::key_share::KeyShare;
-use cosigner::protocol::KnownSigners;
-use cosigner::signing::{ChainKey, Input, UnservedKey};
 use cosigner::types::{Cluster, ClusterKey, MemberId, quorums_intersect};
+use cosigner_engine::custody::Generation;
+use cosigner_engine::protocol::KnownSigners;
+use cosigner_engine::signing::{ChainKey, Input, UnservedKey};
 
 use super::keys::{InitialKey, chain, dialect};
 

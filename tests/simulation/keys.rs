@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use cosigner::backend::{Approved, Signatures};
 use cosigner::key_share::{KeyShare, split};
 use cosigner::privval::{Dialect, RawBytes};
-use cosigner::protocol::Identity;
-use cosigner::signing::{ChainKey, WholeKeyInfo};
 use cosigner::types::{
     Algorithm, ChainId, Cluster, ClusterKey, Member, MemberId, PublicKey, SetupHash, Signature,
     Threshold,
 };
+use cosigner_core::approvals::Approved;
+use cosigner_engine::protocol::Identity;
+use cosigner_engine::signing::{ChainKey, Signatures, WholeKeyInfo};
 use ed25519_dalek::{Signer as _, SigningKey};
 
 use super::consumer::CONSUMER;

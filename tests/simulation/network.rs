@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use cosigner::protocol::{LinkId, Message};
-use cosigner::signing::Input;
 use cosigner::types::{Incarnation, MemberId};
+use cosigner_engine::protocol::{LinkId, Message};
+use cosigner_engine::signing::Input;
 
 use super::node_plan::one_way;
 use super::plan::{MS, Micros};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cosigner::privval::Fields;
-use cosigner::signing::{Input, NodeEvent, SignVerdict};
+use cosigner_engine::signing::{Input, NodeEvent, SignVerdict};
 
 use super::keys::chain;
 use super::node::{Reply, Request, Socket, SocketId};

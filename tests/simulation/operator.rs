@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use cosigner::custody::{CustodyError, ReshareRequest};
 use cosigner::types::{ClusterKey, MemberId};
+use cosigner_engine::custody::{CustodyError, ReshareRequest};
 
 use super::keys::chain;
 use super::plan::{FaultKind, MS, Micros};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::frost::RawCommitment;
 use cosigner::privval::{Fields, sign_bytes};
-use cosigner::protocol::{Message, Part, ShareRequest, SigningSet};
 use cosigner::types::{Hrs, Incarnation, MemberId, Timestamp};
+use cosigner_engine::protocol::{Message, Part, ShareRequest, SigningSet};
 use sha2::{Digest as _, Sha256};
 
 use super::keys::chain;

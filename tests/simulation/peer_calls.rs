@@ -1,8 +1,8 @@
 //! Carries calls between processes over the simulated links, as `node::runtime::peer_calls` does.
 
-use cosigner::call::CallError;
-use cosigner::signing::Snapshot;
 use cosigner::types::MemberId;
+use cosigner_engine::call::CallError;
+use cosigner_engine::signing::Snapshot;
 use futures_util::future::BoxFuture;
 
 use super::plan::{MS, Micros};

@@ -12,10 +12,12 @@ mod disturbances;
 
 use std::time::Duration;
 
-use cosigner::key_state::{Command, Conclusion, Request, RpcChoice, SignedSince, StartingPoint};
-use cosigner::rpc::RpcUrls;
 use cosigner::types::MemberId;
 use cosigner::watermark::KeyState;
+use cosigner_engine::chain::RpcUrls;
+use cosigner_engine::key_state::{
+    Command, Conclusion, Request, RpcChoice, SignedSince, StartingPoint,
+};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 

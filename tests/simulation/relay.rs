@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::relay::{self, Action, Answer, Dispatcher, LinkId, Outcome};
-use cosigner::validator::Response;
+use cosigner_net::node::Response;
 
 use super::node::{Reply, Request, Socket, SocketId};
 use super::plan::{MS, Micros};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cosigner::privval::{Reply, ReplyKind};
 use cosigner::relay::LinkId;
-use cosigner::signing::{Input, NodeEvent, SignVerdict};
-use cosigner::validator::{RelaySignal, relay_pong};
+use cosigner_engine::signing::{Input, NodeEvent, SignVerdict};
+use cosigner_net::node::{RelaySignal, relay_pong};
 
 use super::keys::chain;
 use super::node::Request;

@@ -4,12 +4,14 @@
 
 use std::sync::Arc;
 
-use cosigner::call::CallError;
-use cosigner::custody::{Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault};
 use cosigner::key_share::KeyShare;
-use cosigner::signing::{Input, KeyCommand, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
+use cosigner_engine::call::CallError;
+use cosigner_engine::custody::{
+    Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault,
+};
+use cosigner_engine::signing::{Input, KeyCommand, Snapshot};
 use futures_util::future::BoxFuture;
 
 use super::home::Home;
@@ -91,7 +93,7 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        _: cosigner::custody::SigningHistory,
+        _: cosigner_engine::custody::SigningHistory,
     ) -> Result<Generation, CallError> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }

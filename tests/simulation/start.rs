@@ -12,18 +12,17 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cosigner::frost::HedgeSecret;
-use cosigner::protocol::SignedIncarnation;
-use cosigner::raft::SettledSignature;
-use cosigner::signing::{
-    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, InitialChainState, Input, KEEP_OPEN,
-    Start, StateCurrent, UnservedWatermark,
-};
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::{
     self, BootId, BootRecord, Fault, FileDisk, JumpLimit, Opened, Record, Stored, Tag,
     WatermarkFile, Watermarked,
 };
 use cosigner_core::state_current::{ContentHash, WaitingStart};
+use cosigner_engine::protocol::{SettledSignature, SignedIncarnation};
+use cosigner_engine::signing::{
+    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, InitialChainState, Input, KEEP_OPEN,
+    Start, StateCurrent, UnservedWatermark,
+};
 
 use super::consumer::ConsumerWriter;
 use super::disk::{FaultInjector, SimulatedDisk};

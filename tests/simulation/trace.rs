@@ -5,7 +5,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash as _, Hasher as _};
 use std::rc::Rc;
 
-use cosigner::protocol::{AnswerBody, Message, RecoveryBody};
+use cosigner_engine::protocol::{AnswerBody, Message, RecoveryBody};
 
 use super::plan::Micros;
 

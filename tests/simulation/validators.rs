@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
 use cosigner::relay::LinkId;
-use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, SignVerdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
+use cosigner_engine::signing::{Conclusion, Input, RawReply, RawVerdict, SignVerdict};
 
 use super::keys::chain;
 use super::node::SocketId;

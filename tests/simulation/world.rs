@@ -8,14 +8,12 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cosigner::backend::Approved;
-
 use cosigner::privval::{Fields, RawAllowed};
-use cosigner::protocol::{LinkId, Message};
-use cosigner::raft::SettledSignature;
-use cosigner::signing::{Engine, Input, Task};
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::Record;
+use cosigner_core::approvals::Approved;
+use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
+use cosigner_engine::signing::{Engine, Input, Task};
 
 use super::adversary::Adversary;
 use super::availability::Availability;

@@ -4,13 +4,14 @@
 use std::thread;
 use std::time::Duration;
 
+use support::cluster::CHAIN;
+use support::paced_node::run_height;
+use support::placement::{coordinator, pin_leader};
+use support::wait::{self, TIMEOUT};
+
 use super::Scenario;
 use crate::row::{Goal, Row, percentile};
 use crate::run::Run;
-use crate::support::cluster::CHAIN;
-use crate::support::paced_node::run_height;
-use crate::support::placement::{coordinator, pin_leader};
-use crate::support::wait::{self, TIMEOUT};
 
 /// Divides the sample size. The network dominates each vote, so a few heights give a stable median.
 const SLOWDOWN: i64 = 100;

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use support::network::{LAYOUT_LINKS, Layout};
+
 use super::Scenario;
 use super::settled::SettledCluster;
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::paced_row;
-use crate::support::network::{LAYOUT_LINKS, Layout};
 
 const LAYOUT: Layout = [20, 30, 30];
 

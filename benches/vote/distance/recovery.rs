@@ -6,15 +6,16 @@
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
+use support::network::Layout;
+use support::paced_node::Vote;
+use support::sites::Sites;
+
 use super::Scenario;
 use super::settled::SettledCluster;
 use crate::row::{Goal, Row, milliseconds, percentile};
 use crate::run::{Run, with_tolerance};
 use crate::site::latencies;
 use crate::slow_disk::{NO_STRACE, SlowDisk};
-use crate::support::network::Layout;
-use crate::support::paced_node::Vote;
-use crate::support::sites::Sites;
 
 const LAYOUT: Layout = [20, 130, 130];
 

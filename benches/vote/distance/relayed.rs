@@ -3,12 +3,13 @@
 use std::thread;
 use std::time::Duration;
 
+use support::paced_node::{Pace, PacedNode};
+
 use super::settling::MAX_SETTLING_TIME;
 use super::{Scenario, forced};
 use crate::row::Goal;
 use crate::run::{Run, at_most_ms, with_tolerance};
 use crate::site::paced_row;
-use crate::support::paced_node::{Pace, PacedNode};
 
 const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,11 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::Scenario;
-use crate::support::cluster::CHAIN;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::{force_holder, wait_served_by};
-use crate::support::relay::Relay;
-use crate::support::sites::Sites;
+use support::cluster::CHAIN;
+use support::paced_node::{Pace, PacedNode};
+use support::placement::{force_holder, wait_served_by};
+use support::relay::Relay;
+use support::sites::Sites;
 
 pub(super) struct SettledCluster {
     /// Declared first, because it needs the relay and the cosigners to finish its last height.

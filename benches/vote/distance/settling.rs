@@ -5,15 +5,16 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::cluster::Cluster;
+use support::paced_node::{Pace, PacedNode, Vote};
+use support::placement::{force_holder, force_unpinned_leader, pin_leader};
+use support::raft::{rejoin, term, wait_commit};
+
 use super::forced::{self, Placement};
 use super::{MEMBERS, Scenario};
 use crate::row::{Goal, Row, milliseconds, percentile};
 use crate::run::{Run, at_most_ms, with_tolerance};
 use crate::site::with_lost;
-use crate::support::cluster::Cluster;
-use crate::support::paced_node::{Pace, PacedNode, Vote};
-use crate::support::placement::{force_holder, force_unpinned_leader, pin_leader};
-use crate::support::raft::{rejoin, term, wait_commit};
 
 pub(super) const MAX_SETTLING_TIME: Duration = Duration::from_secs(30);
 

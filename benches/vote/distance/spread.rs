@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use support::cluster::CHAIN;
+use support::network::Layout;
+use support::paced_node::{Pace, PacedNode};
+use support::placement::{force_holder, holder};
+use support::sites::Sites;
+use support::wait::{self, TIMEOUT};
+
 use super::{MEMBERS, steady};
 use crate::row::{Goal, Row};
 use crate::run::Run;
-use crate::support::cluster::CHAIN;
-use crate::support::network::Layout;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::{force_holder, holder};
-use crate::support::sites::Sites;
-use crate::support::wait::{self, TIMEOUT};
 
 pub(super) const NAME: &str = "three-nodes";
 

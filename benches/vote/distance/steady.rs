@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::cluster::Cluster;
+use support::network::links;
+use support::paced_node::{Pace, PacedNode, Vote};
+use support::placement::{coordinator, holder};
+use support::raft::term;
+use support::relay::Relay;
+use support::sites::Sites;
+
 use super::{CHAINS, Scenario};
 use crate::row::{Goal, Row};
 use crate::run::Run;
-use crate::support::cluster::Cluster;
-use crate::support::network::links;
-use crate::support::paced_node::{Pace, PacedNode, Vote};
-use crate::support::placement::{coordinator, holder};
-use crate::support::raft::term;
-use crate::support::relay::Relay;
-use crate::support::sites::Sites;
 
 /// Changes during this time do not count, because the cluster is still finding its best placement.
 const SETTLING_TIME: Duration = Duration::from_secs(40);

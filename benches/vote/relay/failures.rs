@@ -8,15 +8,16 @@ use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use support::comet::{Comet, Signer};
+use support::network::Layout;
+use support::placement::holder;
+use support::relay::Relay;
+use support::sites::Sites;
+use support::wait::{self, TIMEOUT};
+
 use super::tap::{self, Exchange};
 use crate::row::{Goal, Row};
 use crate::run::Run;
-use crate::support::comet::{Comet, Signer};
-use crate::support::network::Layout;
-use crate::support::placement::holder;
-use crate::support::relay::Relay;
-use crate::support::sites::Sites;
-use crate::support::wait::{self, TIMEOUT};
 
 /// How long a failure lasts.
 const FAILED_BLOCKS: i64 = 6;

@@ -2,17 +2,17 @@
 
 use std::path::PathBuf;
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_engine::chain::RpcUrl;
+use cosigner_engine::custody::{AbortCheck, LastSigned};
+use cosigner_engine::key_state::{Command, Request, StartingPoint};
+use cosigner_home::{Home, consensus_keys};
+
 use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
 use crate::cli::chains::request::{Client, RepeatArgs};
 use crate::cli::common::rpc::{UrlParser, chosen_rpc};
 use crate::cli::common::values::parse_height;
 use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
-use crate::custody::{AbortCheck, LastSigned};
-use crate::home::{Home, consensus_keys};
-use crate::key_state::{Command, Request, StartingPoint};
-use crate::rpc::RpcUrl;
+use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Height, PublicKey, members_and_verb};
 use crate::watermark::{Mark, highest};
 

@@ -5,11 +5,12 @@ mod pause;
 mod remove;
 mod rename;
 
-use crate::cli::Outcome;
+use cosigner_home::Home;
+
+use crate::cli::chains::resume;
 use crate::cli::common::chain_table::ChainTable;
 use crate::cli::common::running::{RunningArgs, StatusClient};
-use crate::cli::{Failure, chains::resume, print};
-use crate::home::Home;
+use crate::cli::{Failure, Outcome, print};
 
 /// List, pause, resume, export, rename or remove chains while the cosigners are running
 ///

@@ -1,7 +1,12 @@
 //! Sends a command to the running cosigner, prints its progress, and passes its prompts to the
-//! operator. All decisions are made in [`crate::key_state`].
+//! operator. All decisions are made in [`cosigner_engine::key_state`].
 
-use crate::call::CallError;
+use cosigner_daemon::control::{ControlCall, REPLY_TIMEOUT, Reload};
+use cosigner_engine::call::CallError;
+use cosigner_engine::custody::ChainAction;
+use cosigner_engine::key_state::{Command, Conclusion, Progress, Prompt, Request};
+use cosigner_home::Home;
+
 use crate::cli::common::approval::{ask_operator, confirm};
 use crate::cli::common::files::Output;
 use crate::cli::common::running::{RestartWait, request_failure};
@@ -10,10 +15,6 @@ use crate::cli::common::values::parse_height;
 use crate::cli::run::reload::reload;
 use crate::cli::state::has_state;
 use crate::cli::{Failure, Outcome, note};
-use crate::custody::ChainAction;
-use crate::home::Home;
-use crate::key_state::{Command, CommandFailure, Conclusion, Progress, Prompt, Request};
-use crate::node::control::{ControlCall, REPLY_TIMEOUT, Reload};
 use crate::types::Height;
 
 /// The advice to print if the running cosigner does not finish a `begin`.
@@ -131,14 +132,4 @@ impl<'c> Client<'c> {
 
 pub(super) fn unexpected_reply() -> Failure {
     Failure::failed("the running cosigner has sent a reply that does not match this command")
-}
-
-impl From<CommandFailure> for Failure {
-    fn from(failure: CommandFailure) -> Self {
-        match failure {
-            CommandFailure::Failed(message) => Self::failed(message),
-            CommandFailure::Usage(message) => Self::usage(message),
-            CommandFailure::Refused(message) => Self::refused(message),
-        }
-    }
 }

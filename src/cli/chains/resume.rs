@@ -1,14 +1,15 @@
 //! `resume`: reactivates a suspended key, or removes the ceiling of a paused chain.
 
+use cosigner_engine::chain::RpcUrl;
+use cosigner_engine::key_state::{Command, Request, SignedSince};
+use cosigner_home::Home;
+
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::{Client, RepeatArgs};
 use crate::cli::common::rpc::{UrlParser, chosen_rpc};
 use crate::cli::common::values::parse_height;
 use crate::cli::{Failure, Outcome};
-use crate::home::Home;
-use crate::key_state::{Command, Request, SignedSince};
-use crate::rpc::RpcUrl;
 use crate::types::{ChainId, Height};
 
 /// Resume signing with a suspended or paused key

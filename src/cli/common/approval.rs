@@ -2,10 +2,11 @@
 
 use std::fmt::Write as _;
 
+use cosigner_engine::custody::{Action, ChainAction, Change, Machine, Rename, Role};
+use cosigner_home::Home;
+
 use super::prompt::is_confirmed;
 use crate::cli::{Failure, note};
-use crate::custody::{Action, ChainAction, Change, Machine, Rename, Role};
-use crate::home::Home;
 use crate::types::{ChainId, Cluster};
 use crate::watermark::is_floor;
 

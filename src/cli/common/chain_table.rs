@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::code::join;
-use crate::ops::{ChainRow, Level};
+use cosigner_engine::code::join;
+use cosigner_monitor::{ChainRow, Level};
 
 const HEADINGS: [&str; 7] = ["CHAIN", "KEY", "HEIGHT", "CAN SIGN", "NODE", "MISSED", "FINDINGS"];
 

@@ -13,16 +13,16 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::ArgMatches;
+use cosigner_home::Home;
+use cosigner_home::failure::Failure;
 use rustix::fs::{Access, OFlags, access};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use zeroize::Zeroizing;
 
-use super::failure::Failure;
 use super::script::is_json;
 use crate::access::user_name;
 use crate::fs::{read_text_of, read_up_to, sync_directory_of, write_new};
-use crate::home::Home;
 
 /// How many files of a named directory root opens.
 const MAX_DIRECTORY_ENTRIES: usize = 500;

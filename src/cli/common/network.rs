@@ -1,7 +1,10 @@
 //! Warnings and setup steps for known networks, which commands print when they add a chain.
 
+use cosigner_home::config::{
+    ChainSettings, Network, RequiredSetting, network_warnings, required_settings,
+};
+
 use crate::cli::{Failure, warn};
-use crate::config::{ChainSettings, Network, RequiredSetting, network_warnings, required_settings};
 use crate::types::{Algorithm, ChainId};
 
 /// Refuses a network that cannot be served, and prints the limits of any other. Call it before the

@@ -1,9 +1,8 @@
 //! The flags that override `cosigner.toml`.
 
 use clap::Args;
-
-use crate::config::{LogFormat, LogLevel, OpsListen, Overrides};
-use crate::validator::Address as ValidatorAddress;
+use cosigner_home::config::{LogFormat, LogLevel, OpsListen, Overrides};
+use cosigner_net::node::Address as ValidatorAddress;
 
 /// Flags of `start` and `config check`.
 #[derive(Debug, Args)]

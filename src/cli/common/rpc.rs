@@ -4,12 +4,12 @@ use std::ffi::OsStr;
 
 use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
+use cosigner_engine::chain::{RpcUrl, RpcUrls};
+use cosigner_engine::key_state::RpcChoice;
+use cosigner_home::Home;
+use cosigner_home::config::Overrides;
 
 use crate::cli::Failure;
-use crate::config::Overrides;
-use crate::home::Home;
-use crate::key_state::RpcChoice;
-use crate::rpc::{RpcUrl, RpcUrls};
 use crate::types::ChainId;
 
 /// Parses `--rpc`. Unlike clap's own parsers, it does not echo an invalid value, which may contain

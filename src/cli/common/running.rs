@@ -5,15 +5,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use cosigner_daemon::control::{Changed, ReportChain, ask_cosigner};
+use cosigner_engine::call::{Call, CallError};
+use cosigner_home::Home;
+use cosigner_home::config::{OpsListen, Overrides};
+use cosigner_monitor::{STOPPED_PREFIX, Status};
+use cosigner_net::rpc::{LocalError, get_local};
 use serde::de::DeserializeOwned;
 
-use crate::call::{Call, CallError};
 use crate::cli::{Failure, note};
-use crate::config::{OpsListen, Overrides};
-use crate::home::Home;
-use crate::node::control::{Changed, ReportChain, ask_cosigner};
-use crate::ops::{STOPPED_PREFIX, Status};
-use crate::rpc::{LocalError, get_local};
 use crate::types::ChainId;
 
 /// How long a cosigner may take to restart for a reload.

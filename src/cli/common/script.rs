@@ -7,8 +7,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
-
-use super::failure::{Exit, Failure};
+use cosigner_home::failure::{Exit, Failure};
 
 /// The commands that root runs as the owner of the home directory. Most of them write to it.
 const HOME_WRITERS: [&str; 27] = [

@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cosigner_home::Home;
+
 use crate::cli::warn;
-use crate::home::Home;
 use crate::types::{ChainId, Cluster, KeyId, PublicKey};
 use crate::watermark;
 

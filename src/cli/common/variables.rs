@@ -6,9 +6,8 @@ use std::ffi::OsStr;
 
 use clap::builder::Resettable;
 use clap::{Arg, Command};
-
-use crate::backend::{Pin, Pkcs11Source, Source};
-use crate::config::{KeySource, Settings, nearest};
+use cosigner_home::backend::{Pin, Pkcs11Source, Source};
+use cosigner_home::config::{KeySource, Settings, nearest};
 
 const PREFIX: &str = "COSIGNER_";
 

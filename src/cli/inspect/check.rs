@@ -2,21 +2,21 @@
 
 use std::fmt::Write as _;
 
+use cosigner_home::config::{KeySource, Settings};
+use cosigner_home::failure::Failure;
+use cosigner_home::rollback::check_disk_of;
+use cosigner_home::{
+    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
+    ServiceKeyInfo, check_without_lock, dropped_chain_warnings, load,
+};
+
 use super::preflight::{
     KeyHealth, KeyOwner, Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry,
 };
-use crate::cli::common::failure::Failure;
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::common::running::is_served;
-use crate::cli::{common::network, common::variables};
-use crate::config::{KeySource, Settings};
-use crate::home::{
-    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
-    check_without_lock, dropped_chain_warnings, load,
-};
+use crate::cli::common::{network, variables};
 use crate::privval::Version;
-use crate::rollback::check_disk_of;
-use crate::service::ServiceKeyInfo;
 use crate::watermark::{KeyState, Record, peek};
 
 /// Check whether the cosigner is ready to start

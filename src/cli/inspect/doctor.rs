@@ -3,31 +3,33 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use cosigner_daemon::changes_since_backup;
+use cosigner_engine::VERSION;
+use cosigner_engine::chain::{RpcUrl, RpcUrls};
+use cosigner_engine::standing::Standing;
+use cosigner_home::config::{
+    ChainCheck, ChainSettings, NetworkWarning, Overrides, Settings, network_warnings,
+};
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::rollback::{BootRecordPlaces, check_disk_of};
+use cosigner_home::{
+    Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
+    read_noise_identity,
+};
+use cosigner_monitor::{Code, Status};
+use cosigner_net::rpc::block_on;
 use futures_util::future::join_all;
 use serde_json::json;
 
 use super::preflight::{Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry};
-use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
-use crate::config::{
-    ChainCheck, ChainSettings, NetworkWarning, Overrides, Settings, network_warnings,
-};
 use crate::doctor::{
     Check, Finding, Level, StagedNode, check_disk, check_machine, check_standing, check_status,
     compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
     unreadable_standing,
 };
-use crate::home::{
-    Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
-    read_noise_identity,
-};
-use crate::node::changes_since_backup;
-use crate::ops::{Code, Status, VERSION};
-use crate::rollback::{BootRecordPlaces, check_disk_of};
-use crate::rpc::{RpcUrl, RpcUrls, block_on};
-use crate::standing::Standing;
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{self, KeyState};
 

@@ -2,14 +2,15 @@
 
 use std::fmt::Write as _;
 
-use crate::cli::Failure;
-use crate::cli::common::running::{RunningArgs, StatusClient};
-use crate::code::in_words;
-use crate::fs::shell_quote;
-use crate::history::{
+use cosigner_engine::code::in_words;
+use cosigner_engine::history::{
     EventKind, Explanation, Gap, HeightRange, HistoryResponse, MissedVotes, VoteVerdict,
 };
-use crate::home::Home;
+use cosigner_home::Home;
+
+use crate::cli::Failure;
+use crate::cli::common::running::{RunningArgs, StatusClient};
+use crate::fs::shell_quote;
 
 /// Explain why a vote was signed, late or missing
 ///

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::config::{ConfigError, Overrides};
-use crate::home::{Home, create_noise_identity, read_noise_identity};
+use cosigner_home::config::{ConfigError, Overrides};
+use cosigner_home::{Home, create_noise_identity, read_noise_identity};
+
+use crate::cli::{Failure, Outcome};
 use crate::privval::noise::Identity;
 
 /// Print the peer ID that identifies this signer to nodes

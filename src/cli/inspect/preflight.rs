@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::{fmt, io};
 
-use crate::backend::KeyFault;
-use crate::cli::common::failure::{Exit, Failure};
+use cosigner_daemon::NodeError;
+use cosigner_engine::signing::KeyFault;
+use cosigner_home::config::{KeySource, Settings};
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::{Loaded, LoadedKey, ServiceIdentity};
+
 use crate::cli::common::values::now;
 use crate::cli::run::supervisor;
-use crate::config::{KeySource, Settings};
-use crate::home::{Loaded, LoadedKey};
-use crate::node::NodeError;
-use crate::service::Identity;
 use crate::types::ChainId;
 
 pub(super) const REPLACE_CERTIFICATE: &str = "replace the tls_cert file and run `cosigner reload`";
@@ -107,5 +107,5 @@ fn check_port((setting, address): (&'static str, SocketAddr)) -> Port {
 /// Returns a warning if the certificate of `[service]` has expired or will expire soon.
 pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
     let tls = settings.service.as_ref()?.tls.as_ref()?;
-    Identity::read(&tls.certificate, &tls.key).ok()?.expiry_warning(now())
+    ServiceIdentity::read(&tls.certificate, &tls.key).ok()?.expiry_warning(now())
 }

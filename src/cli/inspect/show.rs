@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
+use cosigner_home::Home;
 
+use crate::cli::Failure;
 use crate::cli::common::overrides::OverrideArgs;
-use crate::cli::{Failure, common::variables};
-use crate::home::Home;
+use crate::cli::common::variables;
 
 /// Print each setting with its value and source
 ///

@@ -4,17 +4,18 @@ use std::fmt::{self, Display, Formatter};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use cosigner_engine::code::join;
+use cosigner_home::Home;
+use cosigner_monitor::{
+    ChainStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
+    ServiceStatus, Status, ValidatorStatus, group, group_for_chain, headline,
+};
+
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::cli::common::chain_table::ChainTable;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
-use crate::code::join;
-use crate::home::Home;
-use crate::ops::{
-    ChainStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
-    ServiceStatus, Status, ValidatorStatus, group, group_for_chain, headline,
-};
 use crate::types::ChainId;
 
 /// With more chains, only their overview is shown.

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use cosigner_core::added_key::KeyOrigin;
+use cosigner_home::InitialWatermark;
+use cosigner_home::config::{render_cluster, with_first_id};
 
 use crate::cli::Failure;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::provision::NewKey;
-use crate::config::{render_cluster, with_first_id};
-use crate::home::InitialWatermark;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 use lists::{AdditionProgress, addition_progress};

@@ -12,22 +12,21 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use cosigner_daemon::{BackupRecord, inventory_of};
+use cosigner_home::backend::{Pin, Source};
+use cosigner_home::config::{KeySource, KeysSecret, NodeSettings, Overrides, Settings};
+use cosigner_home::keystore::{
+    BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
+};
+use cosigner_home::{Home, LoadError, consensus_keys, read_keys_secret};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use crate::backend::{Pin, Source};
-use crate::cli::Outcome;
 use crate::cli::common::files::Output;
 use crate::cli::common::values::now;
 use crate::cli::keys::share::passphrase::PassphraseArgs;
-use crate::cli::{Failure, note};
-use crate::config::{KeySource, KeysSecret, NodeSettings, Overrides, Settings};
+use crate::cli::{Failure, Outcome, note};
 use crate::fs::read_up_to;
-use crate::home::{Home, LoadError, consensus_keys, read_keys_secret};
-use crate::keystore::{
-    BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
-};
-use crate::node::{BackupRecord, inventory_of};
 use crate::types::{ChainId, PublicKey};
 
 /// The size limit for one backed-up file, well above that of any real file in a home directory.

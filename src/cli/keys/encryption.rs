@@ -1,13 +1,12 @@
 //! `keys encrypt` and `keys decrypt`: rewrite `keys/` while the cosigner is stopped.
 
+use cosigner_home::config::{KeysSecret, NodeSettings, Overrides};
+use cosigner_home::keystore::{SecretKind, StoredKeys, remove_spare};
+use cosigner_home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use zeroize::Zeroizing;
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::keys::share::passphrase::warn_of_lookalikes;
-use crate::config::{KeysSecret, NodeSettings, Overrides};
-use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
-use crate::keystore::{SecretKind, StoredKeys, remove_spare};
+use crate::cli::{Failure, Outcome};
 
 /// Encrypt or decrypt keys/, to protect the shares on a stolen disk or backup
 ///

@@ -1,16 +1,17 @@
 //! `keygen`: has a running cluster generate a new key with DKG.
 
-use crate::cli::Outcome;
+use cosigner_daemon::control::GenerateKey;
+use cosigner_home::Home;
+use cosigner_home::config::{Overrides, default_prefix};
+
 use crate::cli::address::{chain_id, describe};
+use crate::cli::common::network;
 use crate::cli::membership::member::list_verification_code;
 use crate::cli::membership::reshare::{
     RESHARE_FAILURE_HINT, describe_shares, public_key_of, run_share_request,
 };
 use crate::cli::provision::{ChainOptions, next_steps};
-use crate::cli::{Failure, common::network};
-use crate::config::{Overrides, default_prefix};
-use crate::home::Home;
-use crate::node::control::GenerateKey;
+use crate::cli::{Failure, Outcome};
 use crate::types::{Algorithm, ChainId};
 
 /// Generate a new key with distributed key generation (DKG)

@@ -2,7 +2,7 @@
 //!
 //! Each operator submits a [`Shard`]: either this member's piece of a key that was split elsewhere,
 //! or only the public key if the key stays whole. After the last submission, the members reshare
-//! the pieces into fresh shares, and store only those (see [`crate::custody`]). They then restart
+//! the pieces into fresh shares, and store only those (see [`cosigner_engine::custody`]). They then restart
 //! with the key, one at a time.
 //!
 //! A key that is imported with `--state-later` is staged until `cosigner begin` supplies the old
@@ -11,8 +11,13 @@
 use std::time::Duration;
 
 use cosigner_core::added_key::KeyOrigin;
+use cosigner_daemon::control::{CreatedShares, ImportShard, ImportShards, ReportChain};
+use cosigner_engine::custody::{ImportExtras, LastSigned, Shard, SigningHistory};
+use cosigner_home::config::Overrides;
+use cosigner_home::{
+    Home, HomeError, KnownMembers, check_key_origin, known_members, settings_with_chain,
+};
 
-use crate::cli::Outcome;
 use crate::cli::common::running::ask_across_restarts;
 use crate::cli::common::script::wait_for;
 use crate::cli::common::shared_key::KeyUses;
@@ -21,15 +26,8 @@ use crate::cli::keys::add_chain::check_same_key;
 use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::membership::reshare::{describe_shares, run_share_request};
 use crate::cli::state::describe_hrs;
-use crate::cli::{Failure, note};
-use crate::config::Overrides;
-use crate::custody::{ImportExtras, LastSigned, SigningHistory};
+use crate::cli::{Failure, Outcome, note};
 use crate::fs::shell_quote;
-use crate::home::{
-    Home, HomeError, KnownMembers, check_key_origin, known_members, settings_with_chain,
-};
-use crate::node::Shard;
-use crate::node::control::{CreatedShares, ImportShards, ReportChain};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
@@ -113,7 +111,7 @@ impl<'h> RunningMember<'h> {
                 key.first.and_then(Record::mark).map(|mark| LastSigned::from_mark(key.chain, mark));
             shard.with_extras(ImportExtras { tables: key.tables.to_owned(), last })
         };
-        let request = ImportShards(shards.into_iter().zip(&keys).map(with_extras).collect());
+        let shards: Vec<_> = shards.into_iter().zip(&keys).map(with_extras).collect();
 
         let is_staged =
             |key: &NewChainKey<'_>| key.first.is_some_and(Record::is_staged) && !self.may_sign(key);
@@ -126,9 +124,9 @@ impl<'h> RunningMember<'h> {
         };
 
         // Earlier releases know only the request for one shard.
-        let (mut outcome, created) = match request.0.as_slice() {
-            [shard] => run_share_request(self.home, shard, failure_advice)?,
-            _ => run_share_request(self.home, &request, failure_advice)?,
+        let (mut outcome, created) = match <[Shard; 1]>::try_from(shards) {
+            Ok([shard]) => run_share_request(self.home, &ImportShard(shard), failure_advice)?,
+            Err(shards) => run_share_request(self.home, &ImportShards(shards), failure_advice)?,
         };
         if created.len() < keys.len() {
             let is_done = || Ok(keys.iter().all(|key| self.is_served_by_all(key.chain)));

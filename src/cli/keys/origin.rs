@@ -1,10 +1,10 @@
 //! The flags with which a key is added to a cluster that has been through a cluster recovery.
 
 use cosigner_core::added_key::KeyOrigin;
+use cosigner_home::Home;
+use cosigner_monitor::recovery_advice;
 
 use crate::cli::note;
-use crate::home::Home;
-use crate::ops::recovery_advice;
 use crate::types::{ChainId, KeyId};
 use crate::watermark::peek;
 

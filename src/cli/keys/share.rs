@@ -9,11 +9,11 @@ pub(in crate::cli) mod passphrase;
 
 use std::path::Path;
 
-use crate::cli::Outcome;
-use crate::home::Home;
-use crate::keystore::ShareFileError;
+use cosigner_home::Home;
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::keystore::ShareFileError;
 
-use crate::cli::common::failure::{Exit, Failure};
+use crate::cli::Outcome;
 pub(in crate::cli) use passphrase::PassphraseArgs;
 
 /// Import or export a chain's share, or combine shares into the whole key

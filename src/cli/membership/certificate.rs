@@ -3,19 +3,19 @@
 
 use std::fmt::Write as _;
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::cli::common::running::request_change;
-use crate::cli::common::values::member;
-use crate::cli::run::reload::reload;
-use crate::doctor::refusing_members;
-use crate::fs::remove_secret;
-use crate::home::{
+use cosigner_daemon::control::{CertificateChange, Reload};
+use cosigner_engine::protocol::Identity;
+use cosigner_home::{
     Home, HomeError, KnownMembers, create_next_certificate, known_members, read_certificate_key,
     use_next_certificate, write_certificates,
 };
-use crate::node::control::{CertificateChange, Reload};
-use crate::protocol::Identity;
+
+use crate::cli::common::running::request_change;
+use crate::cli::common::values::member;
+use crate::cli::run::reload::reload;
+use crate::cli::{Failure, Outcome};
+use crate::doctor::refusing_members;
+use crate::fs::remove_secret;
 use crate::types::{CertificatePin, MemberId, name_members};
 
 /// Show or manually rotate the certificates that identify the cosigners

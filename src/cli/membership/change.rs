@@ -6,8 +6,9 @@ pub(in crate::cli) mod invitation;
 pub(in crate::cli) mod join;
 pub(in crate::cli) mod propose;
 
+use cosigner_home::{Home, KnownMembers, known_members};
+
 use crate::cli::Failure;
-use crate::home::{Home, KnownMembers, known_members};
 
 fn members(home: &Home) -> Result<KnownMembers, Failure> {
     known_members(home)?

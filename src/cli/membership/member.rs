@@ -11,20 +11,19 @@ mod replace;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use cosigner_engine::protocol::Identity;
+use cosigner_home::config::{HostPort, Overrides};
+use cosigner_home::{Home, read_certificate_key};
+use cosigner_monitor::NO_KEY_REMEDY;
 use sha2::{Digest as _, Sha256};
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::host_port;
 use crate::cli::common::files::read_text;
 use crate::cli::provision::{
     StagedOutput, check_home_unused, cosigners, next_steps, write_file, write_one_member,
 };
-use crate::config::{HostPort, Overrides};
+use crate::cli::{Failure, Outcome};
 use crate::fs::remove_secret;
-use crate::home::{Home, read_certificate_key};
-use crate::ops::NO_KEY_REMEDY;
-use crate::protocol::Identity;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
 pub(in crate::cli) use join_request::{JoinRequest, parse_join_requests};
 pub(in crate::cli) use replace::listed_cosigner;

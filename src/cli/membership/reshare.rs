@@ -5,19 +5,18 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_daemon::control::{ControlCall, CreatedShares, Reload, Reshare, ShareProgress};
+use cosigner_engine::call::{Call, CallError};
+use cosigner_home::Home;
+use cosigner_home::config::HostPort;
 
-use crate::call::{Call, CallError};
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::{chain_id, host_port};
 use crate::cli::common::running::{across_restarts, request_failure};
 use crate::cli::common::script::wait_for;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::member;
 use crate::cli::run::reload::reload;
-use crate::config::HostPort;
-use crate::home::Home;
-use crate::node::control::{ControlCall, CreatedShares, Reload, Reshare, ShareProgress};
+use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey};
 
 /// The longest wait between two replies of the cosigner. In one step, every cosigner may write to

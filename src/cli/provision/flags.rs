@@ -4,19 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::ArgGroup;
+use cosigner_engine::chain::{RpcUrl, RpcUrls};
+use cosigner_engine::custody::SigningHistory;
+use cosigner_home::Home;
+use cosigner_home::config::{Bech32Prefix, ChainSettings, KeySource, NewChain, Overrides};
+use cosigner_net::node::Address as ValidatorAddress;
 
+use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
 use crate::cli::common::files::read_text;
+use crate::cli::common::network;
 use crate::cli::common::rpc::{UrlParser, given_urls};
 use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{is_valid_signature, now, parse_height};
-use crate::cli::{Failure, common::network};
-use crate::config::{Bech32Prefix, ChainSettings, KeySource, NewChain, Overrides};
-use crate::custody::SigningHistory;
-use crate::home::Home;
-use crate::rpc::{RpcUrl, RpcUrls};
 use crate::types::{ChainId, ClusterKey, Height, PublicKey, Threshold, UnixMillis};
-use crate::validator::Address as ValidatorAddress;
 use crate::watermark::{Dialect, Record, peek, read_state};
 
 /// What homes say about a chain, and the watermark that its key begins with: exactly one of the group.

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use cosigner_home::keystore::MAX_SHARES_PER_FILE;
 use serde::Deserialize;
 
 use super::{ChainArgs, ChainOptions};
 use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
 use crate::fs::read_text;
-use crate::keystore::MAX_SHARES_PER_FILE;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,12 +6,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::config::HostPort;
-use crate::home::Home;
-use crate::types::Cluster;
-use crate::types::{CertificatePin, Member, MemberId};
+use cosigner_home::Home;
+use cosigner_home::config::HostPort;
+
+use crate::cli::{Failure, Outcome};
+use crate::types::{CertificatePin, Cluster, Member, MemberId};
 
 /// The first port that is tried for the health and status endpoints.
 const OPS_PORT: u16 = 2223;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_net::node::Address;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
@@ -13,7 +14,6 @@ use crate::cli::common::values::STAGED_HINT;
 use crate::fs::shell_quote;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
-use crate::validator::Address;
 use crate::watermark::is_floor;
 
 pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String {

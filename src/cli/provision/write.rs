@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cosigner_daemon::raft::{FIRST_GENERATION, create_state};
+use cosigner_engine::protocol::Identity;
+use cosigner_home::config::{NewChain, NewHome, NewNode, render_cluster};
+use cosigner_home::keystore::Keystore;
+use cosigner_home::rollback::{StartCount, create_first_watermark, create_first_watermarks};
+use cosigner_home::store::{Batch, Store};
+use cosigner_home::{
+    Home, NoiseIdentityError, put_incarnation, put_lost, put_owner, read_noise_identity,
+};
+
 use super::members::{check_absent, standalone_ops_listen};
 use super::out::{StagedOutput, make_directory, random, write_file};
 use super::{Cosigner, NewKey, home_of};
 use crate::cli::Failure;
-use crate::config::{NewChain, NewHome, NewNode, render_cluster};
-use crate::home::{
-    Home, NoiseIdentityError, put_incarnation, put_lost, put_owner, read_noise_identity,
-};
 use crate::key_share::KeyShare;
-use crate::keystore::Keystore;
 use crate::privval::noise::{self, PeerId};
-use crate::protocol::Identity;
-use crate::raft::{FIRST_GENERATION, create_state};
-use crate::rollback::{StartCount, create_first_watermark, create_first_watermarks};
-use crate::store::{Batch, Store};
 use crate::types::{
     CertificatePin, ChainId, Cluster, ClusterKey, Incarnation, KeyId, MemberId, PublicKey,
     UnixMillis,

@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use crate::call::CallError;
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_daemon::control::{ControlCall, Drain, DrainProgress};
+use cosigner_engine::call::CallError;
+use cosigner_home::Home;
+
 use crate::cli::common::running::request_failure;
-use crate::home::Home;
-use crate::node::control::{ControlCall, Drain, DrainProgress};
+use crate::cli::{Failure, Outcome};
 
 /// How long the cosigner may take to transfer leadership.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(15);

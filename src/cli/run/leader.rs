@@ -1,14 +1,14 @@
 //! `leader` and `leader transfer`: show the Raft leader, or transfer leadership.
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_daemon::control::{LeaderAddress, Leadership, TransferLeadership};
+use cosigner_home::Home;
+use cosigner_home::config::Overrides;
+use cosigner_monitor::Status;
+
 use crate::cli::common::running::{RunningArgs, StatusClient, ask_with_hint};
 use crate::cli::common::script::{POLL_INTERVAL, keeps_waiting};
 use crate::cli::common::values::member;
-use crate::config::Overrides;
-use crate::home::Home;
-use crate::node::control::{LeaderAddress, Leadership, TransferLeadership};
-use crate::ops::Status;
+use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
 /// Show the current leader, or transfer leadership

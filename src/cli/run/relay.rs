@@ -5,9 +5,10 @@ mod init;
 use std::env;
 use std::path::{Path, PathBuf};
 
+use cosigner_daemon::survive_hangup;
+use cosigner_home::config::{LogFormat, LogLevel};
+
 use crate::cli::{Failure, Outcome};
-use crate::config::{LogFormat, LogLevel};
-use crate::node::survive_hangup;
 use crate::relay::{self, Config, ConfigError, RelayError};
 
 /// Connect a node to all cosigners at once, so that a failed cosigner costs no block

@@ -2,16 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use crate::call::CallError;
-use crate::cli::Outcome;
+use cosigner_daemon::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
+use cosigner_engine::call::CallError;
+use cosigner_home::config::Overrides;
+use cosigner_home::{Home, dropped_chain_warnings};
+
 use crate::cli::common::prompt::is_confirmed;
 use crate::cli::common::running::{across_restarts, is_served, request_failure};
 use crate::cli::common::script::{is_interactive, keeps_waiting};
-use crate::cli::warn;
-use crate::cli::{Failure, note, replace_control_chars};
-use crate::config::Overrides;
-use crate::home::{Home, dropped_chain_warnings};
-use crate::node::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
+use crate::cli::{Failure, Outcome, note, replace_control_chars, warn};
 
 /// How long the command waits. This is less than the 90 s that `systemctl reload` allows.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,6 +3,12 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use cosigner_daemon::{Origin, survive_hangup};
+use cosigner_home::config::{ConfigError, LogFormat, LogLevel, Settings};
+use cosigner_home::keystore::remove_spare;
+use cosigner_home::rollback::{leave_out_all, record_rollback};
+use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
+use cosigner_monitor::{LogError, LogStyle, init_log};
 use rustix::io::Errno;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
@@ -11,14 +17,9 @@ use rustix::process::{
 use tracing::warn;
 
 use super::supervisor::{self, FindHome};
+use crate::cli::Failure;
 use crate::cli::common::overrides::OverrideArgs;
-use crate::cli::{Failure, common::variables};
-use crate::config::{ConfigError, LogFormat, LogLevel, Settings};
-use crate::home::{Home, HomeError, LoadError, Loaded, load_with};
-use crate::keystore::remove_spare;
-use crate::node::{self, Origin, survive_hangup};
-use crate::ops::{LogError, LogStyle, init_log};
-use crate::rollback::{leave_out_all, record_rollback};
+use crate::cli::common::variables;
 
 /// An open file limit that is enough for all chains, peers and other connections.
 const MIN_OPEN_FILES: u64 = 512;
@@ -87,7 +88,7 @@ pub(in crate::cli) fn run(find_home: FindHome<'_>, args: &Args) -> Result<(), Fa
 fn run_cosigner(home: &Home, args: &Args) -> Result<(), Failure> {
     if !args.try_keys.is_empty() {
         let settings = Origin::read(home, args.overrides.overrides())?.settings()?;
-        return node::try_keys(home, &settings, &args.try_keys).map_err(Failure::failed);
+        return cosigner_daemon::try_keys(home, &settings, &args.try_keys).map_err(Failure::failed);
     }
 
     if let Some(parent) = args.ends_with_parent {
@@ -155,7 +156,7 @@ fn start(home: &Home, origin: &mut Origin, lock_timeout: Duration) -> Result<(),
     if let Err(error) = remove_spare(&home.keys()) {
         warn!(why = %error, "could not remove the files left by an interrupted `cosigner keys` command");
     }
-    Ok(node::run(loaded, origin)?)
+    Ok(cosigner_daemon::run(loaded, origin)?)
 }
 
 /// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`

@@ -20,19 +20,19 @@ use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 use std::{env, fs, io};
 
+use cosigner_daemon::control::{ShowReload, ask_cosigner};
+use cosigner_home::Home;
+use cosigner_home::config::{OpsListen, Overrides};
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_monitor::{STOPPED_PREFIX, serve_stopped};
+use cosigner_net::rpc::{LocalError, get_local};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::script::POLL_INTERVAL;
 use crate::cli::{note, print};
-use crate::config::{OpsListen, Overrides};
 use crate::fs::remove_if_exists;
-use crate::home::Home;
-use crate::node::control::{ShowReload, ask_cosigner};
-use crate::ops::{STOPPED_PREFIX, serve_stopped};
-use crate::rpc::{LocalError, get_local};
 use socket::{Directory, Listener, Reply, Request, Stop};
 
 /// The environment variable of `--supervise`.

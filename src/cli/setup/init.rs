@@ -9,28 +9,22 @@ mod report;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_engine::custody::{Shard, SigningHistory};
+use cosigner_home::Home;
+use cosigner_home::config::{HostPort, PublicKeyText};
+use cosigner_monitor::NO_KEY_REMEDY;
+
 use crate::cli::address::host_port;
-use crate::cli::common::files::become_owner;
-use crate::cli::common::files::check_directory;
+use crate::cli::common::files::{become_owner, check_directory};
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::{
-    ChainArgs, NewCluster, begin_step, check_home_unused, check_out, cosigners, stop_step,
-    write_standalone_home,
+    ChainArgs, NewCluster, already_set_up, are_all_local, begin_step, check_home_unused, check_out,
+    cosigners, has_homes, key_heading, member_lines, next_steps, on_each_machine, start_lines,
+    stop_step, write_members, write_standalone_home,
 };
-use crate::cli::provision::{already_set_up, has_homes};
-use crate::cli::provision::{
-    are_all_local, key_heading, member_lines, next_steps, on_each_machine, start_lines,
-    write_members,
-};
-use crate::config::{HostPort, PublicKeyText};
-use crate::custody::SigningHistory;
-use crate::home::Home;
-use crate::node::Shard;
-use crate::ops::NO_KEY_REMEDY;
+use crate::cli::{Failure, Outcome};
 use crate::types::Threshold;
 use key::Paths;
 

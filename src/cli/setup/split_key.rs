@@ -13,25 +13,24 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
+use cosigner_home::Home;
+use cosigner_home::backend::KeyFile;
+use cosigner_home::config::{HostPort, KeySource};
 use getrandom::SysRng;
 use zeroize::Zeroizing;
 
 use crate::access::exposed;
-use crate::backend::KeyFile;
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::host_port;
 use crate::cli::common::files::check_directory;
 use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::keys::share::PassphraseArgs;
-use crate::cli::provision::read_key_list;
-use crate::cli::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
-use crate::cli::provision::{already_set_up, has_homes};
-use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
-use crate::config::{HostPort, KeySource};
-use crate::home::Home;
+use crate::cli::provision::{
+    ChainArgs, NewCluster, NewKey, already_set_up, begin_step, check_out, cosigners, has_homes,
+    key_heading, next_steps, on_each_machine, read_key_list, stop_step,
+};
+use crate::cli::{Failure, Outcome};
 use crate::key_share::{KeyShare, split};
 use crate::types::{ClusterKey, MemberId, Threshold};
 use report::tolerance;

@@ -1,14 +1,14 @@
 //! `state ceiling`: sets or removes the ceiling (max height) of a stopped cosigner.
 
+use cosigner_home::{Home, lock_state};
+
 use super::history_check::check_votes_seen;
 use super::{
     STATE_RECOVERY_NOTE, check_unambiguous_chain, describe_hrs, if_in_cluster, now, open_disk,
     parse_height, select_key, watermark_failure,
 };
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::home::{Home, lock_state};
+use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Height};
 use crate::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
 

@@ -15,24 +15,24 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use cosigner_engine::protocol::SettledSignature;
+use cosigner_home::keystore::StoredKeys;
+use cosigner_home::rollback::{DiskVerdict, StoppedDisk};
+use cosigner_home::{Home, LoadError, LockedState, lock_state};
+
 use super::history_check::check_export;
 use super::import::MAX_STATE_FILE_BYTES;
 use super::replicated::{replicated_signatures, valid_signatures};
 use super::{check_unambiguous_chain, describe_hrs, now, open_disk, select_key, watermark_failure};
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::common::shared_key::KeyUses;
-use crate::home::{Home, LoadError, LockedState, lock_state};
-use crate::keystore::StoredKeys;
+use crate::cli::{Failure, Outcome};
 use crate::privval::VoteEncoding;
-use crate::raft::SettledSignature;
-use crate::rollback::{DiskVerdict, StoppedDisk};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
-use crate::watermark::KeyState;
 use crate::watermark::{
-    KeyEvent, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
+    KeyEvent, KeyState, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state,
+    transition,
 };
 
 /// Export the watermark as CometBFT's `priv_validator_state.json`

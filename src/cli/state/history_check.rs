@@ -5,11 +5,12 @@
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
 
+use cosigner_engine::history::HistoryEvent;
+use cosigner_home::rollback::history_of;
+use cosigner_home::{Home, LockedState, SeenVotesFile};
+
 use super::replicated::last_replicated;
 use crate::cli::Failure;
-use crate::history::HistoryEvent;
-use crate::home::{Home, LockedState, SeenVotesFile};
-use crate::rollback::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
 use crate::watermark::{Record, peek};
 

@@ -9,6 +9,8 @@ use std::fmt::Write as _;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::{Home, LockedState, lock_state};
 use zeroize::Zeroizing;
 
 use super::history_check::{check_not_below_history, check_votes_seen};
@@ -20,9 +22,7 @@ use super::{
 };
 use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::files::read_text;
-use crate::home::{Home, LockedState, lock_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
     Dialect, Fault, KeyEvent, Mark, Record, Refusal, highest, list, peek, read_state, transition,

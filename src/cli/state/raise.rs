@@ -6,17 +6,17 @@
 //! A raise can also activate an inactive key, such as one that was handed over to another signer. A
 //! watermark file has two slots, so a damaged file may still have a readable record.
 
+use cosigner_home::{Home, LockedState, lock_state};
+
 use super::history_check::{check_not_below_history, check_votes_seen};
 use super::{
     OTHER_SIGNER_WARNING, SET_CEILING_NOTE, STATE_RECOVERY_NOTE, TAKEN_BACK_WARNING,
     check_unambiguous_chain, confirm, describe_hrs, now, open_disk, parse_height, select_key,
     watermark_failure,
 };
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::script::is_interactive;
-use crate::home::{Home, LockedState, lock_state};
+use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
     Fault, FileCondition, FileError, KeyEvent, Opened, Record, Refusal, Stored, WatermarkFile,

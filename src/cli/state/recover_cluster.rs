@@ -1,16 +1,17 @@
 //! `state recover-cluster`: asks for the operator's confirmation, and prints the next steps. All
-//! decisions are made in [`crate::custody::cluster_recovery`].
+//! decisions are made in [`cosigner_engine::custody::cluster_recovery`].
 
 use std::collections::BTreeSet;
+
+use cosigner_daemon::cluster_recovery::{ClusterRecovery, Missing};
+use cosigner_engine::custody::cluster_recovery::{KeyPlan, Plan, ShareState};
+use cosigner_home::{Home, lock_state};
 
 use super::confirm;
 use crate::cli::common::script::keeps_waiting;
 use crate::cli::common::values::member;
 use crate::cli::{Failure, Outcome, note};
-use crate::custody::cluster_recovery::{KeyPlan, Plan, ShareState};
 use crate::fs::shell_quote;
-use crate::home::{Home, lock_state};
-use crate::node::cluster_recovery::{ClusterRecovery, Missing, RecoveryError};
 use crate::types::{MemberId, members_and_verb, name_members};
 
 const CONFIRMATION_WORD: &str = "recover";
@@ -154,22 +155,4 @@ fn describe_key(key: &KeyPlan) -> String {
         lines.push(format!("# {subject} no current share of chain {chain} yet, so skip it there"));
     }
     lines.iter().map(|line| format!("  {line}\n")).collect()
-}
-
-impl From<RecoveryError> for Failure {
-    fn from(error: RecoveryError) -> Self {
-        let message = format!("{error}. Nothing was changed");
-        match error {
-            RecoveryError::Home(error) => error.into(),
-            RecoveryError::Disk(error) => error.into(),
-            RecoveryError::Interrupted(_) => Self::failed(error),
-            RecoveryError::Failed(_) => Self::failed(message),
-            RecoveryError::Standalone | RecoveryError::NoSuchPeer(_) => Self::usage(message),
-            RecoveryError::NoBootRecord
-            | RecoveryError::PeerIsRunning(_)
-            | RecoveryError::NotDestroyed(_)
-            | RecoveryError::UnknownMachine(_)
-            | RecoveryError::Plan(_) => Self::refused(message),
-        }
-    }
 }

@@ -1,10 +1,10 @@
 //! `state rejoin`: replaces a lost `state/` with an empty one, which state recovery then fills.
 
+use cosigner_home::{Home, identity_of};
+
 use super::{confirm, now};
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::provision::write_empty_state;
-use crate::home::{Home, identity_of};
+use crate::cli::{Failure, Outcome};
 
 const CONFIRMATION_WORD: &str = "rejoin";
 

@@ -1,9 +1,11 @@
 //! The signatures that Raft has replicated to this disk. They can be newer than the watermark,
 //! because a cosigner also learns of signatures in which it took no part.
 
+use cosigner_daemon::raft::read_settled_signatures;
+use cosigner_engine::protocol::SettledSignature;
+use cosigner_home::LockedState;
+
 use super::is_valid_signature;
-use crate::home::LockedState;
-use crate::raft::{SettledSignature, read_settled_signatures};
 use crate::types::{ChainId, Hrs, PublicKey};
 
 /// Reads the signatures that Raft has replicated to this disk. A read error is only reported,

@@ -3,12 +3,12 @@
 //!
 //! Invariant I2 is defined in `docs/internals/design.md`.
 
+use cosigner_daemon::raft::remove_settled_signatures;
+use cosigner_home::{Home, lock_state};
+
 use super::{confirm, describe_hrs, now, open_disk, select_key};
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::home::{Home, lock_state};
-use crate::raft::remove_settled_signatures;
+use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;
 use crate::watermark::{KeyEvent, Refusal, peek, transition};
 

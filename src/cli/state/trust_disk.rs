@@ -4,11 +4,11 @@
 //! command refuses a disk that is known to be lost, damaged or rolled back, but it cannot detect
 //! every rollback.
 
+use cosigner_home::rollback::{DiskVerdict, StoppedDisk};
+use cosigner_home::{Home, LockedState, lock_state};
+
 use super::confirm;
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::home::{Home, LockedState, lock_state};
-use crate::rollback::{DiskVerdict, StoppedDisk};
+use crate::cli::{Failure, Outcome};
 use crate::watermark::{FileError, list, peek};
 
 const CONFIRMATION_WORD: &str = "trust";

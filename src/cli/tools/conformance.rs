@@ -4,7 +4,8 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::cli::common::failure::Exit;
+use cosigner_home::failure::Exit;
+
 use crate::cli::{Failure, note, print};
 use crate::conformance::{self, CHAIN_PREFIX, Plan, Report, RuleVerdict};
 use crate::types::ChainId;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use cosigner_engine::signing::is_clear_gain;
+
 use super::{Dispatcher, LinkId};
 use crate::relay::link::Link;
-use crate::signing::is_clear_gain;
 
 impl Dispatcher {
     pub(super) fn distance(&self, id: LinkId) -> Option<Duration> {

@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use cosigner_engine::signing::RouteReport;
+
 use super::*;
 use crate::privval::proto::SignBytesResponse;
 use crate::privval::{Reply, ReplyKind};
-use crate::signing::RouteReport;
 
 const MS: Duration = Duration::from_millis(1);
 

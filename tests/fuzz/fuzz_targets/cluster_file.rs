@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cosigner::config::{parse_cluster, render_cluster};
+use cosigner_home::config::{parse_cluster, render_cluster};
 
 pub fn run(text: &str) {
     let file = Path::new("cluster.toml");

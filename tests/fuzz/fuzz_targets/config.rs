@@ -3,9 +3,8 @@
 
 use std::path::Path;
 
-use cosigner::config::Settings;
-use cosigner::service::Callers;
 use cosigner::types::Algorithm;
+use cosigner_home::config::{Callers, Settings};
 
 pub fn run(text: &str) {
     match Settings::parse(text, Path::new("cosigner.toml"), Path::new("/home/cosigner")) {

@@ -15,8 +15,8 @@ mod world;
 use std::time::Duration;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
-use cosigner::signing::SignVerdict;
 use cosigner::types::{Height, MemberId, Round, Timestamp};
+use cosigner_engine::signing::SignVerdict;
 
 use crate::support::driver::id;
 use attacker::Attacker;

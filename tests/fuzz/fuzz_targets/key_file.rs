@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner::backend::{KeyFile, fuzz_key_file};
 use cosigner::types::{Algorithm, PublicKey};
+use cosigner_home::backend::{KeyFile, fuzz_key_file};
 use ed25519_dalek::SigningKey;
 
 /// The private keys of the corpus, in base64. Its other files hold the same keys in other formats.

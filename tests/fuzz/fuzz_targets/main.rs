@@ -30,7 +30,7 @@ mod state_file;
 mod watermark_slot;
 
 /// The helpers that are shared with the other tests.
-#[path = "../../support"]
+#[path = "../../support/src"]
 mod support {
     pub mod driver;
     mod starts;

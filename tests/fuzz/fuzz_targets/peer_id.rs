@@ -2,7 +2,7 @@
 //! `identity.json`. Accepted input must survive a round trip.
 
 use cosigner::privval::noise::{Identity, PeerId};
-use cosigner::validator::Address;
+use cosigner_net::node::Address;
 
 /// RFC 4648 base32 in lower case, without padding.
 fn base32(bytes: &[u8]) -> String {

@@ -6,10 +6,10 @@
 
 use std::sync::LazyLock;
 
-use cosigner::keystore::{
+use cosigner::types::{ChainId, MemberId, SetupHash};
+use cosigner_home::keystore::{
     ShareContent, ShareFileError, ShareHead, fuzz_share_content, open_share, read_head, seal_share,
 };
-use cosigner::types::{ChainId, MemberId, SetupHash};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 

@@ -7,9 +7,11 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::LazyLock;
 
-use cosigner::backend::{ConsensusKeys, KeyFault, ServiceKey, ServiceKeyError, ToSign};
-use cosigner::service::{Callers, GetKeyRequest, Identity, Kind, SignRequest};
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
+use cosigner_daemon::service::{GetKeyRequest, Identity, Kind, SignRequest};
+use cosigner_engine::signing::KeyFault;
+use cosigner_home::backend::{ConsensusKeys, ServiceKey, ServiceKeyError, ToSign};
+use cosigner_home::config::Callers;
 use ed25519_dalek::Signer as _;
 use prost::Message as _;
 

@@ -8,13 +8,13 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cosigner::backend::{AwsKmsSource, Backends, KeyFault, OpenError, Permit, Source, WholeKey};
 use cosigner::types::{Algorithm, PublicKey, Signature, Verifier};
+use cosigner_engine::signing::KeyFault;
+use cosigner_home::backend::{AwsKmsSource, Backends, OpenError, Permit, Source, WholeKey};
 use serde_json::json;
-
-use crate::support::approved;
-use crate::support::kms_fault::{self, Call, MockKms};
-use crate::support::ministack::Ministack;
+use support::approved;
+use support::kms_fault::{self, Call, MockKms};
+use support::ministack::Ministack;
 
 /// Example credentials. The emulator accepts any.
 const CREDENTIALS: [(&str, &str); 4] = [

@@ -11,13 +11,13 @@ use std::net::SocketAddr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::kms::{self, SECRETS};
-use crate::support::kms_fault::{Answer, Call, MockKms};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::softhsm::{PIN, SoftHsm};
-use crate::support::wait;
 use serde_json::{Value, json};
+use support::cluster::{Cluster, ClusterSpec};
+use support::kms::{self, SECRETS};
+use support::kms_fault::{Answer, Call, MockKms};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::softhsm::{PIN, SoftHsm};
+use support::wait;
 
 /// The time between requests, which matches CometBFT's retry interval.
 const VOTE_INTERVAL: Duration = Duration::from_millis(100);

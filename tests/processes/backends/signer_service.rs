@@ -5,9 +5,6 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use crate::support::service;
-use crate::support::service::pb::SignatureScheme::{EcdsaSecp256k1, EcdsaSecp256k1eth, Ed25519};
-use crate::support::service::{Certificate, Home, assert_refused, ed25519_file, file_key};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ed25519_dalek::{SigningKey, VerifyingKey};
@@ -16,6 +13,9 @@ use k256::ecdsa::{RecoveryId, Signature as Ecdsa, VerifyingKey as Secp256k1};
 use rustls::version::{TLS12, TLS13};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use support::service;
+use support::service::pb::SignatureScheme::{EcdsaSecp256k1, EcdsaSecp256k1eth, Ed25519};
+use support::service::{Certificate, Home, assert_refused, ed25519_file, file_key};
 use tonic::Code;
 
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;

@@ -7,18 +7,18 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Backend;
-use crate::support::kms::{Environment, SECRETS};
-use crate::support::kms_fault::{Answer, Call, MockKms};
-use crate::support::service::{
-    Client, Home, SERVICE_TIMEOUT, assert_refused, backend_key, ed25519_file, file_key,
-};
-use crate::support::softhsm::{PIN, SoftHsm};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cosigner::types::{Algorithm, PublicKey, Signature, Verifier};
 use ed25519_dalek::SigningKey;
 use sha2::{Digest as _, Sha256};
+use support::cluster::Backend;
+use support::kms::{Environment, SECRETS};
+use support::kms_fault::{Answer, Call, MockKms};
+use support::service::{
+    Client, Home, SERVICE_TIMEOUT, assert_refused, backend_key, ed25519_file, file_key,
+};
+use support::softhsm::{PIN, SoftHsm};
 use tonic::{Code, Status};
 
 #[track_caller]

@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use crate::support::cli::output_of;
-use crate::support::cluster::{Cluster, ClusterSpec, edit};
-use crate::support::comet::{Comet, Signer};
-use crate::support::vault::{KEY_NAME, MOUNT, Vault, write_certificates};
-use crate::support::wait::TIMEOUT;
-use crate::support::{ports, wait};
+use support::cli::output_of;
+use support::cluster::{Cluster, ClusterSpec, edit};
+use support::comet::{Comet, Signer};
+use support::vault::{KEY_NAME, MOUNT, Vault, write_certificates};
+use support::wait::TIMEOUT;
+use support::{ports, wait};
 
 /// Every token of the server begins with this.
 const TOKEN_PREFIX: &str = "hvs.";

@@ -6,11 +6,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::ClusterSpec;
-use crate::support::rig::Rig;
-use crate::support::rpc::Chain;
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{run, run_ok};
+use support::cluster::ClusterSpec;
+use support::rig::Rig;
+use support::rpc::Chain;
+use support::wait::{self, TIMEOUT};
 
 const STATE: &str = r#"{"height":"4","round":0,"step":3}"#;
 

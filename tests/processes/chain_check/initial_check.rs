@@ -10,14 +10,14 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, ClusterSpec, edit};
-use crate::support::disk;
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::{Kind, NodeRequest, SignOutcome};
-use crate::support::rig::Rig;
-use crate::support::rpc::{Chain, set_rpc};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::run_ok;
+use support::cluster::{CHAIN, ClusterSpec, edit};
+use support::disk;
+use support::findings::wait_finding;
+use support::mock_node::{Kind, NodeRequest, SignOutcome};
+use support::rig::Rig;
+use support::rpc::{Chain, set_rpc};
+use support::wait::{self, TIMEOUT};
 
 /// Snapshots all disks, runs `meanwhile`, and then restores and reboots all machines.
 fn restore_after(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {

@@ -4,15 +4,14 @@
 use std::path::PathBuf;
 use std::{env, fs};
 
-use cosigner::config::parse_cluster;
+use cosigner_home::config::parse_cluster;
 use serde_json::Value;
-
-use crate::support::cli::run_ok;
-use crate::support::cluster::{Cluster, ClusterSpec, edit};
-use crate::support::comet::{Comet, Signer};
-use crate::support::network::Network;
-use crate::support::wait::{self, TIMEOUT};
-use crate::support::{disk, holders, ports};
+use support::cli::run_ok;
+use support::cluster::{Cluster, ClusterSpec, edit};
+use support::comet::{Comet, Signer};
+use support::network::Network;
+use support::wait::{self, TIMEOUT};
+use support::{disk, holders, ports};
 
 fn chain_status(cluster: &Cluster, id: usize) -> Value {
     cluster.try_status(id).map_or(Value::Null, |status| status["chains"][0].clone())

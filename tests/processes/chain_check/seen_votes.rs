@@ -7,15 +7,15 @@ use std::thread;
 
 use serde_json::Value;
 
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, ClusterSpec, edit};
-use crate::support::findings::{get, wait_finding};
-use crate::support::mock_node::{Kind, NodeRequest};
-use crate::support::network::Network;
-use crate::support::rig::Rig;
-use crate::support::rpc::set_rpc;
-use crate::support::wait::{self, TIMEOUT};
-use crate::support::{disk, holders, secret};
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, ClusterSpec, edit};
+use support::findings::{get, wait_finding};
+use support::mock_node::{Kind, NodeRequest};
+use support::network::Network;
+use support::rig::Rig;
+use support::rpc::set_rpc;
+use support::wait::{self, TIMEOUT};
+use support::{disk, holders, secret};
 
 const APPROVE: [&str; 4] = ["approve", "--yes", "--chain-id", CHAIN];
 

@@ -9,12 +9,12 @@ use std::thread;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
-use crate::support::findings::{get, wait_finding};
-use crate::support::holders;
-use crate::support::rig::Rig;
-use crate::support::rpc::set_rpc;
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
+use support::findings::{get, wait_finding};
+use support::holders;
+use support::rig::Rig;
+use support::rpc::set_rpc;
 
 /// Nothing listens on port 1.
 const URL_WITH_SECRETS: &str = "http://user:s3cret@127.0.0.1:1/s3cret?key=s3cret";
@@ -69,7 +69,7 @@ fn split_key_writes_the_rpc_into_every_home() {
     let directory = tempfile::tempdir().unwrap();
     let key = directory.path().join("key.json");
     let out = directory.path().join("out");
-    crate::support::key::write_throwaway(&key);
+    support::key::write_throwaway(&key);
 
     let mut split = command();
     split.args(["split-key", "--chain-id", CHAIN, "--threshold", "2", "--never-signed"]);

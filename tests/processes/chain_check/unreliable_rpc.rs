@@ -10,15 +10,15 @@ use std::thread;
 
 use serde_json::Value;
 
-use crate::support::cli::run;
-use crate::support::cluster::{Cluster, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::MockNode;
-use crate::support::rig::Rig;
-use crate::support::rpc::{Chain, serve, unfinished_commit};
-use crate::support::second_chain::add_chains;
-use crate::support::votes::signs;
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::run;
+use support::cluster::{Cluster, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::mock_node::MockNode;
+use support::rig::Rig;
+use support::rpc::{Chain, serve, unfinished_commit};
+use support::second_chain::add_chains;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
 
 fn staged(chain: impl FnOnce(&mut Chain)) -> Rig {
     let mut rig = Rig::new(ClusterSpec::file(1).state_later());

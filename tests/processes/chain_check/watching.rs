@@ -3,16 +3,16 @@
 //! `rig.foreign(height, block)` is the other signer's precommit. The cluster's own precommits are
 //! always for `block` 1, so 9 is a conflicting block.
 
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{ClusterSpec, edit};
-use crate::support::findings::{get, wait_finding};
-use crate::support::rig::Rig;
-use crate::support::rpc::{SignedVote, set_rpc};
-use crate::support::script::script;
-use crate::support::second_chain::SecondChain;
-use crate::support::votes::signs;
-use crate::support::wait::{self, TIMEOUT};
-use crate::support::{disk, holders};
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{ClusterSpec, edit};
+use support::findings::{get, wait_finding};
+use support::rig::Rig;
+use support::rpc::{SignedVote, set_rpc};
+use support::script::script;
+use support::second_chain::SecondChain;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
+use support::{disk, holders};
 
 #[test]
 fn foreign_vote_suspends_the_key_until_resume() {

@@ -5,13 +5,14 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use support::cluster::Cluster;
+use support::rng::Rng;
+use support::trace::wrapped;
+use support::wait;
+use support::wait::TIMEOUT;
+
 use crate::chaos::figures::Figures;
 use crate::chaos::load::Load;
-use crate::support::cluster::Cluster;
-use crate::support::rng::Rng;
-use crate::support::trace::wrapped;
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
 
 /// The test fails if no system call has triggered the fault within this time.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,11 +16,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::figures::Figures;
 use super::full_disk::SmallDisk;
-use crate::support::cluster::Cluster;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::network::Network;
-use crate::support::rng::Rng;
-use crate::support::wait;
+use support::cluster::Cluster;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::network::Network;
+use support::rng::Rng;
+use support::wait;
 
 /// After this time a vote counts as lost. It allows for a cosigner that disconnects from the node
 /// after 4 s, and for CometBFT to start over with the next cosigner.

@@ -11,8 +11,8 @@ use std::io::Write as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::support::rng::Rng;
-use crate::support::trace::{FileOperation, Trace, TraceEvent};
+use support::rng::Rng;
+use support::trace::{FileOperation, Trace, TraceEvent};
 
 const SECTOR_BYTES: usize = 512;
 

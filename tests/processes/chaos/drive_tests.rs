@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use support::rng::Rng;
+use support::trace::{FileOperation, Trace, TraceEvent};
+
 use crate::chaos::drive::{Cut, Drive};
-use crate::support::rng::Rng;
-use crate::support::trace::{FileOperation, Trace, TraceEvent};
 
 fn root() -> PathBuf {
     PathBuf::from("/disk")

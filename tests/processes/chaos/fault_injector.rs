@@ -10,15 +10,16 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
+use support::clock::Clocks;
+use support::cluster::Cluster;
+use support::rng::Rng;
+use support::wait::TIMEOUT;
+use support::{disk, wait};
+
 use crate::chaos::figures::Figures;
 use crate::chaos::limits::RunLimits;
 use crate::chaos::load::{Load, Position};
 use crate::chaos::oracle::{self, Eras};
-use crate::support::clock::Clocks;
-use crate::support::cluster::Cluster;
-use crate::support::rng::Rng;
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, wait};
 
 /// How soon signing must resume after the faults end, even on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -6,8 +6,8 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::cluster::Cluster;
-use crate::support::disk;
+use support::cluster::Cluster;
+use support::disk;
 
 const DISK_BYTES: u64 = 24 << 20;
 

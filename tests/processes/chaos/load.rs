@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use cosigner::privval::{BlockId, Fields, VoteKind};
 use cosigner::types::Timestamp;
-
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::node::content;
-use crate::support::rng::Rng;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::node::content;
+use support::rng::Rng;
 
 /// The number of nodes, all with the same key. The last node votes for the same block as the first.
 pub const NODE_COUNT: usize = 3;

@@ -17,10 +17,10 @@ use cosigner::privval::sign_bytes;
 use cosigner::types::{Hrs, Timestamp};
 use cosigner::watermark::{self, Mark, Stored};
 use sha2::{Digest as _, Sha256};
+use support::cluster::Cluster;
+use support::double_sign_oracle::{self, ReleasedShare};
 
 use crate::chaos::load::{LoadResults, Position};
-use crate::support::cluster::Cluster;
-use crate::support::double_sign_oracle::{self, ReleasedShare};
 
 /// For each member ID, the byte offsets in its log at which its disk was rolled back.
 pub type Eras = BTreeMap<usize, Vec<usize>>;

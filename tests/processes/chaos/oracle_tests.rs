@@ -1,7 +1,8 @@
 //! Checks that [`super::oracle`] detects the violations that it exists to find.
 
+use support::double_sign_oracle::ReleasedShare;
+
 use crate::chaos::oracle::{ReleaseInEra, assert_one_complete_content, assert_one_content_per_era};
-use crate::support::double_sign_oracle::ReleasedShare;
 
 fn release(member: usize, content: &str, session: &str, era: usize) -> ReleaseInEra {
     let share = ReleasedShare {

@@ -11,17 +11,17 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cosigner::watermark;
+use support::cluster::{Cluster, ClusterSpec};
+use support::process::{Process, tail};
+use support::rng::Rng;
+use support::trace::{FileOperation, Trace, TraceEvent, traced};
+use support::{disk, double_sign_oracle, wait};
 use tempfile::TempDir;
 
 use crate::chaos::drive::{Cut, Drive};
 use crate::chaos::figures::Figures;
 use crate::chaos::load::{IdleNodes, Position};
 use crate::chaos::oracle;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::process::{Process, tail};
-use crate::support::rng::Rng;
-use crate::support::trace::{FileOperation, Trace, TraceEvent, traced};
-use crate::support::{disk, double_sign_oracle, wait};
 
 /// The member ID of the traced cosigner, which is sometimes the leader.
 const TRACED: usize = 1;

@@ -6,16 +6,16 @@ use std::path::Path;
 use std::process::Output;
 use std::time::Duration;
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::node::content;
-use crate::support::refusal::assert_refused;
-use crate::support::{key, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner::privval::{BlockId, sign_bytes};
 use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
 use serde_json::Value;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::node::content;
+use support::refusal::assert_refused;
+use support::{key, wait};
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 

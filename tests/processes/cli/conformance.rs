@@ -8,9 +8,9 @@ use std::path::Path;
 use std::thread;
 
 use cosigner::conformance::RULES;
+use support::cluster::command;
+use support::conformance::{CHAIN, ConformanceReport, run_conformance};
 
-use crate::support::cluster::command;
-use crate::support::conformance::{CHAIN, ConformanceReport, run_conformance};
 use signer::Signer;
 
 fn socket(directory: &Path, name: &str) -> String {

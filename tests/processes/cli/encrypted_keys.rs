@@ -5,17 +5,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use cosigner::keystore::StoredKeys;
-
-use crate::support::ceremony::{
-    self, CHAIN, Ceremony, CommandOutput, cosigner, cosigner_with_stdin,
-};
-use crate::support::cli::terminal_command;
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::script::Report;
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, secret};
+use cosigner_home::keystore::StoredKeys;
+use support::ceremony::{self, CHAIN, Ceremony, CommandOutput, cosigner, cosigner_with_stdin};
+use support::cli::terminal_command;
+use support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::script::Report;
+use support::wait::TIMEOUT;
+use support::{key, secret};
 
 const SECRET: [u8; 32] = [0x5e; 32];
 

@@ -7,8 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
-
-use crate::support::ceremony::{
+use support::ceremony::{
     ADDRESS, CHAIN, Ceremony, CommandOutput, and, cosigner, key_file, run, split, standalone_home,
     with, without,
 };

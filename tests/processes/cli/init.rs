@@ -8,14 +8,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use cosigner::config::Overrides;
-use cosigner::home::{Home, LoadedKey, load};
 use cosigner::types::ChainId;
+use cosigner_home::config::Overrides;
+use cosigner_home::{Home, LoadedKey, load};
 use serde_json::Value;
-
-use crate::support::ceremony;
-use crate::support::ceremony::{
-    ADDRESS, CHAIN, Ceremony, CommandOutput, VALCONS, and, cosigner, modes, run, with, without,
+use support::ceremony::{
+    self, ADDRESS, CHAIN, Ceremony, CommandOutput, VALCONS, and, cosigner, modes, run, with,
+    without,
 };
 
 const PUBLIC_KEY: &str = "A6EHv/POEL4dcN0Y50vAmWfk1jCbpQ1fHdyGZBJVMbg=";

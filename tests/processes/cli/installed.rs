@@ -8,7 +8,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::support::code::root;
+use support::code::root;
 
 /// Runs `command` without the variables that Cargo sets for this test, because they refer to the
 /// binaries of the working tree.
@@ -82,7 +82,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 #[ignore = "builds the program anew; step: install"]
 fn cargo_install_works_from_the_packaged_crate() {
-    // `cargo package` also verifies both crates, by building each from its package alone.
+    // `cargo package` also verifies the crates, by building each from its package alone.
     run(&mut cargo(&[
         "package",
         "--locked",
@@ -90,13 +90,16 @@ fn cargo_install_works_from_the_packaged_crate() {
         "--workspace",
         "--exclude",
         "cosigner-agreement",
+        "--exclude",
+        "cosigner-test-support",
     ]));
 
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
     let name = format!("cosigner-{}", env!("CARGO_PKG_VERSION"));
     let unpacked = TempDir::new().unwrap();
-    let core = format!("cosigner-core-{}", env!("CARGO_PKG_VERSION"));
-    for name in [&name, &core] {
+    let crates = ["core", "engine", "net", "monitor", "home", "daemon"]
+        .map(|name| (name, format!("cosigner-{name}-{}", env!("CARGO_PKG_VERSION"))));
+    for name in crates.iter().map(|(_, archive)| archive).chain([&name]) {
         let archive = target.join(format!("installed/package/{name}.crate"));
         run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(unpacked.path()));
     }
@@ -115,7 +118,6 @@ fn cargo_install_works_from_the_packaged_crate() {
         "LICENSE",
         "README.md",
         "SECURITY.md",
-        "build.rs",
         "docs",
         "examples",
         "proto",
@@ -135,8 +137,12 @@ fn cargo_install_works_from_the_packaged_crate() {
         }
     }
 
-    // No registry has this version of the core yet.
-    let patch = format!("patch.crates-io.cosigner-core.path={:?}", unpacked.path().join(core));
+    // No registry has this version of the other crates yet.
+    let patches = crates.map(|(name, archive)| {
+        format!("patch.crates-io.cosigner-{name}.path = {:?}\n", unpacked.path().join(archive))
+    });
+    let patch = unpacked.path().join("patch.toml").display().to_string();
+    fs::write(&patch, patches.concat()).unwrap();
     fs::copy(root().join("Cargo.lock"), package.join("Cargo.lock")).unwrap();
     run(cargo(&["update", "--workspace", "--config", &patch, "--manifest-path"])
         .arg(package.join("Cargo.toml")));

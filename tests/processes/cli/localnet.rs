@@ -8,9 +8,9 @@ use std::process::{Command, Output, Stdio};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::cluster::command;
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
+use support::cluster::command;
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// A `localnet` command whose working, home and temporary directory is `temporary`.
 fn localnet(arguments: &[&str], temporary: &TempDir) -> Command {

@@ -6,8 +6,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-
-use crate::support::ceremony::{Ceremony, cosigner, run, with, without};
+use support::ceremony::{Ceremony, cosigner, run, with, without};
 
 /// The peer ID of the seed 00..1f.
 const ID: &str = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";

@@ -6,11 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::ceremony::{self, Ceremony, modes, run, with};
-use crate::support::cluster::command;
-use crate::support::ports;
-use crate::support::process::{Process, tail};
-use crate::support::wait;
+use support::ceremony::{self, Ceremony, modes, run, with};
+use support::cluster::command;
+use support::ports;
+use support::process::{Process, tail};
+use support::wait;
 
 fn set_mode(path: &Path, mode: u32) {
     use std::os::unix::fs::PermissionsExt as _;

@@ -6,17 +6,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use assert_cmd::Command;
-
-use crate::support::ceremony::{
-    ADDRESS, Ceremony, CommandOutput, VALCONS, and, cosigner, run, without,
-};
+use support::ceremony::{ADDRESS, Ceremony, CommandOutput, VALCONS, and, cosigner, run, without};
 
 const VALCONSPUB: &str = "cosmosvalconspub1zcjduepq";
 const PUBLIC_KEY: &str = "A6EHv/POEL4dcN0Y50vAmWfk1jCbpQ1fHdyGZBJVMbg=";
 
 /// Runs the binary with these environment variables, and no other `COSIGNER_` variables.
 fn with_variables(variables: &[(&str, &str)], args: &[&str]) -> CommandOutput {
-    let mut command = Command::from_std(crate::support::cluster::command());
+    let mut command = Command::from_std(support::cluster::command());
     command.envs(variables.iter().copied()).args(args);
     command.timeout(Duration::from_secs(60)).output().unwrap().into()
 }

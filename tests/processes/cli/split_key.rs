@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner::home::Home;
-use cosigner::keystore::Keystore;
 use cosigner::types::ChainId;
-
-use crate::support::ceremony::{
+use cosigner_home::Home;
+use cosigner_home::keystore::Keystore;
+use support::ceremony::{
     ADDRESS, CHAIN, Ceremony, VALCONS, cosigner, key_file, modes, run, without,
 };
 

@@ -9,12 +9,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use cosigner::store::{Batch, Store};
-
+use cosigner_home::store::{Batch, Store};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::ceremony;
-use crate::support::ceremony::{CHAIN, Ceremony, cosigner};
+use support::ceremony::{self, CHAIN, Ceremony, cosigner};
 
 /// Every path below `path` with its permissions and, for a file, its content.
 fn snapshot_tree(path: &Path) -> BTreeMap<PathBuf, (u32, Option<Vec<u8>>)> {
@@ -256,7 +253,7 @@ struct RunningCosigner(Child);
 
 impl RunningCosigner {
     fn start(ceremony: &Ceremony, id: usize) -> Self {
-        let mut command = crate::support::cluster::command();
+        let mut command = support::cluster::command();
         command.args(["start", "--ops-listen", "", "--home"]).arg(ceremony.home(id));
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
 
@@ -310,7 +307,7 @@ fn start_names_the_setting_of_a_listen_address_in_use() {
 fn status_reports_that_the_cosigner_is_not_running() {
     let ceremony = split(1);
     let home = ceremony.home(1).display().to_string();
-    let port = crate::support::ports::free();
+    let port = support::ports::free();
     let address = format!("127.0.0.1:{port}");
     let expected = ["no answer", address.as_str(), "not running"];
     for form in [&["--json"][..], &[]] {

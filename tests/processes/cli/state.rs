@@ -6,11 +6,9 @@
 
 use std::fs;
 
-use cosigner::home::Home;
+use cosigner_home::Home;
 use serde_json::Value;
-
-use crate::support::ceremony;
-use crate::support::ceremony::{CHAIN, Ceremony, cosigner, standalone_home};
+use support::ceremony::{self, CHAIN, Ceremony, cosigner, standalone_home};
 
 fn split() -> Ceremony {
     let ceremony = Ceremony::new();

@@ -4,15 +4,15 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
-use crate::support::cli::run;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde_json::Value;
+use support::cli::run;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::TIMEOUT;
+use support::{disk, wait};
 
 const CEILING: i64 = 3;
 

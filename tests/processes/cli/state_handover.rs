@@ -7,15 +7,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use cosigner::home::Home;
+use cosigner_home::Home;
 use serde_json::Value;
-
-use crate::support::ceremony;
-use crate::support::ceremony::{
-    CHAIN, Ceremony, CommandOutput, cosigner_with_stdin, split, state_show_json,
+use support::ceremony::{
+    self, CHAIN, Ceremony, CommandOutput, cosigner_with_stdin, split, state_show_json,
 };
-use crate::support::standalone::StandaloneHome;
-use crate::support::states::Precommit;
+use support::standalone::StandaloneHome;
+use support::states::Precommit;
 
 /// `state reset` with an answer on standard input.
 fn reset(ceremony: &Ceremony, chain: &str, typed: &str) -> CommandOutput {

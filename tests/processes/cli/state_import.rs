@@ -5,12 +5,11 @@
 
 use std::fs;
 
-use cosigner::home::Home;
+use cosigner_home::Home;
 use serde_json::{Value, json};
-
-use crate::support::ceremony::{CHAIN, Ceremony, CommandOutput, split, state_show_json};
-use crate::support::standalone::StandaloneHome;
-use crate::support::states::{Precommit, tmkms};
+use support::ceremony::{CHAIN, Ceremony, CommandOutput, split, state_show_json};
+use support::standalone::StandaloneHome;
+use support::states::{Precommit, tmkms};
 
 fn height(ceremony: &Ceremony) -> i64 {
     state_show_json(ceremony)["watermark"]["height"].as_i64().unwrap()

@@ -15,14 +15,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cosigner::types::{Algorithm, PublicKey};
 use serde_json::Value;
+use support::ceremony::modes;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::process::{Process, tail};
+use support::script::at_once_on;
+use support::wait::TIMEOUT;
+use support::{cli, cluster, ports, wait};
 use tempfile::TempDir;
-
-use crate::support::ceremony::modes;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::process::{Process, tail};
-use crate::support::script::at_once_on;
-use crate::support::wait::TIMEOUT;
-use crate::support::{cli, cluster, ports, wait};
 
 /// The commit of each release, oldest first.
 const RELEASES: [&str; 5] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07", "c318bd4"];
@@ -210,7 +209,7 @@ fn standalone_signer_restored_from_a_backup_of_each_release_signs() {
         let home = [released.path("alone")];
         released.restore("alone.backup", &home[0], &["--state-height", &LAST_HEIGHT.to_string()]);
 
-        let key = crate::support::key::public_of(&released.path("key-c.json"));
+        let key = support::key::public_of(&released.path("key-c.json"));
         let mut c = listening_node("old-c", key);
         released.move_to_free_ports(&home, &[("old-c", &c)]);
         released.start(&home);
@@ -260,7 +259,7 @@ fn whole_key_cluster_from_each_release_continues_signing() {
 fn standalone_signer_from_each_release_continues_signing() {
     for mut released in RELEASES.map(ReleaseFixture::unpack) {
         let home = [released.path("alone")];
-        let key = crate::support::key::public_of(&released.path("key-c.json"));
+        let key = support::key::public_of(&released.path("key-c.json"));
         let mut c = listening_node("old-c", key);
         released.move_to_free_ports(&home, &[("old-c", &c)]);
         released.start(&home);

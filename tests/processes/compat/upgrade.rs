@@ -9,13 +9,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use crate::support::cli::run;
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::staged::{has_staged_key, wait_recovered};
-use crate::support::votes::signs;
-use crate::support::wait::TIMEOUT;
-use crate::support::{double_sign_oracle, wait};
+use support::cli::run;
+use support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::staged::{has_staged_key, wait_recovered};
+use support::votes::signs;
+use support::wait::TIMEOUT;
+use support::{double_sign_oracle, wait};
 
 /// The delay between two heights. A shorter one would reach the height jump limit.
 const HEIGHT_INTERVAL: Duration = Duration::from_millis(50);

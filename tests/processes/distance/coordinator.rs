@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::cluster::{CHAIN, Cluster};
-use crate::support::mock_node::{Kind, MockNode};
-use crate::support::network::Layout;
-use crate::support::network::namespaces::isolated;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::{
+use support::cluster::{CHAIN, Cluster};
+use support::mock_node::{Kind, MockNode};
+use support::network::Layout;
+use support::network::namespaces::isolated;
+use support::paced_node::{Pace, PacedNode};
+use support::placement::{
     coordinator, force_holder, force_unpinned_leader, pin_leader, wait_served_by,
 };
-use crate::support::raft::term;
-use crate::support::second_chain::SECOND;
-use crate::support::sites::Sites;
-use crate::support::votes::signs;
-use crate::support::wait::{self, TIMEOUT};
+use support::raft::term;
+use support::second_chain::SECOND;
+use support::sites::Sites;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
 
 /// Cosigner 3 is far from the other two.
 const ONE_DISTANT: Layout = [20, 130, 130];

@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{CHAIN, Cluster};
-use crate::support::mock_node::Kind;
-use crate::support::network::namespaces::isolated;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::{
+use support::cluster::{CHAIN, Cluster};
+use support::mock_node::Kind;
+use support::network::namespaces::isolated;
+use support::paced_node::{Pace, PacedNode};
+use support::placement::{
     force_holder, force_unpinned_leader, holder, wait_in_backlog, wait_served_by,
 };
-use crate::support::sites::Sites;
-use crate::support::wait::{self, TIMEOUT};
+use support::sites::Sites;
+use support::wait::{self, TIMEOUT};
 
 const ALL: &[usize] = &[1, 2, 3];
 

@@ -2,12 +2,12 @@
 //! therefore close its connection (let go of the node), so that the node reaches a cosigner that
 //! can.
 
-use crate::support::cli::run_ok;
-use crate::support::disk;
-use crate::support::placement::{force_holder, pin_leader};
-use crate::support::sites::Sites;
-use crate::support::votes::signs;
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::run_ok;
+use support::disk;
+use support::placement::{force_holder, pin_leader};
+use support::sites::Sites;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
 
 #[test]
 fn cut_off_standby_lets_go_of_the_node_every_time() {

@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::Cluster;
-use crate::support::network::namespaces::isolated;
-use crate::support::network::{LAYOUT_LINKS, Layout};
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::pin_leader;
-use crate::support::raft::{rejoin, term, wait_commit};
-use crate::support::sites::Sites;
-use crate::support::wait::{self, TIMEOUT};
+use support::cluster::Cluster;
+use support::network::namespaces::isolated;
+use support::network::{LAYOUT_LINKS, Layout};
+use support::paced_node::{Pace, PacedNode};
+use support::placement::pin_leader;
+use support::raft::{rejoin, term, wait_commit};
+use support::sites::Sites;
+use support::wait::{self, TIMEOUT};
 
 const BLOCK_INTERVAL: Duration = Duration::from_secs(1);
 

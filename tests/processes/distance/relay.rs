@@ -5,14 +5,14 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::CHAIN;
-use crate::support::mock_node::MockNode;
-use crate::support::network::namespaces::isolated;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::placement::{holder, wait_served_by};
-use crate::support::relay::Relay;
-use crate::support::sites::Sites;
-use crate::support::wait::{self, TIMEOUT};
+use support::cluster::CHAIN;
+use support::mock_node::MockNode;
+use support::network::namespaces::isolated;
+use support::paced_node::{Pace, PacedNode};
+use support::placement::{holder, wait_served_by};
+use support::relay::Relay;
+use support::sites::Sites;
+use support::wait::{self, TIMEOUT};
 
 #[test]
 #[ignore = "needs network namespaces and Python; step: distance"]

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::support::findings::get;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::sites::Sites;
-use crate::support::trace::wrapped;
-use crate::support::wait::{self, TIMEOUT};
+use support::findings::get;
+use support::paced_node::{Pace, PacedNode};
+use support::sites::Sites;
+use support::trace::wrapped;
+use support::wait::{self, TIMEOUT};
 
 #[test]
 #[ignore = "needs strace; step: distance"]

@@ -4,15 +4,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cosigner::home::Home;
-use cosigner::keystore::Keystore;
 use cosigner::types::ChainId;
-
-use crate::support::ceremony::{
-    CHAIN, Ceremony, CommandOutput, and, cosigner, cosigner_with_stdin, modes, run, split, with,
-    without,
+use cosigner_home::Home;
+use cosigner_home::keystore::Keystore;
+use support::ceremony::{
+    self, CHAIN, Ceremony, CommandOutput, and, cosigner, cosigner_with_stdin, modes, run, split,
+    with, without,
 };
-use crate::support::{ceremony, key};
+use support::key;
 
 const SECOND: &str = "second-1";
 /// The initial watermark of an added chain.

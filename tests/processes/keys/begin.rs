@@ -9,26 +9,27 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cosigner::call::{Call, CallError};
-use cosigner::custody::LastSigned;
-use cosigner::home::Home;
-use cosigner::key_state::{Activation, Checkpoint, Command, Progress, Request, StartingPoint};
-use cosigner::node::control::{ControlCall, Withdraw};
-use cosigner::node::key_state::legacy::ApproveActivation;
 use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{admit, all_reshare};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::rpc::{Chain, serve, set_rpc};
-use crate::support::staged::{has_staged_key, wait_recovered};
-use crate::support::states::Precommit;
-use crate::support::votes::{signs, started};
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, key, ports, wait};
+use cosigner_daemon::control::{ControlCall, Withdraw};
+use cosigner_daemon::key_state::legacy::ApproveActivation;
+use cosigner_engine::call::{Call, CallError};
+use cosigner_engine::custody::LastSigned;
+use cosigner_engine::key_state::{
+    Activation, Checkpoint, Command, Progress, Request, StartingPoint,
+};
+use cosigner_home::Home;
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::holders::{admit, all_reshare};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::rpc::{Chain, serve, set_rpc};
+use support::staged::{has_staged_key, wait_recovered};
+use support::states::Precommit;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
+use support::{disk, key, ports};
 
 /// Long enough for a cosigner to activate an approved key and to dial its node.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);

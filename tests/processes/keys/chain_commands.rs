@@ -6,22 +6,21 @@
 use std::fs;
 use std::thread;
 
-use cosigner::home::Home;
-use cosigner::node::control::ask_cosigner;
-use cosigner::node::key_state::legacy::RemoveChain;
 use cosigner::types::ChainId;
+use cosigner_daemon::control::ask_cosigner;
+use cosigner_daemon::key_state::legacy::RemoveChain;
+use cosigner_home::Home;
 use serde_json::Value;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::rig::Rig;
-use crate::support::rpc::set_rpc;
-use crate::support::script::script;
-use crate::support::second_chain::{SECOND, add_chains};
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::rig::Rig;
+use support::rpc::set_rpc;
+use support::script::script;
+use support::second_chain::{SECOND, add_chains};
+use support::votes::{signs, started, while_voting};
+use support::wait::{self, TIMEOUT};
 
 /// A 2-of-3 cluster with two chains, and the node of each. Height 1 of both is signed.
 fn two_chains() -> (Cluster, MockNode, MockNode) {

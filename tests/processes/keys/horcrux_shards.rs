@@ -13,11 +13,10 @@ use cosigner::frost::{HedgeSecret, SigningPackage, SigningShare, VerifyingKey, c
 use cosigner::types::{MemberId, Threshold};
 use getrandom::SysRng;
 use serde_json::{Value, json};
-
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::states::{Precommit, horcrux_shard};
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::states::{Precommit, horcrux_shard};
+use support::wait::TIMEOUT;
 
 /// The chain whose key is migrated. The clusters already serve another chain.
 const MIGRATED_CHAIN: &str = "moved-1";

@@ -3,16 +3,15 @@
 use std::fs;
 
 use cosigner::frost::deal::deal;
-use cosigner::home::Home;
 use cosigner::types::Threshold;
+use cosigner_home::Home;
 use getrandom::SysRng;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::mock_node::MockNode;
-use crate::support::script::{script, write_private};
-use crate::support::states::horcrux_shard;
-use crate::support::votes::signs;
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::mock_node::MockNode;
+use support::script::{script, write_private};
+use support::states::horcrux_shard;
+use support::votes::signs;
 
 fn keyless_cluster() -> Cluster {
     let mut cluster = Cluster::new(ClusterSpec::without_key(3));

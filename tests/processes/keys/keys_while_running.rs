@@ -3,23 +3,22 @@
 use std::fs;
 use std::path::Path;
 
-use cosigner::config::{parse_cluster, render_cluster};
 use cosigner::types::{ChainId, Threshold};
 use cosigner::watermark::peek;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{leave, reload};
-use crate::support::mock_node::MockNode;
-use crate::support::script::assert_idempotent;
-use crate::support::second_chain::{SECOND, SecondChain};
-use crate::support::service::file_key;
-use crate::support::staged::{has_staged_key, wait_recovered};
-use crate::support::states::Precommit;
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, ports, wait};
+use cosigner_home::config::{parse_cluster, render_cluster};
+use support::cli::{run, run_ok};
+use support::cluster::{Cluster, ClusterSpec};
+use support::findings::wait_finding;
+use support::holders::{leave, reload};
+use support::mock_node::MockNode;
+use support::script::assert_idempotent;
+use support::second_chain::{SECOND, SecondChain};
+use support::service::file_key;
+use support::staged::{has_staged_key, wait_recovered};
+use support::states::Precommit;
+use support::votes::{signs, started, while_voting};
+use support::wait::{self, TIMEOUT};
+use support::{key, ports};
 
 #[test]
 fn split_key_is_added_to_a_running_cluster_by_share_import() {

@@ -6,16 +6,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::cluster::{Backend, CHAIN, Cluster, ClusterSpec, command};
-use crate::support::comet::{Comet, Signer};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::states::{Precommit, tmkms};
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, secret};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner::types::PublicKey;
 use serde_json::Value;
+use support::cluster::{Backend, CHAIN, Cluster, ClusterSpec, command};
+use support::comet::{Comet, Signer};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::states::{Precommit, tmkms};
+use support::wait::TIMEOUT;
+use support::{key, secret};
 use tempfile::TempDir;
 
 /// The block that the old signer signed last. `OTHER_BLOCK` conflicts with it.

@@ -9,22 +9,21 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use cosigner::types::{Algorithm, PublicKey};
-
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::disk::{copy, snapshot};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{join, leave, reload, reshare};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest};
-use crate::support::refusal::assert_refused;
-use crate::support::rpc::{Chain, serve};
-use crate::support::script::{
+use support::cli::run_ok;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::disk::{copy, snapshot};
+use support::findings::wait_finding;
+use support::holders::{join, leave, reload, reshare};
+use support::mock_node::{Kind, MockNode, NodeRequest};
+use support::refusal::assert_refused;
+use support::rpc::{Chain, serve};
+use support::script::{
     assert_idempotent_on_all, at_once, changes_all, changes_none, script, script_typing,
     write_private,
 };
-use crate::support::second_chain::{SECOND, add_chains};
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::wait::{self, TIMEOUT};
+use support::second_chain::{SECOND, add_chains};
+use support::votes::{signs, started, while_voting};
+use support::wait::{self, TIMEOUT};
 
 const NEW: &str = "renamed-2";
 

@@ -3,14 +3,14 @@
 use super::rename::{
     begin, conflicting, remove_on_all, rename, settings, wait_key_state, wait_proven,
 };
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::disk::{copy, snapshot};
-use crate::support::mock_node::MockNode;
-use crate::support::refusal::assert_refused;
-use crate::support::script::{
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::disk::{copy, snapshot};
+use support::mock_node::MockNode;
+use support::refusal::assert_refused;
+use support::script::{
     Report, at_once, changes_all, changes_none, script, script_typing, write_private,
 };
-use crate::support::votes::{signs, started, while_voting};
+use support::votes::{signs, started, while_voting};
 
 const CONSUMER: &str = "consumer-1";
 /// A second consumer, whose node is not set up yet.

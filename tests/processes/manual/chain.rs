@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use cosigner::types::PublicKey;
 use serde_json::Value;
+use support::comet::{Comet, Signer};
+use support::mock_node::MockNode;
+use support::paced_node::{Pace, PacedNode};
+use support::states::Precommit;
+use support::wait::{self, TIMEOUT};
+use support::{key, ports};
 
 use super::LAST_HEIGHT;
-use crate::support::comet::{Comet, Signer};
-use crate::support::mock_node::MockNode;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::states::Precommit;
-use crate::support::wait::{self, TIMEOUT};
-use crate::support::{key, ports};
 
 /// A chain on which our validator's node at first signs with its own key file.
 pub trait Chain {

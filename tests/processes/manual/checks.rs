@@ -3,7 +3,7 @@
 use clap::Command;
 
 use super::page::{self, Block};
-use crate::support::code::{root, rust_code};
+use support::code::{root, rust_code};
 
 /// This page is generated from the CLI definitions. Its blocks have no language tag.
 const COMMANDS_PAGE: &str = "docs/reference/commands.md";

@@ -8,10 +8,10 @@ use super::procedures::{ChangeSteps, value_after};
 use super::{
     APPROVE, BACKUP, CHAIN, COSIGNERS, generated_key, keyless_cluster, page, with_passphrase,
 };
-use crate::support::comet::{Comet, Signer};
-use crate::support::network::namespaces;
-use crate::support::ports;
-use crate::support::wait::{self, TIMEOUT};
+use support::comet::{Comet, Signer};
+use support::network::namespaces;
+use support::ports;
+use support::wait::{self, TIMEOUT};
 
 pub const RECOVER: &str = "sudo -u cosigner cosigner state recover-cluster";
 pub const ACTIVATE: &str = "systemctl enable --now cosigner\nsudo";

@@ -8,13 +8,13 @@ use cosigner::frost::deal::deal;
 use cosigner::types::{PublicKey, Threshold};
 use ed25519_dalek::SigningKey;
 use getrandom::SysRng;
+use support::mock_node::MockNode;
+use support::rpc;
+use support::states::{Precommit, horcrux_shard};
 
 use super::machines::Machines;
 use super::page::Page;
 use super::{APPROVE, CHAIN, CHAIN_COMMAND, COSIGNERS, assert_signs_after, mock_node};
-use crate::support::mock_node::MockNode;
-use crate::support::rpc;
-use crate::support::states::{Precommit, horcrux_shard};
 
 /// The blocks of steps 2 to 5.
 pub struct Steps([String; 6]);

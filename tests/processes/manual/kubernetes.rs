@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use super::page;
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command_of};
-use crate::support::code::root;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest};
-use crate::support::refusal::assert_refused;
-use crate::support::secret;
-use crate::support::votes::signs;
+use support::cluster::{Cluster, ClusterSpec, binary, command_of};
+use support::code::root;
+use support::mock_node::{Kind, MockNode, NodeRequest};
+use support::refusal::assert_refused;
+use support::secret;
+use support::votes::signs;
 
 const MOUNT_PATH: &str = "/var/lib/cosigner";
 

@@ -20,12 +20,12 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::page;
-use crate::support::cluster::has_no_stopped_key;
-use crate::support::network::Network;
-use crate::support::process::{Process, tail};
-use crate::support::staged::awaits_activation;
-use crate::support::wait::TIMEOUT;
-use crate::support::{cluster, http, ports, secret, wait};
+use support::cluster::has_no_stopped_key;
+use support::network::Network;
+use support::process::{Process, tail};
+use support::staged::awaits_activation;
+use support::wait::TIMEOUT;
+use support::{cluster, http, ports, secret, wait};
 
 /// The workstation that splits keys, the node, three cosigners, and a fourth that joins later.
 const MACHINES: [&str; 6] =

@@ -5,7 +5,7 @@
 
 use std::{fs, thread};
 
-use crate::support::code::root;
+use support::code::root;
 
 /// A fenced block.
 pub struct Block {

@@ -7,8 +7,10 @@ use std::fs;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use cosigner::config::validator_table;
 use cosigner::types::ChainId;
+use cosigner_home::config::validator_table;
+use support::network::namespaces;
+use support::wait::{self, TIMEOUT};
 
 use super::chain::{Chain, MockChain, RealChain};
 use super::machines::Machines;
@@ -17,8 +19,6 @@ use super::{
     APPROVE, BACKUP, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, setup,
     with_passphrase,
 };
-use crate::support::network::namespaces;
-use crate::support::wait::{self, TIMEOUT};
 
 const PROPOSE: &str = "sudo -u cosigner cosigner propose";
 const PRINTED_CEILING: i64 = 21_000_000;

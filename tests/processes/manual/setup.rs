@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use super::machines::{Machines, RELAY_FILE};
 use super::page::{self, Page};
 use super::{CHAIN, COSIGNERS, approve_begin, with_passphrase};
-use crate::support::cli::run_ok;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer};
-use crate::support::ports;
-use crate::support::wait::TIMEOUT;
+use support::cli::run_ok;
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{Comet, Signer};
+use support::ports;
+use support::wait::TIMEOUT;
 
 const NODE: &str = "10.0.0.1";
 const INIT: &str = "cosigner relay init";

@@ -9,7 +9,7 @@ use super::{
     COSIGNERS, LAST_HEIGHT, assert_signs_after, cut_over, default_mock_node, staged_cluster,
     write_node_files, write_whole_key_files,
 };
-use crate::support::vault::Vault;
+use support::vault::Vault;
 
 const MACHINE: &str = COSIGNERS[0];
 

@@ -10,16 +10,16 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{admit, reload, wait_linked};
-use crate::support::rig::Rig;
-use crate::support::script::{at_once, script, write_private};
-use crate::support::second_chain::{SECOND, SecondChain};
-use crate::support::staged::has_staged_key;
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::{disk, ports, wait};
+use support::cli::{run, run_ok};
+use support::cluster::{Cluster, ClusterSpec, command, edit};
+use support::findings::wait_finding;
+use support::holders::{admit, reload, wait_linked};
+use support::rig::Rig;
+use support::script::{at_once, script, write_private};
+use support::second_chain::{SECOND, SecondChain};
+use support::staged::has_staged_key;
+use support::votes::{signs, started, while_voting};
+use support::{disk, ports, wait};
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 

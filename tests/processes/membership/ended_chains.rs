@@ -9,18 +9,17 @@ use std::fs;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner::frost::deal::deal;
-use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Threshold};
+use cosigner_home::keystore::Keystore;
 use getrandom::SysRng;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
-use crate::support::holders::{admit, all_reshare, join, leave, reshare};
-use crate::support::mock_node::MockNode;
-use crate::support::states::horcrux_shard;
-use crate::support::votes::signs;
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, secret, wait};
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
+use support::holders::{admit, all_reshare, join, leave, reshare};
+use support::mock_node::MockNode;
+use support::states::horcrux_shard;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
+use support::{key, secret};
 
 const ENDED: &str = "ended-1";
 

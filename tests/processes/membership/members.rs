@@ -9,14 +9,13 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 
 use serde_json::Value;
+use support::ceremony::{CommandOutput, cosigner, cosigner_with_stdin, modes};
+use support::cluster::{CHAIN, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::process::Process;
+use support::wait::TIMEOUT;
+use support::{http, key, ports, secret, wait};
 use tempfile::TempDir;
-
-use crate::support::ceremony::{CommandOutput, cosigner, cosigner_with_stdin, modes};
-use crate::support::cluster::{CHAIN, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::process::Process;
-use crate::support::wait::TIMEOUT;
-use crate::support::{http, key, ports, secret, wait};
 
 /// Three home directories, and their cosigners on loopback.
 struct Members {

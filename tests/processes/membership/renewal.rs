@@ -7,14 +7,12 @@ use std::fs;
 use std::sync::atomic::AtomicBool;
 use std::thread;
 
-use crate::support::certificates::{
-    accept, certificate, next, others, shown_by_others, wait_renewed,
-};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::MockNode;
-use crate::support::votes::{Stop, vote_until};
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
+use support::certificates::{accept, certificate, next, others, shown_by_others, wait_renewed};
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::MockNode;
+use support::votes::{Stop, vote_until};
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// Asserts that no peer accepts a cosigner that presents its previous certificate.
 fn assert_previous_certificate_refused(cluster: &mut Cluster, id: usize) {

@@ -10,18 +10,17 @@ use std::time::{Duration, Instant};
 
 use cosigner::types::{Cluster as MemberList, PublicKey};
 use serde_json::json;
-
-use crate::support::ceremony::cosigner;
-use crate::support::certificates::renew;
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::holders::{self, reload, reshare};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::rng::Rng;
-use crate::support::script::script;
-use crate::support::votes::{Stop, Vote, vote_until};
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, secret, wait};
+use support::ceremony::cosigner;
+use support::certificates::renew;
+use support::cli::run_ok;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::holders::{self, reload, reshare};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::rng::Rng;
+use support::script::script;
+use support::votes::{Stop, Vote, vote_until};
+use support::wait::{self, TIMEOUT};
+use support::{key, secret};
 
 fn slowest<'v>(votes: impl IntoIterator<Item = &'v Vote>) -> Duration {
     votes.into_iter().map(|(_, took)| *took).max().unwrap_or_default()
@@ -31,7 +30,7 @@ fn slowest<'v>(votes: impl IntoIterator<Item = &'v Vote>) -> Duration {
 fn member_list(cluster: &Cluster) -> MemberList {
     let lists = cluster.ids().into_iter().map(|id| {
         let path = cluster.home(id).join("cluster.toml");
-        cosigner::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap()
+        cosigner_home::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap()
     });
     let mut lists: Vec<MemberList> = lists.collect();
     let first = lists.remove(0);

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::findings::{command_in, get, wait_finding};
-use crate::support::key;
-use crate::support::mock_node::MockNode;
-use crate::support::network::Network;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::rig::Rig;
-use crate::support::second_chain::add_chains;
-use crate::support::wait::{self, TIMEOUT};
 use faults::Fault;
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::findings::{command_in, get, wait_finding};
+use support::key;
+use support::mock_node::MockNode;
+use support::network::Network;
+use support::paced_node::{Pace, PacedNode};
+use support::rig::Rig;
+use support::second_chain::add_chains;
+use support::wait::{self, TIMEOUT};
 
 const BLOCK_INTERVAL: Duration = Duration::from_secs(3);
 

@@ -9,8 +9,8 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::disk;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::disk;
 
 /// The findings of `doctor` by check, each as `level text`, and its exit code.
 struct DoctorReport {

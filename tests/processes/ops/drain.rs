@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cli::output_of;
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::votes::while_voting;
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
+use support::cli::output_of;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::votes::while_voting;
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// Faster votes would reach the height jump limit.
 const VOTE_INTERVAL: Duration = Duration::from_millis(10);

@@ -3,12 +3,12 @@
 
 use serde_json::Value;
 
-use crate::support::cli::transfer_leadership;
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::votes::{signs, started};
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
+use support::cli::transfer_leadership;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::votes::{signs, started};
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// Runs `cosigner explain` against cosigner 1, and returns its stdout.
 fn explain(cluster: &Cluster, args: &[&str]) -> String {

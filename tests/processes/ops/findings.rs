@@ -11,15 +11,14 @@ use std::fs;
 
 use cosigner::types::PublicKey;
 use serde_json::Value;
-
-use crate::support::cli::{output_of, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
-use crate::support::findings::{command_in, get, wait_finding};
-use crate::support::holders::{admit, reload, reshare, without_reload};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::staged::wait_recovered;
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, key, wait};
+use support::cli::{output_of, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
+use support::findings::{command_in, get, wait_finding};
+use support::holders::{admit, reload, reshare, without_reload};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::staged::wait_recovered;
+use support::wait::TIMEOUT;
+use support::{disk, key, wait};
 
 const SECOND: &str = "second-1";
 
@@ -398,9 +397,7 @@ fn differing_settings_are_reported_with_their_values() {
 fn cosigner_with_a_different_noise_identity_is_reported() {
     let mut scenario = Scenario::new(ClusterSpec::new(2, 3));
     let id = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
-    scenario
-        .cluster
-        .add_validator(&format!("noise://{id}@127.0.0.1:{}", crate::support::ports::free()));
+    scenario.cluster.add_validator(&format!("noise://{id}@127.0.0.1:{}", support::ports::free()));
     scenario.cluster.start_all();
     scenario.assert_healthy_except(&["relay_away"]);
 

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cli::transfer_leadership;
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
+use support::cli::transfer_leadership;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::TIMEOUT;
 
 /// Faster votes would reach the height jump limit.
 const VOTE_INTERVAL: Duration = Duration::from_millis(10);

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest};
-use crate::support::second_chain::add_chains;
-use crate::support::votes::signs;
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
 use browser::Browser;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest};
+use support::second_chain::add_chains;
+use support::votes::signs;
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// If the page treated this as HTML, it would create elements and request an image.
 const MARKUP: &str = "<img/src=x><b>b</b>";
@@ -183,7 +183,7 @@ fn status_page_reports_problems_while_a_cluster_signs_and_loses_cosigners() {
 #[test]
 #[ignore = "needs Chromium; step: page"]
 fn twenty_chains_have_one_row_each_with_problems_first() {
-    let offline = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
+    let offline = format!("tcp://127.0.0.1:{}", support::ports::free());
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&offline));
     let names: Vec<String> = (1..20).map(|number| format!("chain-{number:02}")).collect();
     let mut nodes = add_chains(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());

@@ -14,12 +14,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
-use cosigner::ops::descriptions;
+use cosigner_monitor::descriptions;
 use serde_json::Value;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::{self, TIMEOUT};
 
 /// Counters are updated before the reply, but connections to nodes and peers may take a moment.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(20);

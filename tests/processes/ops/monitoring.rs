@@ -12,24 +12,24 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use cosigner::ops::descriptions;
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
+use cosigner_monitor::descriptions;
 use serde_json::Value;
+use support::cli::run_ok;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::network::Network;
+use support::node::content;
+use support::ports;
+use support::rig::Rig;
+use support::rpc::{Chain, serve, set_rpc};
+use support::slashing::Slashing;
+use support::trace::wrapped;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::network::Network;
-use crate::support::node::content;
-use crate::support::rig::Rig;
-use crate::support::rpc::{Chain, serve, set_rpc};
-use crate::support::slashing::Slashing;
-use crate::support::trace::wrapped;
-use crate::support::votes::{signs, started};
-use crate::support::wait::TIMEOUT;
-use crate::support::{ports, wait};
 use prometheus::{JOB, Prometheus};
 
 const ALERTS: &str = "deploy/monitoring/alerts.yml";

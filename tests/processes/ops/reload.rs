@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cli::run_ok;
-use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{admit, all_reshare, reload, reshare, reshare_pending};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::sites::Sites;
-use crate::support::votes::{signs, started};
-use crate::support::wait::TIMEOUT;
-use crate::support::{key, ports, wait};
+use support::cli::run_ok;
+use support::cluster::{Cluster, ClusterSpec, command, edit};
+use support::findings::wait_finding;
+use support::holders::{admit, all_reshare, reload, reshare, reshare_pending};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::sites::Sites;
+use support::votes::{signs, started};
+use support::wait::TIMEOUT;
+use support::{key, ports, wait};
 
 const RELOAD_APPLIED: &str = "reload: applied";
 
@@ -377,7 +377,7 @@ fn a_reload_is_refused_if_the_listen_address_is_not_local() {
 #[test]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
-    use crate::support::softhsm::{PIN, SoftHsm};
+    use support::softhsm::{PIN, SoftHsm};
 
     let token = SoftHsm::imported([42; 32]);
     let (cluster, mut mock_node) = started(ClusterSpec::standalone(token.backend()));

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::support::ceremony::cosigner;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait;
+use support::ceremony::cosigner;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -2,13 +2,13 @@
 
 use serde_json::Value;
 
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::findings::{get, wait_finding};
-use crate::support::mock_node::MockNode;
-use crate::support::second_chain::{SECOND, SecondChain, add_chains};
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::findings::{get, wait_finding};
+use support::mock_node::MockNode;
+use support::second_chain::{SECOND, SecondChain, add_chains};
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 #[test]
 fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown() {
@@ -45,7 +45,7 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
 #[test]
 fn doctor_checks_the_signer_port_of_a_staged_key_and_the_running_signer_keeps_the_node() {
     let (_old_signer, mut node) = started(ClusterSpec::file(1));
-    let closed = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
+    let closed = format!("tcp://127.0.0.1:{}", support::ports::free());
     let staged = Cluster::new(
         ClusterSpec::file(1)
             .state_later()

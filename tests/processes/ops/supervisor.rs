@@ -5,13 +5,13 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest};
-use crate::support::process::Process;
-use crate::support::refusal::assert_refused;
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
-use crate::support::{cli, disk, ports, secret};
+use support::cluster::{Cluster, ClusterSpec, command, edit};
+use support::mock_node::{Kind, MockNode, NodeRequest};
+use support::process::Process;
+use support::refusal::assert_refused;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
+use support::{cli, disk, ports, secret};
 
 /// A command with the environment of cosigner 1's pod.
 fn in_pod(cluster: &Cluster, args: &str) -> Command {

@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::holders::reload;
+use support::cluster::{Cluster, ClusterSpec};
+use support::holders::reload;
 
 /// A cosigner notifies systemd of its start, each watchdog interval, a reload and its shutdown.
 #[test]

@@ -4,10 +4,10 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer};
-use crate::support::ports;
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{Comet, Signer};
+use support::ports;
+use support::wait::TIMEOUT;
 
 /// The longest outage stays just below the time for which a node keeps requesting a vote: 50
 /// attempts, each answered with a request to retry after 4.4 s, or about 220 s.

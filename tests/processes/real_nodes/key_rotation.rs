@@ -1,12 +1,12 @@
 //! Rotates a consensus key on one node by switching its relay to a second cluster, as
 //! `docs/chains.md` describes. The node is never restarted.
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer};
-use crate::support::findings::wait_finding;
-use crate::support::ports;
-use crate::support::relay::Relay;
-use crate::support::wait::{self, TIMEOUT};
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::comet::{Comet, Signer};
+use support::findings::wait_finding;
+use support::ports;
+use support::relay::Relay;
+use support::wait::{self, TIMEOUT};
 
 const POWER: u64 = 1;
 

@@ -9,12 +9,12 @@
 use std::env;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer, has_extensions, is_v2};
-use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart};
-use crate::support::holders::reshare;
-use crate::support::relay::Relay;
-use crate::support::{key, ports};
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{Comet, Signer, has_extensions, is_v2};
+use support::failover::{FailoverStats, check_every_commit, kill_and_restart};
+use support::holders::reshare;
+use support::relay::Relay;
+use support::{key, ports};
 
 /// Enough for thirty blocks on a busy machine. On an idle one, they take three seconds.
 const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,11 +3,11 @@
 
 use std::fs;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer};
-use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
-use crate::support::wait::TIMEOUT;
-use crate::support::{ports, wait};
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{Comet, Signer};
+use support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
+use support::wait::TIMEOUT;
+use support::{ports, wait};
 
 const VERSION: &str = "v0.40.0";
 

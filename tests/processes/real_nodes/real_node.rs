@@ -5,12 +5,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::comet::{Comet, Signer};
-use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
-use crate::support::holders;
-use crate::support::ports;
-use crate::support::wait::TIMEOUT;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::comet::{Comet, Signer};
+use support::failover::{FailoverStats, check_every_commit, kill_and_restart, wait_holder};
+use support::wait::TIMEOUT;
+use support::{holders, ports};
 
 /// Freezes a cosigner for ten seconds, and checks that the chain continues. That cosigner is
 /// neither the leader nor the holder of the node's connection.
@@ -103,7 +102,8 @@ fn dkg_key_makes_blocks_through_reshares_and_membership_changes() {
 
     run(&cluster, 2, &["keygen", "--chain-id", CHAIN, "--threshold", "2"]);
     let path = cluster.home(3).join("cluster.toml");
-    let list = cosigner::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
+    let list =
+        cosigner_home::config::parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
     let key = &list.keys().values().next().unwrap().public_key;
 
     cluster.add_validator(&address);

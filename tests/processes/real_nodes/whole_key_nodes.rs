@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::comet::{Comet, Signer, version};
-use crate::support::failover::{FailoverStats, check_every_commit, kill_and_restart};
-use crate::support::ministack::Ministack;
-use crate::support::ports;
-use crate::support::softhsm::SoftHsm;
-use crate::support::{key, kms};
 use cosigner::types::Algorithm;
+use support::cluster::{Cluster, ClusterSpec};
+use support::comet::{Comet, Signer, version};
+use support::failover::{FailoverStats, check_every_commit, kill_and_restart};
+use support::ministack::Ministack;
+use support::ports;
+use support::softhsm::SoftHsm;
+use support::{key, kms};
 
 /// Enough for a hundred blocks on a busy machine. On an idle one, they take ten seconds.
 const BLOCKS_TIMEOUT: Duration = Duration::from_secs(120);

@@ -15,12 +15,12 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, command};
-use crate::support::disk;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::refusal::is_refused;
-use crate::support::rng::Rng;
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, command};
+use support::disk;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::refusal::is_refused;
+use support::rng::Rng;
+use support::wait::TIMEOUT;
 
 /// A vote that is not signed within this time counts as unsigned.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(4);

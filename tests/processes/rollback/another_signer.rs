@@ -20,18 +20,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::cli::run_ok;
-use crate::support::cluster::{
-    CHAIN, Cluster, ClusterSpec, command, confirm_state_command, own_memory, trust_disk,
-};
-use crate::support::holders::{admit, all_reshare, join, leave, without_reload};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::refusal::assert_refused;
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, double_sign_oracle, key, wait};
-use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
 use cosigner::watermark::{self, Record, WatermarkFile};
+use cosigner_home::keystore::Keystore;
+use support::cli::run_ok;
+use support::cluster::{
+    CHAIN, Cluster, ClusterSpec, command, confirm_state_command, own_memory, trust_disk,
+};
+use support::holders::{admit, all_reshare, join, leave, without_reload};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::refusal::assert_refused;
+use support::wait::{self, TIMEOUT};
+use support::{disk, double_sign_oracle, key};
 
 /// Starts a cluster in which all cosigners dial one mock node.
 fn start_cluster(spec: ClusterSpec) -> (Cluster, MockNode) {
@@ -113,7 +113,7 @@ fn start_and_recover(cluster: &mut Cluster, ids: &[usize]) {
 
 /// Removes all chains and nodes from a cosigner's settings.
 fn remove_chains(cluster: &Cluster, id: usize) {
-    crate::support::cluster::edit(cluster, id, |text| {
+    support::cluster::edit(cluster, id, |text| {
         let mut all: toml::Table = text.parse().unwrap();
         all.retain(|table, _| !["chain", "validator"].contains(&table));
         all.to_string()
@@ -628,8 +628,7 @@ fn assert_exports_refused(cluster: &Cluster, reason: &str) {
     let out = cluster.directory().join("exported.json");
     for export in [&["state", "export"][..], &["share", "export", "--to", "horcrux"]] {
         let flags = ["--chain-id", CHAIN, "--out", out.to_str().unwrap()];
-        let (code, output) =
-            crate::support::cli::run(cluster.home(1), &[export, &flags].concat(), "");
+        let (code, output) = support::cli::run(cluster.home(1), &[export, &flags].concat(), "");
         assert!(code == 3 && output.contains(reason) && !out.exists(), "{output}");
     }
 }
@@ -852,7 +851,7 @@ fn commands_require_a_chain_id_if_an_unconfigured_chain_has_a_watermark() {
         (&["state", "ceiling", "--clear"], "several chains found, so pass --chain-id"),
         (&["state", "export", "--chain-id", "out-1"], "add its [[chain]] table back"),
     ] {
-        let (code, output) = crate::support::cli::run(cluster.home(1), args, "");
+        let (code, output) = support::cli::run(cluster.home(1), args, "");
         assert!(code == 2 && output.contains(expected), "{output}");
     }
 }
@@ -897,7 +896,7 @@ fn custom_boot_record_does_not_verify_an_image_after_an_older_one_has_run() {
     disk::copy(&home, &older);
 
     let custom_dir = cluster.other_boot_record_dir().display().to_string();
-    crate::support::cluster::edit(&cluster, 1, |text| text.replace(&runtime_dir, &custom_dir));
+    support::cluster::edit(&cluster, 1, |text| text.replace(&runtime_dir, &custom_dir));
     start_and_recover(&mut cluster, &[1]);
     cluster.terminate(1);
     disk::copy(&home, &newer);
@@ -1481,7 +1480,7 @@ fn ceiling_kept_by_one_cosigner_does_not_return_to_its_peers() {
     power_cut(&mut cluster);
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None; 3]);
 
-    crate::support::cli::transfer_leadership(&cluster, 1);
+    support::cli::transfer_leadership(&cluster, 1);
     assert_signs(&mut mock_node, 11, 1);
 }
 
@@ -1499,7 +1498,7 @@ fn trusted_disk_does_not_readopt_a_cleared_ceiling_from_its_only_peer() {
     start_and_recover(&mut cluster, &[2]);
     assert_eq!([1, 2, 3].map(|id| key_state_and_ceiling(&cluster, id).1), [None; 3]);
 
-    crate::support::cli::transfer_leadership(&cluster, 1);
+    support::cli::transfer_leadership(&cluster, 1);
     assert_signs(&mut mock_node, 11, 1);
 }
 

@@ -7,18 +7,18 @@
 use std::fs;
 use std::path::PathBuf;
 
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::findings::command_in;
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::script::changes_all;
-use crate::support::second_chain::SecondChain;
-use crate::support::second_chain::add_chains;
-use crate::support::secret;
-use crate::support::staged::wait_recovered;
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::findings::command_in;
+use support::findings::wait_finding;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::script::changes_all;
+use support::second_chain::SecondChain;
+use support::second_chain::add_chains;
+use support::secret;
+use support::staged::wait_recovered;
+use support::votes::{signs, started, while_voting};
+use support::wait::{self, TIMEOUT};
 
 fn path(cluster: &Cluster, name: &str) -> String {
     cluster.directory().join(name).display().to_string()

@@ -4,21 +4,20 @@ use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
 
+use support::cli::{output_of, run, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::disk;
+use support::findings::wait_finding;
+use support::mock_node::MockNode;
+use support::rig::Rig;
+use support::script::{at_once, at_once_on, changes_all, changes_none, script, script_typing};
+use support::second_chain::{SECOND, SecondChain, add_chains};
+use support::staged::wait_recovered;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
+
 use super::backups::{assert_refuses, backup, lose_machine, restore};
 use crate::membership::changes::{JoinProcess, wait_change_complete};
-use crate::support::cli::{output_of, run, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::disk;
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::MockNode;
-use crate::support::rig::Rig;
-use crate::support::script::{
-    at_once, at_once_on, changes_all, changes_none, script, script_typing,
-};
-use crate::support::second_chain::{SECOND, SecondChain, add_chains};
-use crate::support::staged::wait_recovered;
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
 
 const ALL: [usize; 3] = [1, 2, 3];
 

@@ -4,12 +4,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::support::certificates::renew;
-use crate::support::cli::run_ok;
-use crate::support::cluster::Cluster;
-use crate::support::holders::{admit, reshare, wait_linked};
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, wait};
+use support::certificates::renew;
+use support::cli::run_ok;
+use support::cluster::Cluster;
+use support::holders::{admit, reshare, wait_linked};
+use support::wait::TIMEOUT;
+use support::{disk, wait};
 
 /// The cosigner whose files are restored.
 const RESTORED: usize = 1;

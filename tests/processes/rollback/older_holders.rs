@@ -5,11 +5,11 @@ use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use crate::support::cluster::{Cluster, ClusterSpec, command};
-use crate::support::disk;
-use crate::support::holders::{admit, all_reshare, reshare_pending, without_reload};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec, command};
+use support::disk;
+use support::holders::{admit, all_reshare, reshare_pending, without_reload};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::TIMEOUT;
 
 /// Kills all cosigners, restores `copy` on one, and asserts that it starts into state recovery.
 fn assert_copy_needs_recovery(cluster: &mut Cluster, id: usize, copy: &std::path::Path) {
@@ -18,8 +18,7 @@ fn assert_copy_needs_recovery(cluster: &mut Cluster, id: usize, copy: &std::path
     }
     disk::copy(copy, cluster.home(id));
     cluster.start(id);
-    let reason =
-        crate::support::wait::some(TIMEOUT, || cluster.log(id), || cluster.recovery_status(id));
+    let reason = support::wait::some(TIMEOUT, || cluster.log(id), || cluster.recovery_status(id));
     assert!(reason.contains("waiting for cosigner"), "{reason}");
 }
 

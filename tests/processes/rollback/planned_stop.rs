@@ -7,17 +7,16 @@
 use std::fs;
 use std::path::PathBuf;
 
-use cosigner::store::Store;
+use cosigner_home::store::Store;
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::cli::run_ok;
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::disk;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest};
-use crate::support::refusal::assert_refused;
-use crate::support::second_chain::add_chains;
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::run_ok;
+use support::cluster::{Cluster, ClusterSpec};
+use support::disk;
+use support::mock_node::{Kind, MockNode, NodeRequest};
+use support::refusal::assert_refused;
+use support::second_chain::add_chains;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 fn spec() -> ClusterSpec {
     ClusterSpec::new(2, 3).give_up_after("never")

@@ -9,16 +9,16 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::ceremony::{cosigner, cosigner_with_stdin};
-use crate::support::cluster::{Cluster, ClusterSpec, trust_disk};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::process::Process;
-use crate::support::refusal::assert_refused;
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, double_sign_oracle, ports, wait};
-use cosigner::home::{put_proven_in, put_trusted};
-use cosigner::store::{Batch, Store};
 use cosigner::watermark::BootId;
+use cosigner_home::store::{Batch, Store};
+use cosigner_home::{put_proven_in, put_trusted};
+use support::ceremony::{cosigner, cosigner_with_stdin};
+use support::cluster::{Cluster, ClusterSpec, trust_disk};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::process::Process;
+use support::refusal::assert_refused;
+use support::wait::{self, TIMEOUT};
+use support::{disk, double_sign_oracle, ports};
 
 /// Recovery costs one round trip to each peer. The rest allows for startup on a busy machine.
 const MAX_RECOVERY_TIME: Duration = Duration::from_secs(10);

@@ -6,11 +6,11 @@
 use std::fs;
 use std::process::Stdio;
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::refusal::assert_refused;
-use crate::support::wait::TIMEOUT;
-use crate::support::{disk, double_sign_oracle, wait};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::refusal::assert_refused;
+use support::wait::TIMEOUT;
+use support::{disk, double_sign_oracle, wait};
 
 const BLOCK: [u8; 32] = [1; 32];
 /// Byte offsets inside the two 4096-byte copies (slots) of a watermark file.

@@ -2,17 +2,17 @@
 //! then again to check that the repeat changes nothing. The main scenarios run both on loopback and
 //! with a round trip of 60 ms between the cosigners.
 
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{CHAIN, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::script::{
+use support::cli::{run, run_ok};
+use support::cluster::{CHAIN, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::script::{
     assert_idempotent_on_all, at_once, changes_all, changes_none, script, write_private,
 };
-use crate::support::second_chain::{SECOND, SecondChain};
-use crate::support::sites::Sites;
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
+use support::second_chain::{SECOND, SecondChain};
+use support::sites::Sites;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 fn start(round_trip_ms: u64) -> (Sites, MockNode) {
     let mut sites = Sites::proxied([round_trip_ms; 3]);
@@ -211,7 +211,9 @@ fn export_and_removal_never_report_success_while_the_chain_is_served() {
     assert!(!out.exists());
 
     let chain = cosigner::types::ChainId::new(CHAIN).unwrap();
-    edit(&cluster, 2, |text| cosigner::config::without_chain(&text, &chain).unwrap().to_string());
+    edit(&cluster, 2, |text| {
+        cosigner_home::config::without_chain(&text, &chain).unwrap().to_string()
+    });
     let report = script(cluster.home(2), &format!("chain remove --chain-id {CHAIN}"));
     assert!(report.is(1, "failed", None), "{report:#?}");
     signs(&mut node, 2);

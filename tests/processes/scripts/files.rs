@@ -9,14 +9,13 @@ use std::process::Command;
 use cosigner::frost::deal::deal;
 use cosigner::types::Threshold;
 use getrandom::SysRng;
-
-use crate::support::cli::{run, run_ok, terminal_command};
-use crate::support::cluster::{Cluster, ClusterSpec, binary, command, command_of, edit};
-use crate::support::script::{
+use support::cli::{run, run_ok, terminal_command};
+use support::cluster::{Cluster, ClusterSpec, binary, command, command_of, edit};
+use support::script::{
     assert_idempotent, assert_idempotent_on_all, changes_all, script, write_private,
 };
-use crate::support::states::horcrux_shard;
-use crate::support::votes::{signs, started};
+use support::states::horcrux_shard;
+use support::votes::{signs, started};
 
 const NOBODY: u32 = 65_534;
 
@@ -37,8 +36,7 @@ fn out_dash_streams_only_the_data() {
     fs::write(&file, stream(&["backup", "--passphrase-file", &passphrase])).unwrap();
     let restore =
         format!("restore {} --passphrase-file {passphrase} --state-later", file.display());
-    let restored =
-        crate::support::script::script_typing(&directory.join("new"), &restore, "restore");
+    let restored = support::script::script_typing(&directory.join("new"), &restore, "restore");
     assert!(restored.is(0, "done", Some(true)), "{restored:#?}");
 
     assert_eq!(script(cluster.home(1), "chain export --out -").code, 2);
@@ -96,7 +94,7 @@ fn passphrase_that_looks_like_another_is_warned_of_and_used_unchanged() {
         );
 
         let file = fs::read(out).unwrap();
-        assert!(cosigner::keystore::SealedBackup::parse(&file).unwrap().open(text).is_ok());
+        assert!(cosigner_home::keystore::SealedBackup::parse(&file).unwrap().open(text).is_ok());
     }
 }
 
@@ -104,8 +102,10 @@ fn passphrase_that_looks_like_another_is_warned_of_and_used_unchanged() {
 #[ignore = "needs script, for a terminal; step: tools"]
 fn reload_on_a_terminal_asks_before_it_drops_a_chain() {
     let (cluster, mut node) = started(ClusterSpec::new(2, 3));
-    let chain = cosigner::types::ChainId::new(crate::support::cluster::CHAIN).unwrap();
-    edit(&cluster, 1, |text| cosigner::config::without_chain(&text, &chain).unwrap().to_string());
+    let chain = cosigner::types::ChainId::new(support::cluster::CHAIN).unwrap();
+    edit(&cluster, 1, |text| {
+        cosigner_home::config::without_chain(&text, &chain).unwrap().to_string()
+    });
 
     let answer = fs::File::open(write_private(cluster.directory(), "answer", "n\n")).unwrap();
     let output = terminal_command(cluster.home(1), "reload").stdin(answer).output().unwrap();

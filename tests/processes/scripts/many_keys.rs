@@ -6,16 +6,15 @@ use std::fs;
 use cosigner::frost::deal::deal;
 use cosigner::types::Threshold;
 use getrandom::SysRng;
-
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::key;
-use crate::support::mock_node::MockNode;
-use crate::support::script::{
+use support::cluster::{Cluster, ClusterSpec};
+use support::key;
+use support::mock_node::MockNode;
+use support::script::{
     Report, assert_idempotent, assert_idempotent_on_all, changes_all, changes_none, script,
     write_private,
 };
-use crate::support::states::horcrux_shard;
-use crate::support::votes::{signs, started, while_voting};
+use support::states::horcrux_shard;
+use support::votes::{signs, started, while_voting};
 
 /// The offline machine on which the operator splits the keys.
 struct Desk<'c> {

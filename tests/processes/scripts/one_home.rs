@@ -5,11 +5,11 @@ use std::fs;
 
 use clap::Command;
 
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use crate::support::code::rust_code;
-use crate::support::script::{assert_idempotent, script, script_typing, write_private};
-use crate::support::{key, ports};
+use support::cli::run_ok;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::code::rust_code;
+use support::script::{assert_idempotent, script, script_typing, write_private};
+use support::{key, ports};
 
 #[test]
 fn commands_that_create_homes_accept_only_the_same_request_again() {

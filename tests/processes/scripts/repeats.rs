@@ -4,17 +4,16 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
-use cosigner::config::without_chain;
 use cosigner::types::{ChainId, UnixMillis};
 use cosigner::watermark::{KeyEvent, WatermarkFile, transition};
-
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, ClusterSpec, command, edit};
-use crate::support::rig::Rig;
-use crate::support::script::{Report, at_once, changes_all, changes_none, script, write_private};
-use crate::support::staged::wait_recovered;
-use crate::support::votes::started;
-use crate::support::wait::{self, TIMEOUT};
+use cosigner_home::config::without_chain;
+use support::cli::run_ok;
+use support::cluster::{CHAIN, ClusterSpec, command, edit};
+use support::rig::Rig;
+use support::script::{Report, at_once, changes_all, changes_none, script, write_private};
+use support::staged::wait_recovered;
+use support::votes::started;
+use support::wait::{self, TIMEOUT};
 
 /// Runs a command on all cosigners at once, while the chain makes blocks.
 fn with_blocks(rig: &Rig, line: &str) -> Vec<Report> {

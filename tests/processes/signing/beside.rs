@@ -5,9 +5,9 @@ use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::TIMEOUT;
 
 /// More log lines than the pipe and the log queue hold together.
 const LINES: i64 = 1500;

@@ -2,18 +2,17 @@
 
 use std::fs;
 
-use cosigner::config::parse_cluster;
 use cosigner::privval::VoteEncoding;
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
+use cosigner_home::config::parse_cluster;
 use serde_json::Value;
-
-use crate::support::cli::run_ok;
-use crate::support::cluster::{CHAIN, ClusterSpec};
-use crate::support::holders::{join, leave, reload, reshare};
-use crate::support::mock_node::MockNode;
-use crate::support::votes::{signs, started, while_voting};
-use crate::support::{key, wait};
+use support::cli::run_ok;
+use support::cluster::{CHAIN, ClusterSpec};
+use support::holders::{join, leave, reload, reshare};
+use support::mock_node::MockNode;
+use support::votes::{signs, started, while_voting};
+use support::{key, wait};
 
 const BERACHAIN: &str = "testnet-beacon-80069";
 
@@ -121,7 +120,7 @@ fn importing_berachain_shares_into_a_running_cluster_enables_raw_bytes() {
     mock_node.use_vote_encoding(VoteEncoding::NoTimestamp);
     mock_node.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
 
-    crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
+    support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
     let list = cluster.home(1).join("cluster.toml");
     let passphrase = ["--passphrase-file", &path("passphrase")];
     let split = [

@@ -7,10 +7,10 @@ use std::sync::{Arc, Barrier, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::double_sign_oracle;
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::rng::Rng;
+use support::cluster::{Cluster, ClusterSpec};
+use support::double_sign_oracle;
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::rng::Rng;
 
 /// The number of heights to request: `COSIGNER_TEST_HEIGHTS`, or 60 by default.
 fn heights() -> usize {

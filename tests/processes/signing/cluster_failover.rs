@@ -4,9 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::rng::Rng;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::rng::Rng;
 
 /// The time between votes, as on a chain with very fast blocks.
 const VOTE_INTERVAL: Duration = Duration::from_millis(50);

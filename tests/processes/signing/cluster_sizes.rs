@@ -1,10 +1,10 @@
 //! Clusters of several sizes start, sign, and keep signing with n − t cosigners offline.
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::refusal::assert_refused;
-use crate::support::rng::Rng;
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::refusal::assert_refused;
+use support::rng::Rng;
+use support::wait::TIMEOUT;
 
 /// Requests ten heights. Every proposal and vote must be signed.
 fn make_blocks(mock_node: &mut MockNode, height: &mut i64) {

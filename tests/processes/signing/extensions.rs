@@ -6,9 +6,9 @@
 
 use std::path::Path;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::TIMEOUT;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::TIMEOUT;
 
 const MEGABYTE: usize = 1 << 20;
 /// The limit on a cosigner's peak memory.

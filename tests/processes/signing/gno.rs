@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use cosigner::privval::secret_connection::handshake;
 use serde_json::Value;
-
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::holders::reload;
-use crate::support::process::{Process, tail};
-use crate::support::relay::Relay;
-use crate::support::{http, ports, secret, wait};
+use support::cli::{run, run_ok};
+use support::cluster::{Cluster, ClusterSpec};
+use support::holders::reload;
+use support::process::{Process, tail};
+use support::relay::Relay;
+use support::{http, ports, secret, wait};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const VERSION: &str = "v1.7.1";

@@ -20,12 +20,12 @@ use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::support::cli::transfer_leadership;
-use crate::support::cluster::{Cluster, ClusterSpec, command, edit};
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::placement::pin_leader;
-use crate::support::{key, secret, wait};
 use cosigner::types::PublicKey;
+use support::cli::transfer_leadership;
+use support::cluster::{Cluster, ClusterSpec, command, edit};
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::placement::pin_leader;
+use support::{key, secret, wait};
 
 /// A vote that takes longer counts as lost, even if it is signed later.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,17 +14,16 @@ use cosigner::privval::{Fields, VoteEncoding};
 use cosigner::types::{Algorithm, Signature, Timestamp, Verifier};
 use prost::Message as _;
 use serde_json::Value;
+use support::ceremony::{Ceremony, and, cosigner, run, with};
+use support::cli::run_ok;
+use support::cluster::{Cluster, ClusterSpec, edit};
+use support::findings::wait_finding;
+use support::holders::{admit, all_reshare, reload};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::secret;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
 use tempfile::TempDir;
-
-use crate::support::ceremony::{Ceremony, and, cosigner, run, with};
-use crate::support::cli::run_ok;
-use crate::support::cluster::{Cluster, ClusterSpec, edit};
-use crate::support::findings::wait_finding;
-use crate::support::holders::{admit, all_reshare, reload};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::votes::signs;
-use crate::support::wait::TIMEOUT;
-use crate::support::{secret, wait};
 
 const BERACHAIN: &str = "mainnet-beacon-80094";
 const CELESTIA: &str = "celestia";
@@ -346,7 +345,7 @@ fn set_up_does_not_advise_removing_a_key_file_that_the_node_needs() {
 fn networks_page_lists_every_known_network() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/networks.md");
     let page = fs::read_to_string(page).unwrap();
-    for network in cosigner::config::NETWORKS {
+    for network in cosigner_home::config::NETWORKS {
         let has_ids = |row: &&str| {
             let names = |id: &&str| row.contains(&format!("`{id}`"));
             row.starts_with('|') && network.chain_ids.iter().all(names)

@@ -14,11 +14,10 @@ use cosigner::privval::sign_bytes;
 use cosigner::types::{ChainId, PublicKey};
 use ed25519_dalek::{Signature, VerifyingKey};
 use sha2::{Digest as _, Sha256};
-
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::double_sign_oracle::LOG_LEVEL;
-use crate::support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::wait::{self, TIMEOUT};
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::double_sign_oracle::LOG_LEVEL;
+use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
+use support::wait::{self, TIMEOUT};
 
 /// A payload that must never appear in a log.
 const SECRET: &[u8] = b"bytes of the application";

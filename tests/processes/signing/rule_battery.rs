@@ -4,12 +4,12 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::conformance::{CHAIN, run_conformance};
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::relay::Relay;
-use crate::support::{ports, wait};
 use cosigner::types::Algorithm;
+use support::cluster::{Cluster, ClusterSpec};
+use support::conformance::{CHAIN, run_conformance};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::relay::Relay;
+use support::{ports, wait};
 
 /// Allows for CometBFT's retries, which a busy machine may need.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -171,7 +171,7 @@ fn v1_and_v2_nodes_read_the_public_key_of_every_algorithm() {
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn secp256k1_tokens_conform_standalone() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
-        let token = crate::support::softhsm::SoftHsm::generated_of(algorithm);
+        let token = support::softhsm::SoftHsm::generated_of(algorithm);
         assert_conforms(ClusterSpec::standalone(token.backend()));
     }
 }
@@ -180,8 +180,8 @@ fn secp256k1_tokens_conform_standalone() {
 #[cfg(feature = "awskms")]
 fn secp256k1_aws_kms_keys_conform_standalone() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
-        let kms = crate::support::kms_fault::MockKms::start_of(algorithm, [42; 32]);
-        let environment = crate::support::kms::Environment::new();
+        let kms = support::kms_fault::MockKms::start_of(algorithm, [42; 32]);
+        let environment = support::kms::Environment::new();
         assert_conforms(ClusterSpec::standalone(environment.mock_backend(&kms)));
     }
 }
@@ -190,22 +190,22 @@ fn secp256k1_aws_kms_keys_conform_standalone() {
 #[cfg(feature = "pkcs11")]
 #[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_passes_alone() {
-    let token = crate::support::softhsm::SoftHsm::generated();
+    let token = support::softhsm::SoftHsm::generated();
     assert_conforms(ClusterSpec::standalone(token.backend()));
 }
 
 #[test]
 #[cfg(feature = "awskms")]
 fn aws_kms_key_conforms_standalone() {
-    let kms = crate::support::kms_fault::MockKms::start([42; 32]);
-    let environment = crate::support::kms::Environment::new();
+    let kms = support::kms_fault::MockKms::start([42; 32]);
+    let environment = support::kms::Environment::new();
     assert_conforms(ClusterSpec::standalone(environment.mock_backend(&kms)));
 }
 
 #[test]
 #[ignore = "needs micromamba; step: vault"]
 fn vault_key_conforms_standalone_and_in_a_cluster() {
-    let vault = crate::support::vault::Vault::start();
+    let vault = support::vault::Vault::start();
     let public_key = vault.import_key();
     for members in [1, 3] {
         assert_conforms(ClusterSpec::with_backend(vault.backend(&public_key), members));

@@ -12,7 +12,7 @@ pub mod wire;
 use self::line::Listener;
 use self::rig::{Case, MaliciousNode, Rig, Target, repeat_for};
 use self::streams::FLOOD_DURATION;
-use crate::support::cluster::ClusterSpec;
+use support::cluster::ClusterSpec;
 
 /// The limit on log lines other than signatures, however fast a node sends requests.
 const MAX_LOG_LINES_PER_SECOND: usize = 45;
@@ -51,7 +51,7 @@ fn survives_messages(target: Target, unix: bool) {
 
     // The malformed messages that `cosigner conformance` sends to any signer.
     for (name, body) in
-        cosigner::conformance::malformed(crate::support::cluster::CHAIN, bad.heights.unsigned())
+        cosigner::conformance::malformed(support::cluster::CHAIN, bad.heights.unsigned())
     {
         println!("case: {name}");
         bad.connection().send_message(&body).unwrap();

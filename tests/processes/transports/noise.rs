@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::node::content::{block, verify, vote};
-use crate::support::node::drive::{Plan, Summary, drive};
-use crate::support::node::{Fault, Node, Outcome};
-use crate::support::wait;
 use cosigner::privval::VoteKind;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::node::content::{block, verify, vote};
+use support::node::drive::{Plan, Summary, drive};
+use support::node::{Fault, Node, Outcome};
+use support::wait;
 use tokio::runtime::Runtime;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,16 +9,16 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::Value;
 
-use crate::support::cli::output_of;
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, command};
-use crate::support::failover::wait_holder;
-use crate::support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use crate::support::network::Network;
-use crate::support::paced_node::run_height;
-use crate::support::relay::Relay;
-use crate::support::second_chain::add_chain_at;
-use crate::support::votes::signs;
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::output_of;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::failover::wait_holder;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::network::Network;
+use support::paced_node::run_height;
+use support::relay::Relay;
+use support::second_chain::add_chain_at;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
 
 struct Rig {
     cluster: Cluster,

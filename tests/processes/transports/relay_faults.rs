@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::cli::{output_of, run_ok};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command};
-use crate::support::comet::{Comet, Signer};
-use crate::support::findings::wait_finding;
-use crate::support::mock_node::MockNode;
-use crate::support::paced_node::{Pace, PacedNode};
-use crate::support::ports;
-use crate::support::relay::Relay;
-use crate::support::staged::wait_recovered;
-use crate::support::votes::{signs, started};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{output_of, run_ok};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command};
+use support::comet::{Comet, Signer};
+use support::findings::wait_finding;
+use support::mock_node::MockNode;
+use support::paced_node::{Pace, PacedNode};
+use support::ports;
+use support::relay::Relay;
+use support::staged::wait_recovered;
+use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 const OTHER_ID: &str = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
 

@@ -5,23 +5,22 @@ use std::time::Duration;
 
 use cosigner::privval::noise::Identity;
 use cosigner::privval::{ExtensionSignature, Fields, SignRequest, VoteKind, proto, sign_bytes};
-use cosigner::protocol::Signed;
-use cosigner::signing::SignVerdict;
 use cosigner::types::{Algorithm, ChainId, PublicKey, Signature};
-use cosigner::validator::{Connection, ConnectionState, Control, Sign};
 use cosigner::watermark::Denial;
+use cosigner_engine::protocol::Signed;
+use cosigner_engine::signing::SignVerdict;
+use cosigner_net::node::{Connection, ConnectionState, Control, Sign};
 use ed25519_dalek::{Signer as _, SigningKey};
+use proto::message::Sum;
+use support::node::content::{block, proposal, verify, vote};
+use support::node::drive::{DriveError, Plan, Summary, drive};
+use support::node::{Fault, Node, Outcome, RequestResult};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::support::node::content::{block, proposal, verify, vote};
-use crate::support::node::drive::{DriveError, Plan, Summary, drive};
-use crate::support::node::{Fault, Node, Outcome, RequestResult};
-use proto::message::Sum;
 
 const CHAIN: &str = "test-chain-1";
 
@@ -112,7 +111,7 @@ fn start_at(address: &str, signer: &FakeSigner, control: &Control) -> JoinHandle
     let address = address.parse().unwrap();
     let identity = Some(Arc::new(identity()));
     let control = control.clone();
-    tokio::spawn(cosigner::validator::run(chain, address, identity, signer.clone(), control))
+    tokio::spawn(cosigner_net::node::run(chain, address, identity, signer.clone(), control))
 }
 
 /// The `noise://` identity that all signers in this file share, as the cosigners of a cluster do.
@@ -215,7 +214,7 @@ async fn replies_are_sent_in_request_order() {
     let signer = FakeSigner::gated(1);
     let run = start(&node, &signer, &Control::new());
 
-    let vote = crate::support::node::content::request(CHAIN, &prevote(5), None);
+    let vote = support::node::content::request(CHAIN, &prevote(5), None);
     let message = |sum| proto::Message { sum: Some(sum) };
     let mut requests = Vec::new();
     for request in [vote, Sum::PingRequest(proto::PingRequest {})] {
@@ -275,7 +274,7 @@ async fn refuses_another_chain_and_signs_nothing_for_it() {
     assert_eq!(reply.pub_key_bytes, Vec::<u8>::new());
 
     for (kind, fields) in [("vote", prevote(5)), ("proposal", proposal(5, 0, block(1)))] {
-        let request = crate::support::node::content::request("another-chain", &fields, None);
+        let request = support::node::content::request("another-chain", &fields, None);
         assert_eq!(refusal(node.ask_for(request).await), format!("error signing {kind}: {reason}"));
     }
 
@@ -291,7 +290,7 @@ async fn node_of_another_chain_is_left_to_its_own_signer() {
     let run = start(&node, &signer, &Control::new());
 
     // An error reply would lose the vote.
-    let vote = crate::support::node::content::request("another-chain", &prevote(5), None);
+    let vote = support::node::content::request("another-chain", &prevote(5), None);
     node.exchange(vote).await.unwrap_err();
     let error = node.public_key().await.unwrap_err().to_string();
     assert!(error.contains("this signer is configured for chain"), "{error}");
@@ -309,7 +308,7 @@ async fn invalid_request_is_answered_without_closing_the_connection() {
     let run = start(&node, &signer, &Control::new());
 
     let Sum::SignVoteRequest(mut request) =
-        crate::support::node::content::request(CHAIN, &prevote(5), None)
+        support::node::content::request(CHAIN, &prevote(5), None)
     else {
         panic!()
     };
@@ -366,7 +365,7 @@ async fn temporary_failure_is_an_empty_reply() {
     let run = start(&node, &signer, &Control::new());
 
     let fields = prevote(5);
-    let request = crate::support::node::content::request(CHAIN, &fields, None);
+    let request = support::node::content::request(CHAIN, &fields, None);
     let request = proto::Message { sum: Some(request) };
     let wire = node.accept().await.unwrap();
     wire.send_raw(&prost::Message::encode_length_delimited_to_vec(&request)).await.unwrap();

@@ -13,7 +13,7 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use super::list::{Edit, Guard, Test, guards};
-use crate::code::root;
+use support::code::root;
 
 /// The build takes minutes even on an idle machine.
 const BUILD_TIMEOUT: Duration = Duration::from_mins(40);
@@ -186,7 +186,7 @@ impl Scratch {
     /// is `None`. `file` is `lib` for unit tests, or the name of a file of process tests.
     pub fn run(&self, file: &str, tests: &[&Test], disabled: Option<&str>) -> TestRun {
         let mut combined = TestRun { failed: BTreeSet::new(), aborted: None };
-        // `cosigner` and `cosigner-core` each have a test binary named `lib`.
+        // Each crate has a test binary named `lib`.
         for (_, binary) in self.binaries.iter().filter(|(name, _)| name == binary_of(file)) {
             let TestRun { failed, aborted } = self.run_binary(binary, tests, disabled);
             combined.failed.extend(failed);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use cosigner::key_state::{Command, SignedSince, StartingPoint};
 use cosigner::privval::{VoteEncoding, sign_bytes};
-use cosigner::protocol::{KnownWatermark, Message};
-use cosigner::signing::KeyCommand;
 use cosigner::types::{Height, MemberId};
 use cosigner::watermark::{FileCondition, KeyEvent, Record, ledger};
 use cosigner_core::provenance::{ForeignVote, SignedVote};
+use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
+use cosigner_engine::protocol::{KnownWatermark, Message};
+use cosigner_engine::signing::KeyCommand;
 use tokio::sync::{oneshot, watch};
 
 use super::{Playbook, Stop, request};

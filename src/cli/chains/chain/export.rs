@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use cosigner_engine::key_state::{Command, Conclusion, Request};
+use cosigner_home::Home;
+
 use super::remove::{finish, is_configured};
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
@@ -13,8 +16,6 @@ use crate::cli::common::shared_key::KeyUses;
 use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::shell_quote;
-use crate::home::Home;
-use crate::key_state::{Command, Conclusion, Request};
 use crate::types::ChainId;
 
 /// Stop signing for a chain and export its final state for the next signer

@@ -1,12 +1,13 @@
 //! `chain pause`: sets the same ceiling for a chain on all running cosigners.
 
+use cosigner_engine::key_state::{Command, Request};
+use cosigner_home::Home;
+
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::Client;
 use crate::cli::common::values::parse_height;
 use crate::cli::{Failure, Outcome};
-use crate::home::Home;
-use crate::key_state::{Command, Request};
 use crate::types::{ChainId, Height};
 
 /// Pause signing for a chain, now or after a given height

@@ -1,12 +1,13 @@
 //! `chain remove`: removes a chain from the settings of all running cosigners.
 
+use cosigner_engine::key_state::{Command, Request};
+use cosigner_home::Home;
+use cosigner_home::config::Overrides;
+
 use crate::cli::address::chain_id;
 use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::Client;
 use crate::cli::{Failure, Outcome};
-use crate::config::Overrides;
-use crate::home::Home;
-use crate::key_state::{Command, Request};
 use crate::types::ChainId;
 use crate::watermark::list;
 

@@ -1,10 +1,11 @@
 //! `chain rename`: adds a chain's key under a new chain ID on all running cosigners.
 
+use cosigner_engine::key_state::{Command, Request};
+use cosigner_home::Home;
+
 use crate::cli::address::chain_id;
 use crate::cli::chains::request::Client;
 use crate::cli::{Failure, Outcome};
-use crate::home::Home;
-use crate::key_state::{Command, Request};
 use crate::types::ChainId;
 
 /// Carry a chain's key over to a new chain ID

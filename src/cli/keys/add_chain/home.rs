@@ -9,6 +9,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cosigner_core::added_key::KeyOrigin;
+use cosigner_home::config::parse_cluster;
+use cosigner_home::keystore::Keystore;
+use cosigner_home::{
+    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
+    lock_state, open_keys, settings_with_chain,
+};
 use zeroize::Zeroizing;
 
 use super::lists::{adopts_list, check_same_key};
@@ -16,13 +22,7 @@ use crate::cli::common::values::now;
 use crate::cli::keys::origin::note_recovery_stop;
 use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
 use crate::cli::{Failure, note};
-use crate::config::parse_cluster;
-use crate::home::{
-    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
-    lock_state, open_keys, settings_with_chain,
-};
 use crate::key_share::KeyShare;
-use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, KeyId, MemberId};
 use crate::watermark::peek;
 

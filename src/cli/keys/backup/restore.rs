@@ -17,10 +17,17 @@ use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use cosigner_daemon::{BackupRecord, ask_statuses};
+use cosigner_engine::protocol::Identity;
+use cosigner_home::config::{NodeSettings, Overrides};
+use cosigner_home::keystore::{
+    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
+};
+use cosigner_home::{Home, known_members, open_keys, read_certificate_key};
+use cosigner_monitor::{Inventory, InventoryChanges};
 use zeroize::Zeroizing;
 
 use super::{Manifest, external_requirements, is_restorable};
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::share::passphrase::PassphraseArgs;
@@ -30,16 +37,8 @@ use crate::cli::provision::{
 };
 use crate::cli::run::supervisor::start_command;
 use crate::cli::state::confirm;
-use crate::cli::{Failure, note};
-use crate::config::{NodeSettings, Overrides};
+use crate::cli::{Failure, Outcome, note};
 use crate::fs::{read_up_to, shell_quote};
-use crate::home::{Home, known_members, open_keys, read_certificate_key};
-use crate::keystore::{
-    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
-};
-use crate::node::{BackupRecord, ask_statuses};
-use crate::ops::{Inventory, InventoryChanges};
-use crate::protocol::Identity;
 use crate::types::{ChainId, Height, KeyId, Refusal, text_of};
 use crate::watermark::Record;
 

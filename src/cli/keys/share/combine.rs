@@ -6,19 +6,18 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_home::backend::ExpandedKey;
+use cosigner_home::config::KeysSecret;
+use cosigner_home::keystore::{Keystore, KeystoreError, StoredKeys};
+use cosigner_home::read_keys_secret;
 use zeroize::Zeroizing;
 
-use crate::backend::ExpandedKey;
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::state::confirm;
-use crate::config::KeysSecret;
+use crate::cli::{Failure, Outcome};
 use crate::fs::shell_quote;
-use crate::home::read_keys_secret;
 use crate::key_share;
-use crate::keystore::{Keystore, KeystoreError, StoredKeys};
 use crate::types::{Algorithm, ChainId, MemberId, PublicKey};
 
 /// Reconstruct the whole key from its shares, on an offline machine

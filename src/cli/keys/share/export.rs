@@ -4,16 +4,18 @@
 
 use std::path::{Path, PathBuf};
 
+use cosigner_home::keystore::{
+    MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share,
+};
+use cosigner_home::{Home, lock_state};
+
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, share_file_failure};
-use crate::cli::Failure;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::keys::add_chain::LockedHome;
 use crate::cli::state::{hand_over, open_current};
-use crate::home::{Home, lock_state};
-use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share};
+use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;
 use crate::watermark::{KeyState, peek};
 

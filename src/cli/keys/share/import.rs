@@ -10,26 +10,24 @@ use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
 use cosigner_core::added_key::{KeyOrigin, was_used};
+use cosigner_engine::custody::{Shard, SigningHistory};
+use cosigner_home::config::{parse_cluster, with_first_id, with_required_settings, with_rpc};
+use cosigner_home::keystore::{MAX_SHARE_FILE_BYTES, ShareHead, open_share, read_head};
+use cosigner_home::{Home, InitialWatermark, KnownMembers};
 
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, share_file_failure};
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
-use crate::cli::common::files;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::{now, parse_height};
+use crate::cli::common::{files, network};
 use crate::cli::keys::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::ChainOptions;
 use crate::cli::state::describe_hrs;
-use crate::cli::{Failure, common::network};
-use crate::config::{parse_cluster, with_first_id, with_required_settings, with_rpc};
-use crate::custody::SigningHistory;
-use crate::home::{Home, InitialWatermark, KnownMembers};
+use crate::cli::{Failure, Outcome};
 use crate::key_share::KeyShare;
-use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareHead, open_share, read_head};
-use crate::node::Shard;
 use crate::types::{ChainId, Cluster, ClusterKey, Height, MemberId};
 use crate::watermark::{Record, Stored, peek};
 

@@ -3,13 +3,13 @@
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
+use cosigner_home::keystore::check_passphrase;
 use unicode_normalization::is_nfc;
 use zeroize::Zeroizing;
 
 use crate::access::exposed;
 use crate::cli::Failure;
 use crate::cli::common::files;
-use crate::keystore::check_passphrase;
 use crate::types::text_of;
 
 const MAX_PASSPHRASE_BYTES: usize = 1024;

@@ -10,22 +10,24 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cosigner_daemon::control::{ApproveChange, ListProposals, Withdraw};
+use cosigner_daemon::roster_of;
+use cosigner_engine::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
+use cosigner_engine::key_state::{
+    Command, Request, StartingPoint, Withdrawal, unresponsive_warning,
+};
+use cosigner_home::{Home, KnownMembers, read_approval};
+
 use super::members;
-use crate::cli::Outcome;
 use crate::cli::address::chain_id;
+use crate::cli::chains::begin;
 use crate::cli::chains::request::Client;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::prompt::prompt;
 use crate::cli::common::rpc::chosen_rpc;
 use crate::cli::common::running::ask;
 use crate::cli::common::script::wait_for;
-use crate::cli::print;
-use crate::cli::{Failure, chains::begin, note};
-use crate::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
-use crate::home::{Home, KnownMembers, read_approval};
-use crate::key_state::{Command, Request, StartingPoint, Withdrawal, unresponsive_warning};
-use crate::node::control::{ApproveChange, ListProposals, Withdraw};
-use crate::node::roster_of;
+use crate::cli::{Failure, Outcome, note, print};
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
 /// Approve a pending membership change, key activation or `chain` command

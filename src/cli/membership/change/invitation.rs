@@ -9,14 +9,14 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use cosigner_daemon::roster_of;
+use cosigner_engine::custody::Roster;
+use cosigner_home::Home;
 use sha2::{Digest as _, Sha256};
 
 use super::members;
 use crate::cli::{Failure, note, print};
-use crate::custody::Roster;
 use crate::fs::read_text;
-use crate::home::Home;
-use crate::node::roster_of;
 use crate::types::{CertificatePin, HostPort, MemberId, SetupHash};
 
 const PREFIX: &str = "cosigner-1-";

@@ -1,6 +1,6 @@
 //! `join`: sets up a new machine's home directory once the members have approved it.
 //!
-//! The machine polls the members in its invitation for a [welcome](crate::node::Welcome). It
+//! The machine polls the members in its invitation for a [welcome](cosigner_daemon::Welcome). It
 //! accepts a member list only if more than half of them report the same one, so a single malicious
 //! member cannot substitute its own. The invitation itself is protected only by the verification
 //! code that the operators enter.
@@ -10,8 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cosigner_daemon::{Welcome, ask_for_welcomes};
+use cosigner_engine::custody::Change;
+use cosigner_engine::protocol::Identity;
+use cosigner_home::config::{HostPort, parse_cluster, render_cluster};
+use cosigner_home::{Approval, Home, Validators, write_approval};
+
 use super::invitation::{Invitation, text_or_file};
-use crate::cli::Outcome;
 use crate::cli::address::host_port;
 use crate::cli::common::script::keeps_waiting;
 use crate::cli::common::values::now;
@@ -20,13 +25,8 @@ use crate::cli::membership::member::{
     remove_pending_identity,
 };
 use crate::cli::provision::{check_absent, give_to_service, write_joining};
-use crate::cli::{Failure, note, print, replace_control_chars};
-use crate::config::{HostPort, parse_cluster, render_cluster};
-use crate::custody::Change;
+use crate::cli::{Failure, Outcome, note, print, replace_control_chars};
 use crate::fs::replace_private;
-use crate::home::{Approval, Home, Validators, write_approval};
-use crate::node::{Welcome, ask_for_welcomes};
-use crate::protocol::Identity;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, name_members};
 
 type Welcomes = BTreeMap<MemberId, Welcome>;
@@ -86,7 +86,7 @@ pub(in crate::cli) fn run(
     // This machine has joined if its home directory belongs to this cluster and its certificate is
     // not in the invitation. If the invitation lists it, this is an existing member's home
     // directory, such as that of the machine that is being replaced.
-    let has_joined = crate::home::known_members(home).ok().flatten().is_some_and(|known| {
+    let has_joined = cosigner_home::known_members(home).ok().flatten().is_some_and(|known| {
         let is_new = |own| !invitation.roster.members.values().any(|listed| *listed == own);
         known.cluster.members_hash() == invitation.roster.name
             && known.certificates.current(known.me).is_some_and(is_new)
@@ -323,8 +323,9 @@ fn common_node_addresses(
 
 #[cfg(test)]
 mod tests {
+    use cosigner_engine::custody::{Machine, Role, Roster};
+
     use super::*;
-    use crate::custody::{Machine, Role, Roster};
 
     #[test]
     fn join_accepts_a_member_list_only_from_a_majority() {

@@ -1,19 +1,19 @@
 //! `propose`: builds a membership change, threshold change or certificate rotation, and approves it
 //! on this cosigner.
 
+use cosigner_daemon::{check_change, list_for, roster_of};
+use cosigner_engine::custody::{Change, Machine, Role};
+use cosigner_home::failure::Exit;
+use cosigner_home::{Home, KnownMembers, MemberChange, NewMember, read_approval};
+
 use super::approve::{Answers, approve, wait_until_complete};
 use super::members;
-use crate::cli::Outcome;
-use crate::cli::common::failure::Exit;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::member;
 use crate::cli::membership::certificate::next_or_new;
 use crate::cli::membership::member::{JoinRequest, parse_join_requests, read_arguments};
-use crate::cli::{Failure, note};
-use crate::custody::{Change, Machine, Role};
+use crate::cli::{Failure, Outcome, note};
 use crate::fs::remove_secret;
-use crate::home::{Home, KnownMembers, MemberChange, NewMember, read_approval};
-use crate::node::{check_change, list_for, roster_of};
 use crate::types::{Cluster, MemberId};
 
 /// Propose a membership change, a new threshold or a certificate rotation

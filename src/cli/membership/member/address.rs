@@ -1,12 +1,12 @@
 //! `member address`: announces this cosigner's new address to its peers.
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_daemon::control::AnnounceAddress;
+use cosigner_home::Home;
+use cosigner_home::config::HostPort;
+
 use crate::cli::address::host_port;
 use crate::cli::common::running::ask;
-use crate::config::HostPort;
-use crate::home::Home;
-use crate::node::control::AnnounceAddress;
+use crate::cli::{Failure, Outcome};
 
 /// Announce this cosigner's new address to the other cosigners
 ///

@@ -1,19 +1,19 @@
 //! `member add`, `member join` and `member remove`: change the member list on one cosigner at a
 //! time.
 
-use super::join_request::{JoinRequest, parse_join_requests};
-use super::replace::{CONNECT_NODES_STEP, listed_cosigner, read_copied_list};
-use super::{describe_list, read_arguments, read_pending_identity};
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::cli::common::running::request_change;
-use crate::cli::common::values::member;
-use crate::cli::common::values::now;
-use crate::cli::provision::{next_steps, write_joining};
-use crate::home::{
+use cosigner_daemon::control::ChangeMembers;
+use cosigner_home::{
     Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
     without_ended_whole_keys,
 };
+
+use super::join_request::{JoinRequest, parse_join_requests};
+use super::replace::{CONNECT_NODES_STEP, listed_cosigner, read_copied_list};
+use super::{describe_list, read_arguments, read_pending_identity};
+use crate::cli::common::running::request_change;
+use crate::cli::common::values::{member, now};
+use crate::cli::provision::{next_steps, write_joining};
+use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
 /// Add cosigners to this cosigner's member list
@@ -106,7 +106,7 @@ fn apply_change(home: &Home, change: &MemberChange, steps: &str) -> Result<Outco
     match home.lock() {
         Ok(lock) => change_member_list(home, &lock, change)?,
         Err(HomeError::InUse { .. }) => {
-            request_change(home, change)?;
+            request_change(home, &ChangeMembers(change.clone()))?;
         }
         Err(error) => return Err(Failure::refused(error)),
     }

@@ -1,13 +1,13 @@
 //! `member drop-key`: removes the key of a retired chain from the member list.
 
-use crate::cli::Failure;
-use crate::cli::Outcome;
+use cosigner_home::config::render_cluster;
+use cosigner_home::{Home, list_without_key};
+
 use crate::cli::address::chain_id;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::state::confirm;
-use crate::config::render_cluster;
+use crate::cli::{Failure, Outcome};
 use crate::fs::replace;
-use crate::home::{Home, list_without_key};
 use crate::types::ChainId;
 
 /// Remove the key of a retired chain from the member list

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use cosigner_home::config::{HostPort, ValueError};
+
 use crate::cli::Failure;
-use crate::config::{HostPort, ValueError};
 use crate::types::CertificatePin;
 
 const FINGERPRINT_PREFIX: &str = "sha256:";

@@ -1,14 +1,13 @@
 //! `member replace`: sets up this machine to replace a lost cosigner that has no backup.
 
+use cosigner_home::Home;
+use cosigner_home::config::HostPort;
+
 use super::{create_pending_identity, read_pending_identity};
-use crate::cli::Failure;
-use crate::cli::Outcome;
-use crate::cli::common::values::member;
-use crate::cli::common::values::now;
+use crate::cli::common::values::{member, now};
 use crate::cli::provision::{Cosigner, check_absent, cosigners, next_steps, write_joining};
 use crate::cli::state::confirm;
-use crate::config::HostPort;
-use crate::home::Home;
+use crate::cli::{Failure, Outcome};
 use crate::types::{Cluster, MemberId, name_members};
 
 const CONFIRMATION_WORD: &str = "replace";

@@ -5,15 +5,16 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
+use cosigner_home::config::quoted;
+use cosigner_net::node::Address;
+
 use super::config_failure;
 use crate::cli::address::chain_id;
 use crate::cli::{Failure, Outcome, note};
-use crate::config::quoted;
 use crate::fs::shell_quote;
 use crate::privval::noise::PeerId;
 use crate::relay::{Config, ConfigError, Settings};
 use crate::types::ChainId;
-use crate::validator::Address;
 
 /// Where `cosigner-relay@.service` expects the configuration files.
 const CONFIG_DIRECTORY: &str = "/etc/cosigner-relay";

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cosigner_home::backend::Source;
+use cosigner_home::config::{KeyFields, KeySource, Spelling};
 use serde::Serialize;
 use toml::{Table, Value};
 
-use crate::backend::Source;
 use crate::cli::Failure;
-use crate::config::{KeyFields, KeySource, Spelling};
 
 /// Flags of the same names as the keys in `cosigner.toml`.
 #[derive(Debug, Serialize, clap::Args)]

@@ -4,14 +4,16 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_home::Home;
+use cosigner_home::backend::{
+    Backends, FileKeyError, OpenError, SecretFileError, Source, WholeKey,
+};
+use cosigner_home::config::{KeySource, with_paths};
+use cosigner_home::failure::{Exit, Failure};
 
 use super::KeyRequest;
 use super::key::Paths;
-use crate::backend::{Backends, FileKeyError, OpenError, SecretFileError, Source, WholeKey};
-use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::provision::NewKey;
-use crate::config::{KeySource, with_paths};
-use crate::home::Home;
 use crate::types::PublicKey;
 
 impl<'a> KeyRequest<'a> {

@@ -1,12 +1,13 @@
 //! The report that `init` prints after it has created home directories for a whole key.
 
-use crate::backend::{Pin, Pkcs11Source, Source, Token};
+use cosigner_home::Home;
+use cosigner_home::backend::{Pin, Pkcs11Source, Source, Token};
+
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
     COMPARE_ADDRESS_STEP, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step,
     next_steps, on_each_machine, peer_line, stop_step, trial_steps, wrapped,
 };
-use crate::home::Home;
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
 

@@ -5,23 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 
+use cosigner_home::config::{ConfigError, parse_cluster, render_cluster};
+use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::keystore::{
+    MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share,
+};
+use cosigner_home::read_cluster;
 use zeroize::Zeroizing;
 
 use super::report::tolerance;
 use super::{Args, KeyInput, checked_threshold, read_key, split_and_test};
 use crate::cli::Outcome;
-use crate::cli::common::failure::{Exit, Failure};
 use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::keys::add_chain::{already_added, extended};
-use crate::cli::provision::already_set_up;
 use crate::cli::provision::{
-    NewKey, StagedOutput, begin_step, check_absent, key_heading, next_steps, stop_step, write_file,
+    NewKey, StagedOutput, already_set_up, begin_step, check_absent, key_heading, next_steps,
+    stop_step, write_file,
 };
-use crate::config::{ConfigError, parse_cluster, render_cluster};
 use crate::fs::{read_up_to, shell_quote};
-use crate::home::read_cluster;
-use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share};
 use crate::types::{ChainId, Cluster, MemberId, Threshold};
 use crate::watermark::{FileError, Stored};
 

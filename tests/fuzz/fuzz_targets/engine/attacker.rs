@@ -1,11 +1,11 @@
 //! Builds the messages that the malicious cosigner sends.
 
 use cosigner::frost::RawCommitment;
-use cosigner::peer;
-use cosigner::protocol::{
+use cosigner::types::MemberId;
+use cosigner_engine::protocol::{
     Declined, Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
-use cosigner::types::MemberId;
+use cosigner_net::peer;
 
 use super::Bytes;
 use super::keys::{ATTACKER, CHAIN, MEMBERS, commitment, incarnation, key, signed_incarnation};

@@ -5,9 +5,9 @@ use std::sync::{Arc, LazyLock};
 
 use cosigner::frost::RawCommitment;
 use cosigner::privval::{Dialect, RawBytes};
-use cosigner::protocol::{Identity, SignedIncarnation};
-use cosigner::signing::ChainKey;
 use cosigner::types::{Algorithm, ChainId, Cluster, Incarnation, Member, MemberId};
+use cosigner_engine::protocol::{Identity, SignedIncarnation};
+use cosigner_engine::signing::ChainKey;
 use ed25519_dalek::SigningKey;
 
 use crate::support::driver::{self, SECRET, id, split_keys};

@@ -7,10 +7,11 @@ use std::sync::Once;
 
 use cosigner::frost::RawCommitment;
 use cosigner::privval::{Extension, Fields, RawAllowed, RawMessage, parse_sign_bytes, sign_bytes};
-use cosigner::protocol::{AnswerBody, LinkId, Message, RawAnswerBody, Signed, SigningSet};
-use cosigner::raft::SettledSignature;
-use cosigner::signing::{RawVerdict, SignVerdict};
 use cosigner::types::{Hrs, MemberId, Signature, Timestamp};
+use cosigner_engine::protocol::{
+    AnswerBody, LinkId, Message, RawAnswerBody, SettledSignature, Signed, SigningSet,
+};
+use cosigner_engine::signing::{RawVerdict, SignVerdict};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};

@@ -1,15 +1,14 @@
 //! The cluster that the engine fuzzer attacks: the engines of the honest cosigners 1 and 2, run by
-//! `tests/support/driver`, and their links to the attacker.
+//! `tests/support/src/driver`, and their links to the attacker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cosigner::protocol::{LinkId, Message};
-use cosigner::raft::SettledSignature;
-use cosigner::signing::{Effect, Input, SignVerdict};
 use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record};
+use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
+use cosigner_engine::signing::{Effect, Input, SignVerdict};
 
 use super::keys::{ATTACKER, incarnation, key, sign_incarnation};
 use super::oracle::{NodeRequest, Oracle, take_released_shares};

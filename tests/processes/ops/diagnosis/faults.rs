@@ -6,12 +6,12 @@ use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
 use super::Site;
-use crate::support::cli::{run, run_ok};
-use crate::support::cluster::edit;
-use crate::support::disk;
-use crate::support::findings::{command_in, get};
-use crate::support::script::{at_once, changes_all};
-use crate::support::wait::{self, TIMEOUT};
+use support::cli::{run, run_ok};
+use support::cluster::edit;
+use support::disk;
+use support::findings::{command_in, get};
+use support::script::{at_once, changes_all};
+use support::wait::{self, TIMEOUT};
 
 /// Faults of a chain, of cosigner 2 and of cosigner 3, in an order in which any two can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

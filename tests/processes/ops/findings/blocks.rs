@@ -6,9 +6,9 @@
 use std::sync::{Arc, Mutex};
 
 use super::{Scenario, TIMEOUT, get, output_of, wait_finding};
-use crate::support::cluster::ClusterSpec;
-use crate::support::rpc::{Chain, serve, set_rpc};
-use crate::support::wait;
+use support::cluster::ClusterSpec;
+use support::rpc::{Chain, serve, set_rpc};
+use support::wait;
 
 /// Starts a cluster with `rpc` on all cosigners, and waits until they have checked the first block.
 fn start_with_rpc() -> (Scenario, Arc<Mutex<Chain>>) {

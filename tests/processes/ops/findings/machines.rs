@@ -4,9 +4,9 @@ use std::fs;
 use std::process::Command;
 
 use super::{Scenario, affected_member, edit, get, output_of, wait_finding};
-use crate::support::clock::Clocks;
-use crate::support::cluster::{Cluster, ClusterSpec, command_of};
-use crate::support::key;
+use support::clock::Clocks;
+use support::cluster::{Cluster, ClusterSpec, command_of};
+use support::key;
 
 #[test]
 #[ignore = "needs libfaketime; step: monitoring"]

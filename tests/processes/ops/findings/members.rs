@@ -4,13 +4,13 @@ use std::fs;
 
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use support::cli::run_ok;
+use support::cluster::ClusterSpec;
+use support::holders::admit;
+use support::mock_node::MockNode;
+use support::{disk, wait};
 
 use super::{Scenario, TIMEOUT, affected_member, finding_json, wait_finding};
-use crate::support::cli::run_ok;
-use crate::support::cluster::ClusterSpec;
-use crate::support::holders::admit;
-use crate::support::mock_node::MockNode;
-use crate::support::{disk, wait};
 
 #[test]
 fn stopped_raft_is_reported_until_the_cosigner_restarts() {

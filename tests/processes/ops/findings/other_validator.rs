@@ -1,9 +1,9 @@
 //! A node that has its public key from another signer names that validator in its votes.
 
 use cosigner::privval::proto::message::Sum;
+use support::node::{Outcome, content};
 
 use super::*;
-use crate::support::node::{Outcome, content};
 
 #[test]
 fn vote_for_another_validator_is_signed_but_reported_as_a_failure() {

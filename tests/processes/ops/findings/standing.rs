@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde_json::Value;
 
 use super::{CHAIN, ClusterSpec, TIMEOUT, command, get, output_of, wait, wait_finding};
-use crate::support::rig::Rig;
-use crate::support::slashing::Slashing;
+use support::rig::Rig;
+use support::slashing::Slashing;
 
 /// A time in the year 2100.
 const FAR_FUTURE: i64 = 4_102_444_800;

@@ -14,8 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::support::wait;
-use crate::support::wait::TIMEOUT;
+use support::wait;
+use support::wait::TIMEOUT;
 
 /// Flags that turn off the window and the background activity of a desktop browser.
 const CHROMIUM_FLAGS: [&str; 8] = [

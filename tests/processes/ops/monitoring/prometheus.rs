@@ -8,9 +8,9 @@ use std::process::Command;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::process::{Process, tail};
-use crate::support::wait::TIMEOUT;
-use crate::support::{http, wait};
+use support::process::{Process, tail};
+use support::wait::TIMEOUT;
+use support::{http, wait};
 
 /// The job name under which the cosigners are scraped.
 pub const JOB: &str = "cosigner";

@@ -6,12 +6,12 @@
 use std::fs;
 
 use cosigner::types::PublicKey;
+use support::cluster::{Cluster, ClusterSpec};
+use support::mock_node::MockNode;
+use support::rng::Rng;
+use support::{key, wait};
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
-use crate::support::cluster::{Cluster, ClusterSpec};
-use crate::support::mock_node::MockNode;
-use crate::support::rng::Rng;
-use crate::support::{key, wait};
 
 const STEPS: u32 = 24;
 const SIGNER: usize = 1;

@@ -6,10 +6,10 @@
 //! waiting for state recovery.
 
 use super::{Chain, Images, Outcome, TIMEOUT, export, reboot, run_state_command};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::mock_node::MockNode;
-use crate::support::rng::Rng;
-use crate::support::wait;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::mock_node::MockNode;
+use support::rng::Rng;
+use support::wait;
 
 const STEPS: u32 = 12;
 const MEMBERS: [usize; 3] = [1, 2, 3];

@@ -3,6 +3,7 @@
 use cosigner::privval::{BlockId, Fields, VoteKind, proto};
 use cosigner::types::{Round, Timestamp};
 use prost::Message as _;
+use support::cluster::CHAIN;
 
 use super::rig::MaliciousNode;
 use super::wire::{
@@ -10,7 +11,6 @@ use super::wire::{
     prevote_with, proposal, proposal_fields, proposal_message, pub_key_message, time, vote_message,
     vote_request,
 };
-use crate::support::cluster::CHAIN;
 
 /// The expected response to a message.
 pub enum Expect {

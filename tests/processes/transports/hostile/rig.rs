@@ -9,15 +9,15 @@ use std::time::{Duration, Instant};
 use cosigner::privval::{Fields, proto};
 use cosigner::types::PublicKey;
 use prost::Message as _;
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::mock_node::{KINDS, MockNode, NodeRequest, SignOutcome};
+use support::node::MAX_ATTEMPTS;
+use support::node::{Outcome, content};
+use support::relay::Relay;
+use support::wait;
 
 use super::line::{IO_TIMEOUT, Listener, NodeConnection, Socket};
 use super::wire::{bare_vote, block, prevote_with, time, vote_message};
-use crate::support::cluster::{CHAIN, Cluster, ClusterSpec};
-use crate::support::mock_node::{KINDS, MockNode, NodeRequest, SignOutcome};
-use crate::support::node::MAX_ATTEMPTS;
-use crate::support::node::{Outcome, content};
-use crate::support::relay::Relay;
-use crate::support::wait;
 
 /// The limit on the median time to redial a lost connection.
 const MAX_MEDIAN_REDIAL: Duration = Duration::from_millis(500);

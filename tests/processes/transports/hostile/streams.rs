@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cosigner::privval::{Fields, MAX_REQUEST_BYTES};
+use support::cluster::CHAIN;
 
 use super::line::{IO_TIMEOUT, NodeConnection, is_timeout};
 use super::messages::description;
@@ -11,7 +12,6 @@ use super::wire::{
     bare_vote, block, delimited, ping, prevote, prevote_fields, pub_key_message, time, uvarint,
     vote_message,
 };
-use crate::support::cluster::CHAIN;
 
 pub const FLOOD_DURATION: Duration = Duration::from_secs(3);
 

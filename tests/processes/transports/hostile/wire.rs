@@ -5,8 +5,7 @@
 
 use cosigner::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
 use cosigner::types::{Height, Round, Timestamp};
-
-use crate::support::cluster::CHAIN;
+use support::cluster::CHAIN;
 
 /// A message under construction.
 #[derive(Clone, Default)]

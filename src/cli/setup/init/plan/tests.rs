@@ -3,8 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cosigner_engine::signing::{KeyFault, Signatures};
+use cosigner_home::backend::{FileSource, Permit};
+
 use super::*;
-use crate::backend::{FileSource, KeyFault, Permit, Signatures};
 use crate::types::Algorithm;
 
 /// A key whose health check fails with `fault`, if that is set.

@@ -1,0 +1,191 @@
+//! Prepares the loaded chains for signing: starts the threads of their keys and watermarks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cosigner_core::privval::{Dialect, VoteEncoding};
+use cosigner_core::types::{ChainId, Cluster, MemberId, PublicKey, Threshold};
+use cosigner_core::watermark::{Record, file_name};
+use cosigner_engine::chain::RpcUrls;
+use cosigner_engine::history::{History, HistoryEvent};
+use cosigner_engine::signing::{
+    ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo,
+};
+use cosigner_home::config::{Bech32Prefix, GiveUp, KeySource};
+use cosigner_home::rollback::Watermarks;
+use cosigner_home::{Home, LoadedChain, LoadedKey};
+use cosigner_monitor::SharedDurations;
+use tokio::sync::mpsc::UnboundedSender;
+
+use crate::chain_check::WatchedChain;
+use crate::clock::now;
+use crate::error::NodeError;
+use crate::runtime::event;
+use crate::runtime::key_threads::KeyThread;
+use crate::runtime::writers::{Writer, WriterHandle};
+
+/// What `/status` and the node connections need to know about a chain's key.
+#[derive(Clone)]
+pub(crate) struct KeyFacts {
+    pub(crate) public_key: PublicKey,
+    /// The threshold when this process started. A reshare may have changed it since.
+    pub(crate) initial_threshold: Threshold,
+    /// The backend, as named in `cosigner.toml`.
+    pub(crate) backend: &'static str,
+    pub(crate) is_whole: bool,
+    pub(crate) dialect: Dialect,
+    pub(crate) vote_encoding: VoteEncoding,
+    /// The prefix of its bech32 addresses.
+    pub(crate) prefix: Bech32Prefix,
+    pub(crate) rpc: Option<RpcUrls>,
+    /// How long its watermark writes took.
+    pub(crate) writes: SharedDurations,
+    /// The settings that should match on all cosigners.
+    pub(crate) settings: BTreeMap<String, String>,
+    /// The search of the chain for votes from another signer.
+    pub(crate) watched: Arc<WatchedChain>,
+}
+
+impl KeyFacts {
+    /// The current threshold.
+    pub(crate) fn threshold(&self, chain: &ChainId, snapshot: &Snapshot) -> Threshold {
+        let current = snapshot.chains.get(chain).and_then(|chain| chain.threshold);
+        current.unwrap_or(self.initial_threshold)
+    }
+}
+
+/// The parts of all chains, grouped by the thread that takes them.
+pub(crate) struct ChainParts {
+    home: Home,
+    pub(crate) facts: BTreeMap<ChainId, KeyFacts>,
+    pub(crate) writers: BTreeMap<ChainId, Writer>,
+    pub(crate) keys: BTreeMap<ChainId, KeyThread>,
+    /// Each chain's initial state for the engine, with its `give_up_after` setting.
+    pub(crate) starting: Vec<(InitialChainState, Option<Duration>)>,
+    history: History,
+    /// A second handle to each writer, by the name of its file.
+    pub(crate) handles: BTreeMap<String, WriterHandle>,
+}
+
+impl ChainParts {
+    pub(crate) fn new(home: &Home, history: History) -> Self {
+        Self {
+            home: home.clone(),
+            facts: BTreeMap::new(),
+            writers: BTreeMap::new(),
+            keys: BTreeMap::new(),
+            starting: Vec::new(),
+            history,
+            handles: BTreeMap::new(),
+        }
+    }
+
+    /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a
+    /// standalone signer.
+    pub(crate) fn add(
+        &mut self,
+        me: MemberId,
+        cluster: Option<&Cluster>,
+        chain: ChainId,
+        loaded: LoadedChain,
+        watermarks: &Watermarks,
+        events: &UnboundedSender<event::EngineEvent>,
+    ) -> Result<(), NodeError> {
+        let LoadedChain { settings, public_key, key, watermark } = loaded;
+        let name = file_name(&chain, &public_key.id());
+        let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
+
+        // A share stays with the engine. A whole key gets a thread, because its calls can block.
+        let key = match key {
+            LoadedKey::Share(share) => {
+                let cluster_key = cluster.and_then(|cluster| cluster.keys().get(&chain));
+                let cluster_key = cluster_key.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
+                ChainKey::new(me, cluster_key, share.key_hash, share.share)?
+            }
+            LoadedKey::Whole { key, approvals, setup } => {
+                let members = match cluster {
+                    Some(cluster) => cluster.members().keys().copied().collect(),
+                    None => BTreeSet::from([me]),
+                };
+                let chain = chain.clone();
+                let message_limit = key.message_limit();
+                let info = WholeKeyInfo {
+                    chain: chain.clone(),
+                    public_key: public_key.clone(),
+                    approvals,
+                    setup,
+                    members,
+                    message_limit,
+                };
+                let thread = KeyThread::start(chain.clone(), key, events.clone());
+                self.keys.insert(chain, thread.map_err(NodeError::System)?);
+                ChainKey::whole(info)?
+            }
+        };
+        let key = key.with_dialect(settings.dialect).with_vote_encoding(settings.vote_encoding);
+
+        let backend = match &settings.key {
+            KeySource::Threshold => "threshold",
+            KeySource::Whole(source) => source.name(),
+        };
+        let writes = SharedDurations::default();
+        let watched = WatchedChain::new(
+            &settings,
+            &public_key,
+            record.as_ref(),
+            &self.home,
+            &self.history,
+            events,
+        )
+        .map_err(|reason| NodeError::System(std::io::Error::other(reason)))?;
+        let facts = KeyFacts {
+            settings: settings.cluster_wide_settings(),
+            watched: Arc::clone(&watched),
+            public_key,
+            initial_threshold: key.threshold,
+            backend,
+            is_whole: key.is_whole(),
+            dialect: key.dialect,
+            vote_encoding: key.vote_encoding,
+            prefix: settings.bech32_prefix,
+            rpc: settings.rpc,
+            writes: writes.clone(),
+        };
+        self.facts.insert(chain.clone(), facts);
+
+        let give_up_after = match settings.give_up_after {
+            GiveUp::After(limit) => Some(limit),
+            GiveUp::Never => None,
+        };
+        let height_jump = settings.height_jump;
+        let hold = watched.hold();
+        let starting = InitialChainState { key: Arc::new(key), record, receipt, height_jump, hold };
+        self.starting.push((starting, give_up_after));
+
+        // Start the writer. The engine hands it each record before a share may leave (I3).
+        let observe = write_observer(self.history.clone(), chain.clone(), writes, watched);
+        let writer = Writer::start(chain.clone(), file, events.clone(), observe);
+        let writer = writer.map_err(NodeError::System)?;
+        self.handles.insert(name, writer.handle());
+        self.writers.insert(chain, writer);
+        Ok(())
+    }
+}
+
+/// Returns a callback that records each watermark write in the metrics and the history, and
+/// shows it to the chain check.
+fn write_observer(
+    history: History,
+    chain: ChainId,
+    writes: SharedDurations,
+    watched: Arc<WatchedChain>,
+) -> impl Fn(&Record, Duration) {
+    move |record, duration| {
+        writes.observe(duration);
+        watched.note_record(record);
+        if let Some(hrs) = record.hrs() {
+            history.add(&chain, &HistoryEvent::from_write(hrs, duration, now()));
+        }
+    }
+}

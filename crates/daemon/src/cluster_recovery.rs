@@ -1,0 +1,193 @@
+//! Runs a [cluster recovery](cosigner_engine::custody::cluster_recovery) on a stopped cosigner: reads its
+//! offer from the home directory, exchanges it with the other participants, and writes the plan.
+//!
+//! Nothing is stored before all participants have agreed, and no later attempt depends on what this
+//! one has stored. After any interruption, the operators can therefore start again.
+
+mod exchange;
+mod keys;
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+
+use cosigner_core::fs::{remove_secret, replace_private};
+use cosigner_core::types::MemberId;
+use cosigner_engine::custody::cluster_recovery::{Offer, Plan, PlanError};
+use cosigner_engine::protocol::Identity;
+use cosigner_home::config::render_cluster;
+use cosigner_home::failure::Failure;
+use cosigner_home::rollback::{PersistError, RollbackError, StoppedDisk};
+use cosigner_home::store::Store;
+use cosigner_home::{
+    Home, KnownMembers, LoadError, LockedState, known_members, open_keys, write_approval,
+    write_certificates,
+};
+
+use self::keys::HomeKeys;
+use crate::clock::wall;
+use crate::listen;
+use crate::raft::recreate_cluster;
+use crate::runtime::command_channels::command_setup;
+
+pub use exchange::Missing;
+
+#[derive(Debug, thiserror::Error)]
+pub enum RecoveryError {
+    #[error(
+        "this is a standalone signer. Use `cosigner restore` or `cosigner state raise`, with a \
+         height that the chain has not reached"
+    )]
+    Standalone,
+    #[error("--destroyed {0}: the member list has no other cosigner with that ID")]
+    NoSuchPeer(MemberId),
+    #[error(
+        "there is no in-memory directory for the boot record. Set witness_dir under [node] in \
+         cosigner.toml to a tmpfs directory that the cosigner can also reach when it starts"
+    )]
+    NoBootRecord,
+    #[error(
+        "cosigner {0} is running, and may still be signing. If `cosigner status` there shows that \
+         the cluster cannot recover by itself, stop all cosigners, and run this command on each"
+    )]
+    PeerIsRunning(MemberId),
+    #[error("cosigner {0} is not destroyed: it is running this command too. Omit --destroyed {0}")]
+    NotDestroyed(MemberId),
+    #[error(
+        "the machine at the address of cosigner {0} is running, but it and this cosigner do not \
+         know each other's certificates. It may be signing with newer shares. Restore a newer \
+         backup, or stop that machine permanently and pass --destroyed {0}"
+    )]
+    UnknownMachine(MemberId),
+    #[error(transparent)]
+    Plan(#[from] PlanError),
+    #[error(transparent)]
+    Home(#[from] LoadError),
+    #[error(transparent)]
+    Disk(#[from] RollbackError),
+    #[error("{0}")]
+    Failed(String),
+    /// The only error after which the home directory may have changed.
+    #[error(
+        "the recovery is incomplete: {0}. Fix that, and run this command on all cosigners again"
+    )]
+    Interrupted(RollbackError),
+}
+
+impl From<RecoveryError> for Failure {
+    fn from(error: RecoveryError) -> Self {
+        let message = format!("{error}. Nothing was changed");
+        match error {
+            RecoveryError::Home(error) => error.into(),
+            RecoveryError::Disk(error) => error.into(),
+            RecoveryError::Interrupted(_) => Self::failed(error),
+            RecoveryError::Failed(_) => Self::failed(message),
+            RecoveryError::Standalone | RecoveryError::NoSuchPeer(_) => Self::usage(message),
+            RecoveryError::NoBootRecord
+            | RecoveryError::PeerIsRunning(_)
+            | RecoveryError::NotDestroyed(_)
+            | RecoveryError::UnknownMachine(_)
+            | RecoveryError::Plan(_) => Self::refused(message),
+        }
+    }
+}
+
+impl RecoveryError {
+    fn failed(error: impl std::fmt::Display) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// One cosigner's attempt at a cluster recovery.
+pub struct ClusterRecovery<'h> {
+    home: &'h Home,
+    state: &'h Store,
+    disk: StoppedDisk<'h>,
+    listener: TcpListener,
+    members: KnownMembers,
+    /// The machine's first identity, which all its backups have.
+    identity: Identity,
+    next_identity: Identity,
+    keys: HomeKeys,
+    offer: Offer,
+}
+
+impl<'h> ClusterRecovery<'h> {
+    /// Checks everything that needs no peer.
+    pub fn prepare(
+        home: &'h Home,
+        locked: &'h LockedState,
+        destroyed: &BTreeSet<MemberId>,
+        drops_unmatched: bool,
+    ) -> Result<Self, RecoveryError> {
+        let (Some(node), Some(state), Some(mut members)) =
+            (&locked.settings.node, &locked.state, known_members(home)?)
+        else {
+            return Err(RecoveryError::Standalone);
+        };
+        let all: BTreeSet<MemberId> = members.cluster.members().keys().copied().collect();
+        if let Some(member) = destroyed.iter().find(|it| **it == node.id || !all.contains(it)) {
+            return Err(RecoveryError::NoSuchPeer(*member));
+        }
+
+        let disk = StoppedDisk::open(home, locked)?;
+        if !disk.can_be_proven() {
+            return Err(RecoveryError::NoBootRecord);
+        }
+        let listener = listen::open("[node] listen", node.listen).map_err(RecoveryError::failed)?;
+
+        let keystore = open_keys(home, node)?;
+        let identity = keystore.identity().map_err(LoadError::from)?;
+        let keys = HomeKeys::read(home, keystore)?;
+        let identity = Identity::from_bytes(&identity).map_err(RecoveryError::failed)?;
+        members.certificates.set_own(node.id, identity.pin(), []).map_err(RecoveryError::failed)?;
+
+        let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
+        let known = members.certificates.iter();
+        let offer = Offer {
+            participants: &all - destroyed,
+            certificate: next_identity.pin(),
+            previous_certificates: known
+                .flat_map(|(member, had)| had.all().map(move |pin| (member, pin)))
+                .collect(),
+            keys: keys.offers(home, &locked.settings, state)?,
+            member_list: render_cluster(&members.cluster),
+            drops_unmatched,
+        };
+        Ok(Self { home, state, disk, listener, members, identity, next_identity, keys, offer })
+    }
+
+    pub const fn participants(&self) -> &BTreeSet<MemberId> {
+        &self.offer.participants
+    }
+
+    /// Agrees on the plan and writes it. `keeps_waiting` is called while participants are missing.
+    pub fn run(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
+        let Self { home, state, disk, listener, members, identity, next_identity, keys, offer } =
+            self;
+        let KnownMembers { me, cluster, mut certificates } = members;
+
+        let accepted = certificates.clone().for_cluster_recovery();
+        let setup =
+            command_setup(&cluster, me, &identity, accepted).map_err(RecoveryError::Failed)?;
+        let plan = exchange::agree(listener, setup, offer, keeps_waiting)?;
+
+        for member in cluster.members().keys().copied() {
+            let (current, previous) =
+                (plan.certificate(member), plan.previous_certificates(member));
+            certificates.replace_all(member, current, previous).map_err(RecoveryError::failed)?;
+        }
+
+        let stopped = plan.keys.iter().map(|key| (&key.chain, key.key, key.record(wall())));
+        let isolate = || -> Result<(), PersistError> {
+            // Between these two writes of certificates, neither previous nor recovered peers connect.
+            write_certificates(home, &cluster, &certificates)?;
+            keys.keep_planned_shares(home, &plan)?;
+            recreate_cluster(state, &plan.participants())?;
+            write_approval(home, None)?;
+            remove_secret(&home.next_certificate_key())?;
+            Ok(replace_private(&home.certificate_key(), &next_identity.to_bytes())?)
+        };
+        disk.recover(stopped, isolate).map_err(RecoveryError::Interrupted)?;
+        Ok(plan)
+    }
+}

@@ -1,0 +1,266 @@
+//! Reloads the settings, shares and certificates of a running cosigner.
+//!
+//! Only startup loads them, because a second code path would have to repeat the checks for missing,
+//! unwritten and rolled-back watermarks. The cosigner therefore finishes what it is signing and
+//! re-executes itself, with the same process ID. For the disk, this is an ordinary restart.
+//!
+//! - `changes`: finds what has changed, and checks that a start would accept it.
+//! - `keys`: checks that the next process can open the keys.
+//! - `members`: makes the cosigners of a cluster restart one at a time.
+//! - `origin`: passes the checked settings to the next process, which falls back to the previous
+//!   ones if it cannot start.
+//! - `stamps`: detects changes to the certificate and identity files.
+
+mod changes;
+mod keys;
+mod members;
+mod origin;
+mod stamps;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cosigner_core::fs::replace;
+use cosigner_core::types::ChainId;
+use cosigner_engine::call::CallError;
+use cosigner_engine::log::{info, warn};
+use cosigner_home::config::Overrides;
+use cosigner_monitor::{PendingAction, Source, Status};
+use tokio::sync::{Mutex, watch};
+use tokio::task::spawn_blocking;
+
+use crate::control::{Changed, Reload, ReloadProgress};
+use crate::runtime::turn::Turn;
+use changes::{ActiveConfig, Changes};
+pub use keys::try_keys;
+use members::SilentPeers;
+pub(crate) use members::{ReloadPeers, Serve, WantsTurn};
+pub use origin::Origin;
+pub(crate) use origin::SettingsText;
+
+/// How often a cosigner checks again while it waits for its peers.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    /// No reload is pending.
+    Applied,
+    /// The last reload was refused, and the previous configuration is still active.
+    Refused(String),
+    /// This process is going to restart.
+    Pending {
+        /// The chains for which the peers must be able to sign during the restart. Empty for a
+        /// forced reload, which does not wait for the peers.
+        chains: BTreeSet<ChainId>,
+        /// What has changed, or what the reload is waiting for.
+        what: String,
+        /// The peers cannot do without this cosigner yet.
+        is_waiting: bool,
+    },
+}
+
+/// Handles reload requests.
+#[derive(Clone)]
+pub(crate) struct Reloader {
+    active_config: Arc<ActiveConfig>,
+    state: watch::Sender<State>,
+    /// `None` for a standalone signer.
+    members: Option<ReloadPeers>,
+    /// Whether this cosigner is about to restart. The peers ask for this.
+    turn: Arc<Turn>,
+    /// The names of the keys that are currently failing.
+    failing_keys: watch::Sender<BTreeSet<String>>,
+    is_restarting: watch::Sender<bool>,
+    /// The last `cosigner.toml` that a command has written. Locked during the write.
+    own_edit: Arc<Mutex<Option<SettingsText>>>,
+}
+
+impl Reloader {
+    pub(crate) fn new(origin: &Origin, members: Option<ReloadPeers>) -> Self {
+        let state =
+            origin.refusal().map_or(State::Applied, |reason| State::Refused(reason.to_owned()));
+        let active_config = Arc::new(ActiveConfig::from_origin(origin));
+        Self {
+            active_config,
+            state: watch::Sender::new(state),
+            members,
+            turn: Arc::default(),
+            failing_keys: watch::Sender::default(),
+            is_restarting: watch::Sender::default(),
+            own_edit: Arc::default(),
+        }
+    }
+
+    pub(crate) fn note_failing_keys(&self, own: &Status) {
+        self.failing_keys.send_replace(keys::failing_keys(own));
+    }
+
+    /// Whether `cosigner.toml` has changes for which no reload was requested, apart from the
+    /// tables of this chain.
+    pub(crate) async fn has_unrequested_edits(&self, chain: &ChainId) -> bool {
+        let own_edit = Arc::clone(&self.own_edit).lock_owned().await;
+        let (active_config, chain) = (Arc::clone(&self.active_config), chain.clone());
+        let is_edited = move || {
+            active_config.is_edited_except(&chain)
+                && active_config.home.settings_text().ok() != *own_edit
+        };
+        !self.is_pending() && spawn_blocking(is_edited).await.unwrap_or(true)
+    }
+
+    /// Replaces `cosigner.toml` for a command that is going to request a reload.
+    pub(crate) async fn write_settings(&self, text: SettingsText) -> Result<(), CallError> {
+        let mut own_edit = Arc::clone(&self.own_edit).lock_owned().await;
+        if self.is_restarting() {
+            return Err(CallError::NotReady);
+        }
+        let path = self.active_config.home.cosigner_toml();
+        let write = move || {
+            replace(&path, own_edit.insert(text).as_bytes())
+                .map_err(|error| CallError::Failed(format!("{}: {error}", path.display())))
+        };
+        spawn_blocking(write).await.map_err(CallError::failed)?
+    }
+
+    /// The flags and variables that the next process will also have.
+    pub(crate) fn overrides(&self) -> Overrides {
+        self.active_config.overrides.clone()
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        matches!(*self.state.borrow(), State::Pending { .. })
+    }
+
+    /// Whether this process is shutting down in order to restart.
+    pub(crate) fn is_restarting(&self) -> bool {
+        *self.is_restarting.borrow()
+    }
+
+    /// The status entry of a reload that is waiting for its peers.
+    pub(crate) fn pending_action(&self) -> Option<PendingAction> {
+        let State::Pending { what, is_waiting: true, .. } = self.state.borrow().clone() else {
+            return None;
+        };
+        Some(PendingAction {
+            chain_id: None,
+            text: format!("a reload is {what}"),
+            remedy:
+                "the reload will continue automatically. To skip the wait, run `cosigner reload \
+                 --force`"
+                    .to_owned(),
+        })
+    }
+
+    /// Reads the home directory again. If a start would accept the changes, this process restarts
+    /// as soon as the peers can do without it.
+    pub(crate) async fn request(&self, reload: Reload) -> Result<ReloadProgress, CallError> {
+        // `ForShares` reloads only if a new share has added a chain to `cosigner.toml`.
+        if reload == Reload::ForShares {
+            let active_config = Arc::clone(&self.active_config);
+            if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {
+                return Ok(ReloadProgress::Applied(Changed { changed: false }));
+            }
+            // A peer must not be able to make this cosigner retry a failed reload over and over.
+            if *self.state.borrow() != State::Applied {
+                return self.outcome();
+            }
+        }
+
+        let state = match self.changes().await {
+            Ok(None) => {
+                info!("reload: nothing has changed");
+                self.state.send_replace(State::Applied);
+                return Ok(ReloadProgress::Applied(Changed { changed: false }));
+            }
+            Ok(Some(changes)) => {
+                info!(changed = %changes.names(), "reload: this cosigner will restart");
+                changes.warnings.iter().for_each(|warning| warn!("reload: {warning}"));
+                let what = format!("changed: {}", changes.names());
+                let chains =
+                    if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
+                State::Pending { chains, what, is_waiting: false }
+            }
+            Err(error) => refused(&error),
+        };
+
+        self.state.send_replace(state);
+        self.outcome()
+    }
+
+    /// The result of the last request, even if the previous process received it. This does not
+    /// remember whether the request changed anything, so `changed` is always true.
+    pub(crate) fn outcome(&self) -> Result<ReloadProgress, CallError> {
+        match self.state.borrow().clone() {
+            State::Applied => Ok(ReloadProgress::Applied(Changed { changed: true })),
+            State::Refused(reason) => Err(CallError::Rejected(reason)),
+            State::Pending { what, .. } => Ok(ReloadProgress::Pending { what }),
+        }
+    }
+
+    /// Waits until this process should restart, and returns the settings for the next one.
+    pub(crate) async fn wait_until_restart_is_due(&self, source: &impl Source) -> SettingsText {
+        let mut states = self.state.subscribe();
+        let mut silent_peers = SilentPeers::default();
+        loop {
+            let state = states.borrow_and_update().clone();
+            let State::Pending { chains, .. } = state else {
+                self.turn.give_up();
+                silent_peers.clear();
+                // This cannot fail, because `self` holds the sender.
+                let _ = states.changed().await;
+                continue;
+            };
+
+            if !chains.is_empty()
+                && let Some(reason) =
+                    self.restart_obstacle(source, &chains, &mut silent_peers).await
+            {
+                self.state
+                    .send_if_modified(|state| state.set_waiting(format!("waiting: {reason}")));
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+
+            // The files may have changed again during the wait. The next process would miss a
+            // command's edit from now on.
+            let _no_edits = self.own_edit.lock().await;
+            let state = match self.changes().await {
+                Ok(Some(changes)) => {
+                    self.is_restarting.send_replace(true);
+                    return changes.text;
+                }
+                Ok(None) => State::Applied,
+                Err(error) => refused(&error),
+            };
+            self.state.send_replace(state);
+        }
+    }
+
+    async fn changes(&self) -> Result<Option<Changes>, CallError> {
+        let active_config = Arc::clone(&self.active_config);
+        let list = self.members.as_ref().map(ReloadPeers::list);
+        let failing_keys = self.failing_keys.borrow().clone();
+        let changes = spawn_blocking(move || active_config.changes(list.as_deref(), &failing_keys));
+        changes.await.map_err(CallError::failed)?
+    }
+}
+
+fn refused(error: &CallError) -> State {
+    let reason = error.to_string();
+    warn!(why = reason, "reload: failed, the previous configuration is still active");
+    State::Refused(reason)
+}
+
+impl State {
+    /// Records what a pending reload is waiting for. Returns whether that has changed.
+    fn set_waiting(&mut self, reason: String) -> bool {
+        let Self::Pending { what, is_waiting, .. } = self else { return false };
+        if *what == reason {
+            return false;
+        }
+        info!("reload is {reason}");
+        *what = reason;
+        *is_waiting = true;
+        true
+    }
+}

@@ -1,0 +1,524 @@
+//! Connects `custody`, which creates shares together with the peers, to this cosigner's home
+//! directory and signing engine.
+//!
+//! A change of shares is first counted in the [boot record](cosigner_core::watermark::BootRecord), then
+//! written to disk, and then passed to the engine. `custody` decides when each step may run.
+//!
+//! A new [generation](cosigner_engine::custody::Generation) of shares is first stored, and later activated.
+//! The engine knows only the chains that this process loaded at startup, so a key can be in
+//! `cluster.toml` without being served.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use cosigner_core::key_share::KeyShare;
+use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
+use cosigner_core::watermark::{JumpLimit, Record, Stored};
+use cosigner_engine::call::CallError;
+use cosigner_engine::custody::{
+    Bytes, Generation, ImportExtras, LocalKeyState, Member, SigningHistory, Vault,
+};
+use cosigner_engine::log::{info, warn};
+use cosigner_engine::protocol::KnownSigners;
+use cosigner_engine::signing::{ChainKey, ChainKeyError, Input, KeyCommand, UnservedKey};
+use cosigner_home::config::NewChain;
+use cosigner_home::{HeldGeneration, KnownShares, MemberChange, generation_of};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
+use crate::chains::KeyFacts;
+use crate::clock::wall;
+use crate::runtime::event::{EngineEvent, EngineStatus};
+use crate::runtime::key_commands::queue;
+use crate::runtime::peer_calls::{self, PeerCaller, stopping};
+use crate::shares::storage::{ChainShares, KeyShares, RunningHome};
+use crate::shares::unserved_key::unserved_key;
+
+/// This error, like the others that start with "it", is shown after the name of the cosigner.
+const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
+     from that state. Finish the import with the earlier state. Then pass the later state to \
+     `cosigner begin` on each cosigner before the validator's node starts";
+
+const NO_SHARE: &str = "it has no share of this key";
+
+/// This cosigner's part in creating shares.
+pub(crate) type ShareMaker = Member<PeerCaller, HomeVault>;
+
+/// The shares in `keys/`, the member list that names the active ones, and the engine that signs
+/// with them.
+#[derive(Clone)]
+pub(crate) struct HomeVault {
+    home: RunningHome,
+    me: MemberId,
+    /// The chains that this process serves.
+    chains: BTreeMap<ChainId, KeyFacts>,
+    events: UnboundedSender<EngineEvent>,
+    /// The lock on this cache also serialises all access to the home directory.
+    known: Arc<Mutex<SharesCache>>,
+    /// The settings and last signatures that the operator has supplied with imported keys, by
+    /// chain. Each entry names its public key.
+    imported: Arc<Mutex<BTreeMap<ChainId, (Bytes, ImportExtras)>>>,
+    /// The settings of the chain whose key is being generated.
+    announced: Arc<Mutex<Option<NewChain>>>,
+}
+
+/// Caches which generations of shares are on disk, by chain.
+type SharesCache = BTreeMap<ChainId, KnownShares>;
+
+impl Vault for HomeVault {
+    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CallError> {
+        let chain = chain.clone();
+        let is_proven = self.status().await?.snapshot.recovery.is_none();
+        let serves = self.serves(&chain);
+
+        self.blocking(move |home, known| {
+            let cluster = home.home.cluster()?;
+            let active = generation_of(&cluster, &chain);
+            let min_generation =
+                home.watermark(&chain)?.map_or(0, |stored| stored.record.min_generation());
+            let KnownShares { held, unsettled } = match known.get(&chain) {
+                Some(known) => known.clone(),
+                None => {
+                    let read = home.open()?.known(&cluster, &chain)?;
+                    // Cache only listed chains, so that a peer cannot fill the cache with invented
+                    // ones.
+                    if cluster.keys().contains_key(&chain) {
+                        known.insert(chain, read.clone());
+                    }
+                    read
+                }
+            };
+
+            let is_settled = unsettled.is_none();
+            Ok(LocalKeyState {
+                cluster,
+                active,
+                held,
+                is_settled,
+                is_proven,
+                min_generation,
+                serves,
+            })
+        })
+        .await
+    }
+
+    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
+        let chain = chain.clone();
+        self.blocking(move |home, _| {
+            home.open()?.share(&chain, &public.0)?.ok_or_else(|| CallError::failed(NO_SHARE))
+        })
+        .await
+    }
+
+    async fn hold(
+        &self,
+        key: ClusterKey,
+        share: KeyShare,
+        history: SigningHistory,
+    ) -> Result<Generation, CallError> {
+        let chain = key.chain.clone();
+        let initial_record = self.first_record(&key, history);
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &initial_record, wall());
+        self.change(&chain, hold).await
+    }
+
+    async fn activate(
+        &self,
+        key: ClusterKey,
+        generation: Generation,
+        serial: u64,
+    ) -> Result<Option<String>, CallError> {
+        let chain = &key.chain.clone();
+        let tables = match self.imported(&key) {
+            Some(imported) => Some(imported.tables),
+            None => self.announced_tables(&key).await?,
+        };
+        let activate = move |shares: &KeyShares<'_>| {
+            shares.activate(key, generation, serial, tables.as_deref())
+        };
+        let warning =
+            self.change(chain, activate).await?.map(|reason| not_in_settings(chain, &reason));
+
+        info!(%chain, generation = generation.number, "the new shares are active");
+        Ok(warning)
+    }
+
+    async fn forget(
+        &self,
+        chain: &ChainId,
+        generation: Generation,
+    ) -> Result<Option<String>, CallError> {
+        let changed_chain = chain.clone();
+        self.change(chain, move |shares| shares.forget_previous(&changed_chain, generation))
+            .await?;
+
+        let purged = self.blocking(|home, _| home.open()?.purge()).await;
+        Ok(purged.err().map(|reason| {
+            warn!(%chain, why = %reason,
+                "the previous share was deleted but may still be recoverable from this disk");
+            format!(
+                "the previous share was deleted but may still be recoverable from its disk: {reason}"
+            )
+        }))
+    }
+
+    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CallError> {
+        // For a served chain, include what the engine has agreed to but not yet written.
+        let stored = if let Some(served) = self.chains.get(chain) {
+            let record = queue(&self.events, chain, KeyCommand::Read).durable().await?;
+            Some(Stored { chain: chain.clone(), key: served.public_key.id(), seq: 0, record })
+        } else {
+            let chain = chain.clone();
+            self.blocking(move |home, _| home.watermark(&chain)).await?
+        };
+
+        let peers = self.status().await?.snapshot.reachable;
+        let all_have_ledgers = peers.values().all(|peer| peer.has_ledger);
+        let encode = if all_have_ledgers { Stored::to_full_bytes } else { Stored::to_bytes };
+        stored.map(|watermark| encode(&watermark).map(Bytes).map_err(CallError::failed)).transpose()
+    }
+
+    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, CallError> {
+        let key = key.clone();
+        Ok(self.blocking(move |home, _| home.watermark_of(&key)).await?.map(|stored| stored.record))
+    }
+
+    async fn merge_watermarks(
+        &self,
+        chain: &ChainId,
+        records: Vec<Bytes>,
+        min_generation: u32,
+    ) -> Result<(), CallError> {
+        let malformed = || CallError::failed("it received a malformed watermark");
+        let reported =
+            records.iter().map(|bytes| Stored::from_peer_bytes(&bytes.0).ok_or_else(malformed));
+        let reported: Vec<Stored> = reported.collect::<Result<_, _>>()?;
+
+        let served = self.serves(chain);
+        let name = chain.clone();
+        let now = wall();
+        let own = self.blocking(move |home, _| home.watermark(&name)).await?;
+
+        // Measure jumps from the second highest record, so that one malicious peer cannot stop the
+        // key permanently. With fewer than two records, measure from this cosigner's own.
+        let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
+        records.sort_by_key(|record| std::cmp::Reverse(record.hrs()));
+        let baseline = records.get(1).copied().or(own.as_ref().map(|own| &own.record));
+        let is_too_far = |stored: &Stored| {
+            let hrs = stored.record.hrs().zip(baseline);
+            hrs.is_some_and(|(hrs, baseline)| {
+                !baseline.allows_rise_to(hrs.height, now, JumpLimit::default())
+            })
+        };
+        if reported.iter().any(|stored| stored.chain != *chain || is_too_far(stored)) {
+            return Err(CallError::failed(
+                "it received a watermark that is too far above its own or belongs to another chain",
+            ));
+        }
+
+        let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
+        let name = chain.clone();
+        if !served {
+            let write = move |shares: &KeyShares<'_>| {
+                shares.merge_records(&name, &records, min_generation, now)
+            };
+            return self.change(chain, write).await;
+        }
+
+        queue(&self.events, chain, KeyCommand::Adopt { records, min_generation })
+            .durable()
+            .await
+            .map(drop)
+    }
+
+    fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras) {
+        self.imported
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(chain.clone(), (public_key, extras));
+    }
+
+    async fn list_whole(
+        &self,
+        key: ClusterKey,
+        history: SigningHistory,
+    ) -> Result<Option<String>, CallError> {
+        let chain = &key.chain.clone();
+        let initial_record = self.first_record(&key, history);
+
+        // I2: an interrupted run may already have listed the key here. Its watermark may be in use,
+        // so it is not raised from here.
+        let name = chain.clone();
+        let existing = self.blocking(move |home, _| home.watermark(&name)).await?;
+        if existing.is_some_and(|stored| !history.is_covered_by(&stored.record)) {
+            return Err(CallError::failed(LISTED_WITH_EARLIER_STATE));
+        }
+        if self.serves(chain) {
+            return Ok(None);
+        }
+
+        let tables = self.imported(&key).map(|imported| imported.tables);
+        let list = move |shares: &KeyShares<'_>| {
+            shares.list_whole(key, &initial_record, tables.as_deref(), wall())
+        };
+        let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
+
+        info!(%chain, "added the whole key to the member list");
+        Ok(warning)
+    }
+
+    async fn settings(&self, chain: &ChainId) -> Result<String, CallError> {
+        let chain = chain.clone();
+        self.blocking(move |home, _| home.settings_of(&chain)).await
+    }
+
+    async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), CallError> {
+        // If this process serves the chain, the operator already knows its settings, so keep them.
+        if self.serves(chain) {
+            return Ok(());
+        }
+        let chain = chain.clone();
+        self.blocking(move |home, _| home.adopt_settings_of(&chain, &lines)).await
+    }
+
+    async fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
+        let settled_chain = chain.clone();
+        self.change(chain, move |shares| shares.settle(&settled_chain)).await
+    }
+}
+
+impl HomeVault {
+    pub(crate) fn new(
+        home: RunningHome,
+        me: MemberId,
+        chains: BTreeMap<ChainId, KeyFacts>,
+        events: UnboundedSender<EngineEvent>,
+    ) -> Self {
+        let (known, imported, announced) = Default::default();
+        Self { home, me, chains, events, known, imported, announced }
+    }
+
+    pub(super) fn serves(&self, chain: &ChainId) -> bool {
+        self.chains.contains_key(chain)
+    }
+
+    /// What the operator has supplied with this key, if it is being imported.
+    fn imported(&self, key: &ClusterKey) -> Option<ImportExtras> {
+        let imports = self.imported.lock().unwrap_or_else(PoisonError::into_inner);
+        let (public_key, extras) = imports.get(&key.chain)?;
+        (public_key.0 == key.public_key.as_bytes()).then(|| extras.clone())
+    }
+
+    pub(super) fn expect_chain(&self, settings: NewChain) {
+        *self.announced.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);
+    }
+
+    /// The announced tables of `cosigner.toml`, if they are for this key's chain. A peer chose them,
+    /// so they never apply to a key that has signed or is staged.
+    async fn announced_tables(&self, key: &ClusterKey) -> Result<Option<String>, CallError> {
+        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(settings) = announced.filter(|settings| settings.chain == key.chain) else {
+            return Ok(None);
+        };
+
+        let is_unused = |record: Record| record.state().is_active() && record.mark().is_none();
+        Ok(self.record(key).await?.is_some_and(is_unused).then(|| settings.render().to_string()))
+    }
+
+    /// The watermark record that a new key starts with.
+    fn first_record(&self, key: &ClusterKey, history: SigningHistory) -> Record {
+        history.record(
+            self.imported(key).and_then(|imported| Some(imported.last?.mark(&key.chain))),
+            wall(),
+        )
+    }
+
+    /// Adds `key`, which is the key of chain `from` under an ID that this process does not serve.
+    pub(crate) async fn copy_key(&self, from: &ChainId, key: ClusterKey) -> Result<(), CallError> {
+        let (from, to) = (from.clone(), key.chain.clone());
+        self.change(&to, move |shares| shares.copy_key(&from, &key, wall())).await
+    }
+
+    /// Applies a membership change. Returns the member list that this cosigner uses from now on.
+    pub(crate) async fn change_members(&self, change: MemberChange) -> Result<Cluster, CallError> {
+        // Refuse a change during state recovery, because the peers' answers may name previous
+        // members. An address change is the exception: a cosigner that has moved gets no answers
+        // until it has announced its new address.
+        let is_move = matches!(change, MemberChange::Move(..));
+        if !is_move && self.status().await?.snapshot.recovery.is_some() {
+            return Err(CallError::failed(
+                "this cosigner is still in state recovery. Wait until `cosigner status` shows it \
+                 as ready, or stop it and run the command again",
+            ));
+        }
+
+        self.count_change().await?;
+        let next = self.blocking(move |home, known| {
+            known.clear();
+            Ok((home.home.cluster()?, home.open()?.change_members(&change)?))
+        });
+        let (before, next) = next.await?;
+
+        // State recovery must no longer wait for the signers of a key that was dropped from the
+        // list.
+        let dropped = before.keys().keys().filter(|chain| !next.keys().contains_key(chain));
+        for key in dropped
+            .filter_map(|chain| unserved_key(self.me, &before, chain, &KnownShares::default()))
+        {
+            self.send_to_engine(Input::Unserved(
+                UnservedKey { signers: KnownSigners::default(), ..key },
+                None,
+            ))?;
+        }
+
+        self.send_to_engine(Input::Members(next.members().keys().copied().collect()))?;
+        // The engine handles events in order, so its answer shows that it has applied the change.
+        self.status().await?;
+        Ok(next)
+    }
+
+    pub(crate) async fn status(&self) -> Result<EngineStatus, CallError> {
+        peer_calls::status(&self.events).await
+    }
+
+    /// Counts a change on disk and in the boot record, so that a copy of the home directory from
+    /// before the change has to run state recovery (I8).
+    pub(crate) async fn count_change(&self) -> Result<(), CallError> {
+        let (counted, done) = oneshot::channel();
+        let sent = self.events.send(EngineEvent::CountHomeChange(counted)).is_ok();
+        let reason = "the cosigner could not record the change on its disk. Check its log";
+        done.await.map_err(|_| if sent { CallError::failed(reason) } else { stopping() })
+    }
+
+    fn send_to_engine(&self, input: Input) -> Result<(), CallError> {
+        self.events.send(EngineEvent::Input(input)).map_err(|_| stopping())
+    }
+
+    pub(super) async fn split_chains(&self) -> Result<Vec<ChainId>, CallError> {
+        let chains = |home: &RunningHome, _: &mut SharesCache| {
+            let cluster = home.home.cluster()?;
+            let split = cluster.keys().values().filter(|key| key.threshold.is_some());
+            Ok::<Vec<ChainId>, CallError>(split.map(|key| key.chain.clone()).collect())
+        };
+        let chains = self.blocking(chains).await?;
+        if chains.is_empty() {
+            Err(CallError::failed("this cluster has no split key"))
+        } else {
+            Ok(chains)
+        }
+    }
+
+    /// Changes the home directory, and then informs the engine which shares to sign with.
+    async fn change<T: Send + 'static>(
+        &self,
+        chain: &ChainId,
+        change: impl FnOnce(&KeyShares<'_>) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        self.count_change().await?;
+
+        let changed_chain = chain.clone();
+        let me = self.me;
+        let served = self.chains.get(chain).cloned();
+        let (output, input) = self
+            .blocking(move |home, known| {
+                known.remove(&changed_chain);
+                let shares = home.open()?;
+                let output = change(&shares)?;
+                let input = match served {
+                    Some(facts) => {
+                        generations_input(&shares, me, &facts, &changed_chain).transpose()?
+                    }
+                    // The peers learn of the key at once, although this process does not serve the
+                    // chain.
+                    None => unserved_input(home, &shares, me, &changed_chain)?,
+                };
+                Ok((output, input))
+            })
+            .await?;
+
+        if let Some(input) = input {
+            self.send_to_engine(input)?;
+            // The engine handles events in order, so its answer shows that it has applied the
+            // input.
+            self.status().await?;
+        }
+        Ok(output)
+    }
+
+    /// Runs a blocking action on the home directory, one action at a time.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let home = self.home.clone();
+        let known = Arc::clone(&self.known);
+        let task = spawn_blocking(move || {
+            action(&home, &mut known.lock().unwrap_or_else(PoisonError::into_inner))
+        });
+        task.await.map_err(CallError::failed)?
+    }
+}
+
+fn not_in_settings(chain: &ChainId, reason: &CallError) -> String {
+    warn!(%chain, why = %reason,
+        "could not add the new chain to cosigner.toml. Add its [[chain]] table manually");
+    format!(
+        "could not add the chain to its cosigner.toml ({reason}). Add the [[chain]] table manually"
+    )
+}
+
+/// The engine input that describes a chain that this process does not serve. The engine reports it
+/// to the peers.
+fn unserved_input(
+    home: &RunningHome,
+    shares: &KeyShares<'_>,
+    me: MemberId,
+    chain: &ChainId,
+) -> Result<Option<Input>, CallError> {
+    let cluster = home.home.cluster()?;
+    let Some(key) = unserved_key(me, &cluster, chain, &shares.known(&cluster, chain)?) else {
+        return Ok(None);
+    };
+    let record = home.watermark(chain)?.map(|stored| stored.record);
+    Ok(Some(Input::Unserved(key, record)))
+}
+
+/// The engine input with the current shares of a served chain.
+///
+/// Returns `None` if this cosigner no longer has a share. Until it stops, the engine then leaves
+/// the chain to the peers, because its shares do not match theirs.
+fn generations_input(
+    shares: &KeyShares<'_>,
+    me: MemberId,
+    facts: &KeyFacts,
+    chain: &ChainId,
+) -> Option<Result<Input, CallError>> {
+    let ChainShares { listed, held, generations, unsettled } = match shares.chain_shares(chain) {
+        Ok(chain_shares) => chain_shares?,
+        Err(reason) => return Some(Err(reason)),
+    };
+
+    let input = || {
+        let key = ChainKey::new(me, &listed, held.key_hash, held.share)?;
+        let key = key.with_dialect(facts.dialect).with_vote_encoding(facts.vote_encoding);
+        let others = other_generations(me, &key, generations)?;
+        Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
+    };
+    Some(input().map_err(CallError::failed))
+}
+
+/// Builds the keys of all held generations except the active one, which is `key`.
+pub(crate) fn other_generations(
+    me: MemberId,
+    key: &ChainKey,
+    generations: Vec<HeldGeneration>,
+) -> Result<Vec<Arc<ChainKey>>, ChainKeyError> {
+    let others = generations.into_iter().filter(|held| held.setup != key.setup);
+    let chain_key = |held: HeldGeneration| {
+        let other = ChainKey::new(me, &held.key, held.setup, held.share)?;
+        Ok(Arc::new(other.with_dialect(key.dialect).with_vote_encoding(key.vote_encoding)))
+    };
+    others.map(chain_key).collect()
+}

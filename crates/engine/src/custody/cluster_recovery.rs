@@ -1,0 +1,245 @@
+//! Decides what a *cluster recovery* writes. It is the way back when state recovery cannot finish,
+//! and needs only a threshold of shares. This module does no I/O.
+//!
+//! Each participant makes an [`Offer`] of what its disk still has. All derive the same [`Plan`]
+//! from the offers. It has three parts:
+//!
+//! - Every key gets a [stop](RecoveryStop), because nobody may know what it has signed (I2).
+//! - Every member gets a new certificate, so that no previous machine can join a signing set (I8).
+//! - Every key continues with one generation of shares (I1), if enough of them remain.
+//!
+//! Nothing here can stop a threshold of previous machines from signing among themselves.
+
+mod shares;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cosigner_core::types::{CertificatePin, ChainId, KeyId, MemberId, UnixMillis, name_members};
+use cosigner_core::watermark::ledger::{RecoveryStop, SurvivingState};
+use cosigner_core::watermark::{Record, Transition, recover_key};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use self::shares::choose_generation;
+use super::Generation;
+pub use shares::{OfferedShares, ShareState};
+
+/// How many values the random part of a recovery ID can have.
+const ID_RANGE: u64 = 1_000_000_000;
+
+/// What one participant brings to a cluster recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Offer {
+    /// All members except those that its operator has declared destroyed.
+    pub participants: BTreeSet<MemberId>,
+    /// Its new certificate. Each attempt generates another one.
+    pub certificate: CertificatePin,
+    /// All certificates that it knows each member to have had.
+    pub previous_certificates: BTreeSet<(MemberId, CertificatePin)>,
+    pub keys: Vec<KeyOffer>,
+    /// The text of its `cluster.toml`, from which the others copy the keys that they lack.
+    pub member_list: String,
+    /// Whether its operator agrees to drop its [unmatched](ShareState::Unmatched) shares.
+    pub drops_unmatched: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyOffer {
+    chain: ChainId,
+    key: [u8; 32],
+    surviving: SurvivingState,
+    shares: OfferedShares,
+}
+
+impl KeyOffer {
+    /// `record` is `None` if the watermark is lost.
+    pub fn new(
+        chain: ChainId,
+        key: KeyId,
+        record: Option<&Record>,
+        shares: OfferedShares,
+        is_configured: bool,
+    ) -> Self {
+        let mut surviving = record.map(SurvivingState::from_record).unwrap_or_default();
+        surviving.is_stopped = if shares.all().next().is_none() {
+            // A member without a share leaves every chain out, whatever the holders do.
+            surviving.is_stopped && record.is_some_and(|it| !it.ledger().handovers.held.is_empty())
+        } else {
+            // The settings are the only trace of a removal in a backup.
+            surviving.is_stopped || !is_configured
+        };
+        Self { chain, key: *key.as_bytes(), surviving, shares }
+    }
+}
+
+/// What all participants write.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The hash of all offers. Participants with the same hash have the same plan.
+    pub hash: [u8; 32],
+    /// The recovery ID, which `begin` must name.
+    pub id: u64,
+    pub keys: Vec<KeyPlan>,
+    offers: BTreeMap<MemberId, Offer>,
+}
+
+#[derive(Clone, Debug)]
+pub struct KeyPlan {
+    pub chain: ChainId,
+    pub key: KeyId,
+    /// The shares that sign from now on. `None` if no generation reaches its threshold.
+    pub generation: Option<Generation>,
+    /// What each participant has.
+    pub shares: BTreeMap<MemberId, ShareState>,
+    pub surviving: SurvivingState,
+    id: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PlanError {
+    #[error(
+        "cosigner {0} is recovering with {expected}. On each cosigner, pass --destroyed for every \
+         member in its cluster.toml that does not take part",
+        expected = name_members(.1)
+    )]
+    OtherParticipants(MemberId, BTreeSet<MemberId>),
+    #[error(
+        "cosigner {0} holds newer shares than the others, or shares that too few of them have \
+         ({chains}). Restore more backups, or newer ones. If there are none, run this command on \
+         all cosigners again with --drop-unmatched-shares (see docs/recovery.md)",
+        chains = Vec::from_iter(.1.iter().map(ChainId::as_str)).join(", ")
+    )]
+    UnmatchedShares(MemberId, Vec<ChainId>),
+    #[error(
+        "these cosigners have fewer matching shares of every key than its threshold. Restore more \
+         backups, or newer ones. If there are none, split the key again (see docs/recovery.md)"
+    )]
+    TooFewShares,
+}
+
+impl Plan {
+    /// Derives the plan from the offers so far, which must include that of `me`. Returns `None`
+    /// while an offer is missing.
+    pub fn new(
+        me: MemberId,
+        offers: &BTreeMap<MemberId, Offer>,
+    ) -> Result<Option<Self>, PlanError> {
+        let Some(Offer { participants, .. }) = offers.get(&me) else { return Ok(None) };
+        if let Some((member, other)) =
+            offers.iter().find(|(_, it)| it.participants != *participants)
+        {
+            return Err(PlanError::OtherParticipants(*member, other.participants.clone()));
+        }
+        if !offers.keys().eq(participants) {
+            return Ok(None);
+        }
+
+        // The new certificates make the hash random, even if the same backups are restored again.
+        let hash: [u8; 32] = Sha256::digest(serde_json::to_vec(offers).unwrap_or_default()).into();
+        let random = hash.first_chunk().copied().map_or(0, u64::from_be_bytes) % ID_RANGE;
+        let numbers = offers.values().flat_map(|it| &it.keys).map(|key| key.surviving.last_number);
+        let id = numbers.max().unwrap_or(0).saturating_add(random + 1);
+
+        let keys = plan_keys(offers, id);
+        if keys.iter().all(|key| key.generation.is_none()) {
+            return Err(PlanError::TooFewShares);
+        }
+        for (member, _) in offers.iter().filter(|(_, offer)| !offer.drops_unmatched) {
+            let unmatched =
+                keys.iter().filter(|key| key.share_of(*member) == ShareState::Unmatched);
+            let chains = Vec::from_iter(unmatched.map(|key| key.chain.clone()));
+            if !chains.is_empty() {
+                return Err(PlanError::UnmatchedShares(*member, chains));
+            }
+        }
+        Ok(Some(Self { hash, id, keys, offers: offers.clone() }))
+    }
+
+    pub fn participants(&self) -> BTreeSet<MemberId> {
+        self.offers.keys().copied().collect()
+    }
+
+    pub fn member_lists(&self) -> impl Iterator<Item = &str> {
+        self.offers.values().map(|offer| offer.member_list.as_str())
+    }
+
+    /// The only certificate to accept for a member. That of a destroyed member is the hash of no
+    /// certificate, so nobody can present it.
+    pub fn certificate(&self, member: MemberId) -> CertificatePin {
+        let unusable = || {
+            Sha256::new()
+                .chain_update(self.hash)
+                .chain_update(member.get().to_be_bytes())
+                .finalize()
+        };
+        self.offers
+            .get(&member)
+            .map_or_else(|| CertificatePin(unusable().into()), |offer| offer.certificate)
+    }
+
+    /// All participants record the same ones, because a joining machine compares their lists.
+    pub fn previous_certificates(&self, member: MemberId) -> impl Iterator<Item = CertificatePin> {
+        let all = self.offers.values().flat_map(|offer| &offer.previous_certificates);
+        all.filter(move |(owner, _)| *owner == member).map(|(_, certificate)| *certificate)
+    }
+}
+
+impl KeyPlan {
+    pub fn share_of(&self, member: MemberId) -> ShareState {
+        self.shares.get(&member).copied().unwrap_or(ShareState::Missing)
+    }
+
+    pub fn stop(&self) -> RecoveryStop {
+        self.surviving.stop(self.id)
+    }
+
+    /// The record of the key. It retires all older shares.
+    pub fn record(&self, now: UnixMillis) -> Transition {
+        let reshared = self.generation.map(|chosen| chosen.number).filter(|number| *number > 1);
+        recover_key(self.surviving, self.id, reshared.unwrap_or(0), now)
+    }
+}
+
+/// Plans every key that any participant knows. One that has left only its watermark behind gets a
+/// stop too, because it may be imported again.
+fn plan_keys(offers: &BTreeMap<MemberId, Offer>, id: u64) -> Vec<KeyPlan> {
+    let mut by_key: BTreeMap<_, BTreeMap<MemberId, &KeyOffer>> = BTreeMap::new();
+    for (member, offer) in offers {
+        for key in &offer.keys {
+            by_key.entry((&key.chain, key.key)).or_default().insert(*member, key);
+        }
+    }
+    let choose = |offered: &BTreeMap<MemberId, &KeyOffer>| {
+        choose_generation(&Vec::from_iter(offered.values().map(|key| &key.shares)))
+    };
+
+    let mut keys = Vec::new();
+    for (&(chain, key), offered) in &by_key {
+        let generation = choose(offered);
+        let state = |member: &MemberId| {
+            let under_all_ids = by_key.iter().filter(|((_, other), _)| *other == key);
+            let usable = under_all_ids.filter_map(|(_, offered)| {
+                let own = &offered.get(member)?.shares;
+                choose(offered).filter(|chosen| own.holds(*chosen))
+            });
+            offered
+                .get(member)
+                .map_or(ShareState::Missing, |own| own.shares.state(generation, usable))
+        };
+        let surviving = offered.values().map(|key| key.surviving);
+        keys.push(KeyPlan {
+            chain: chain.clone(),
+            key: KeyId::from_bytes(key),
+            generation,
+            shares: offers.keys().map(|member| (*member, state(member))).collect(),
+            surviving: surviving.fold(SurvivingState::default(), SurvivingState::merge),
+            id,
+        });
+    }
+    keys
+}
+
+#[cfg(test)]
+mod tests;

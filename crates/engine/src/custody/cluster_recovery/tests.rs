@@ -1,0 +1,226 @@
+//! Tests which shares and stops a cluster recovery continues with.
+
+use cosigner_core::types::{Height, Hrs, Round, SetupHash};
+use cosigner_core::watermark::ledger::Occasion;
+use cosigner_core::watermark::{
+    FileCondition, InactiveReason, JumpLimit, KeyEvent, Mark, Refusal, merge, renamed_key,
+    transition,
+};
+
+use super::*;
+
+const NOW: UnixMillis = UnixMillis(1);
+
+fn member(id: u64) -> MemberId {
+    MemberId::new(id).unwrap()
+}
+
+fn height(height: i64) -> Height {
+    Height::new(height).unwrap()
+}
+
+fn floor(at: i64) -> Record {
+    Record::floor(height(at), NOW)
+}
+
+/// A key with a threshold of 2. The first of the `generations` is active.
+fn key(chain: &str, generations: &[u32], record: Option<Record>) -> KeyOffer {
+    let generation = |number: &u32| Generation { number: *number, setup: SetupHash([0; 32]) };
+    let shares = OfferedShares {
+        listed: generations.first().map(generation),
+        held: generations.iter().map(|number| (generation(number), 2)).collect(),
+        ..OfferedShares::default()
+    };
+    KeyOffer::new(
+        ChainId::new(chain).unwrap(),
+        KeyId::from_bytes([7; 32]),
+        record.as_ref(),
+        shares,
+        true,
+    )
+}
+
+fn offers<const N: usize>(keys: [Vec<KeyOffer>; N]) -> BTreeMap<MemberId, Offer> {
+    let offer = |(id, keys): (u8, _)| {
+        let participants = (1..=N as u64).map(member).collect();
+        let certificate = CertificatePin([id; 32]);
+        (
+            member(id.into()),
+            Offer {
+                participants,
+                certificate,
+                previous_certificates: BTreeSet::new(),
+                keys,
+                member_list: String::new(),
+                drops_unmatched: false,
+            },
+        )
+    };
+    (1..).zip(keys).map(offer).collect()
+}
+
+fn plan(offers: &BTreeMap<MemberId, Offer>) -> Result<Plan, PlanError> {
+    Plan::new(member(1), offers).map(Option::unwrap)
+}
+
+/// The recovery ID, and the record that results from these.
+fn recovered(records: [Option<Record>; 2]) -> (u64, Record) {
+    let plan = plan(&offers(records.map(|record| vec![key("a", &[1], record)]))).unwrap();
+    (plan.id, plan.keys[0].record(NOW).record().clone())
+}
+
+fn after(record: &Record, event: KeyEvent<'_>) -> Result<Record, Refusal> {
+    transition(Some(record), event, NOW).map(|next| next.record().clone())
+}
+
+fn is_lifted_by(record: &Record, id: u64) -> bool {
+    Occasion::from_recovery_id(record, id).is_some_and(|named| named.permits_begin(record))
+}
+
+#[test]
+fn plan_needs_the_offers_of_the_same_participants() {
+    let mut all = offers([(); 3].map(|()| vec![key("a", &[1], None)]));
+    all.remove(&member(3));
+    assert!(Plan::new(member(1), &all).unwrap().is_none());
+
+    all.get_mut(&member(2)).unwrap().participants.remove(&member(3));
+    assert!(matches!(plan(&all), Err(PlanError::OtherParticipants(..))));
+}
+
+#[test]
+fn plan_continues_with_the_newest_complete_generation() {
+    let chosen = |held: [&[u32]; 3]| {
+        let plan = plan(&offers(held.map(|held| vec![key("a", held, None)])))?;
+        Ok(plan.keys[0].record(NOW).record().min_generation())
+    };
+
+    assert_eq!(chosen([&[3], &[3], &[2]]), Ok(3));
+    assert_eq!(chosen([&[3, 2], &[2, 3], &[2]]), Ok(3));
+    assert_eq!(chosen([&[2, 3], &[2, 3], &[2]]), Ok(2));
+    assert_eq!(chosen([&[3, 2], &[2], &[]]), Ok(2));
+    assert_eq!(chosen([&[1], &[2], &[3]]), Err(PlanError::TooFewShares));
+    assert_eq!(
+        chosen([&[2], &[2], &[3]]),
+        Err(PlanError::UnmatchedShares(member(3), vec![ChainId::new("a").unwrap()]))
+    );
+}
+
+#[test]
+fn chain_with_too_few_shares_is_dropped_only_if_its_holder_agrees() {
+    let old = key("a", &[1], None);
+    let new = KeyOffer { key: [8; 32], ..key("b", &[1], Some(floor(9))) };
+    let mut all = offers([vec![old.clone(), new.clone()], vec![old]]);
+    all.get_mut(&member(2)).unwrap().drops_unmatched = true;
+    assert_eq!(plan(&all).unwrap_err(), PlanError::UnmatchedShares(member(1), vec![new.chain]));
+
+    all.get_mut(&member(1)).unwrap().drops_unmatched = true;
+    let Plan { keys, .. } = plan(&all).unwrap();
+    assert_eq!((keys[0].generation.is_some(), keys[1].generation), (true, None));
+    assert!(keys[1].record(NOW).record().recovery_stop().is_some());
+}
+
+#[test]
+fn chain_id_that_a_backup_lacks_is_a_rename_only_if_its_shares_are_copies() {
+    let state = |is_copy| {
+        let (old, mut new) = (key("a", &[1], None), key("b", &[1], None));
+        new.shares.copied_from.extend(old.shares.listed.filter(|_| is_copy));
+        plan(&offers([vec![old.clone(), new], vec![old]])).map(|it| it.keys[1].share_of(member(1)))
+    };
+    assert_eq!(state(true), Ok(ShareState::Renamed));
+    assert!(matches!(state(false), Err(PlanError::UnmatchedShares(..))));
+}
+
+#[test]
+fn dropped_key_is_stopped_and_returns_only_if_a_participant_still_lists_it() {
+    let (other, listed) = (key("a", &[1], None), key("b", &[1], None));
+    let shares =
+        OfferedShares { stored: listed.shares.all().collect(), ..OfferedShares::default() };
+    let dropped = KeyOffer { shares, ..listed.clone() };
+    let beside = |second: &KeyOffer| {
+        let all = offers([&dropped, second].map(|key| vec![other.clone(), key.clone()]));
+        plan(&all).unwrap().keys.remove(1)
+    };
+
+    assert_eq!(beside(&listed).generation, listed.shares.listed);
+    assert_eq!(beside(&dropped).generation, None);
+    assert!(beside(&dropped).record(NOW).record().recovery_stop().is_some());
+}
+
+#[test]
+fn same_backups_get_another_recovery_id_each_time() {
+    let mut all = offers([(); 2].map(|()| vec![key("a", &[1], None)]));
+    let first = plan(&all).unwrap();
+    all.get_mut(&member(2)).unwrap().certificate = CertificatePin([9; 32]);
+
+    assert_ne!(plan(&all).unwrap().id, first.id);
+}
+
+#[test]
+fn recovered_key_keeps_the_highest_watermark_and_the_lowest_ceiling() {
+    let paused = |at, ceiling| Some(floor(at).with_ceiling(Some(height(ceiling))));
+    let (_, record) = recovered([paused(5, 20), paused(9, 30)]);
+
+    assert_eq!((record.hrs(), record.configured_ceiling()), (floor(9).hrs(), Some(height(20))));
+    assert!(record.allows_rise_to(height(21_000_000), NOW, JumpLimit::default()));
+}
+
+#[test]
+fn key_that_was_already_stopped_needs_its_own_recovery_id() {
+    let exported = floor(5).with_inactive_reason(Some(InactiveReason::HandedOver));
+    for stopped in [exported, Record::staged(NOW)] {
+        let (_, once) = recovered([None, Some(stopped)]);
+        let (id, twice) = recovered([None, Some(once)]);
+        assert!(!is_lifted_by(&twice, id) && is_lifted_by(&twice, id + 1));
+    }
+
+    let KeyOffer { chain, key, shares, .. } = key("a", &[1], None);
+    assert!(KeyOffer::new(chain, KeyId::from_bytes(key), None, shares, false).surviving.is_stopped);
+}
+
+#[test]
+fn recovery_id_lifts_its_own_stop_and_no_other() {
+    let (earlier_id, record) = recovered([None, None]);
+    let (id, record) = recovered([None, Some(record)]);
+    assert!(!record.is_staged(), "the old signer of a staged key may start again");
+    assert!(!Occasion::from_record(&record).permits_begin(&record));
+    assert!(!is_lifted_by(&record, earlier_id) && is_lifted_by(&record, id));
+
+    let last = floor(9);
+    let active = after(&record, KeyEvent::Activate { last: last.mark().unwrap(), active: &[] });
+    assert!(!is_lifted_by(&after(&active.unwrap(), KeyEvent::HandOver).unwrap(), id));
+}
+
+#[test]
+fn no_other_command_activates_or_exports_a_recovered_key() {
+    let ((_, record), later) = (recovered([None, None]), floor(9));
+    for event in [
+        KeyEvent::Raise(height(9), FileCondition::Current),
+        KeyEvent::Import(later.mark()),
+        KeyEvent::Reset,
+        KeyEvent::HandOver,
+    ] {
+        assert_eq!(after(&record, event), Err(Refusal::Inactive), "{event:?}");
+    }
+
+    let added = after(&record, KeyEvent::AddChain { first: Some(&later), min_generation: 0 });
+    assert_eq!(added.unwrap().recovery_stop(), record.recovery_stop());
+}
+
+#[test]
+fn new_chain_id_inherits_a_recovery_stop_and_no_height_0_before_a_signature() {
+    for surviving in [floor(5), Record::staged(NOW)] {
+        let (_, old) = recovered([None, Some(surviving)]);
+        let new = renamed_key(Some(&old), NOW);
+        assert_eq!((new.recovery_stop(), new.hrs()), (old.recovery_stop(), floor(1).hrs()));
+
+        let last = floor(9);
+        let active = after(&old, KeyEvent::Activate { last: last.mark().unwrap(), active: &[] });
+        let active = active.unwrap();
+        assert_eq!(renamed_key(Some(&active), NOW), Record::staged(NOW));
+
+        let vote =
+            Mark::bytes_unknown(Hrs { round: Round::new(0).unwrap(), ..floor(10).hrs().unwrap() });
+        let signed = merge(Some(&active), [Some(&vote)], NOW);
+        assert!(renamed_key(signed.as_ref(), NOW).is_staged_at_genesis());
+    }
+}

@@ -1,0 +1,87 @@
+//! The leader's choice of each chain's coordinator, and of its own successor.
+//!
+//! The leader assigns a chain to a peer that is clearly faster. Once it has assigned all chains, it
+//! transfers leadership to the peer with the most. Assignments therefore last only while different
+//! chains are fastest with different coordinators.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use cosigner_core::types::{ChainId, MemberId};
+
+use super::hysteresis::{Hysteresis, MOVE_BACKOFF};
+use crate::backoff::Backoff;
+
+/// How long a leader that an operator has chosen stays in place.
+const OPERATOR_HOLD: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct Leadership {
+    /// The chains that the leader does not coordinate itself. Followers keep a copy.
+    pub(super) assigned: BTreeMap<ChainId, MemberId>,
+    coordinators: BTreeMap<ChainId, Hysteresis>,
+    /// Leadership never returns at once. A cosigner that has just given it away may be about to
+    /// stop, and no vote waits for a transfer.
+    leader: Hysteresis,
+    held_until: Option<Instant>,
+    transfers: Backoff,
+}
+
+impl Leadership {
+    pub(super) fn hold(&mut self, now: Instant) {
+        self.held_until = Some(now + OPERATOR_HOLD);
+    }
+
+    /// Forgets what applied to this cosigner as the leader.
+    pub(super) fn follow(&mut self) {
+        self.held_until = None;
+        self.coordinators.values_mut().chain([&mut self.leader]).for_each(Hysteresis::cancel);
+    }
+
+    /// Followers record the coordinators too, so that a new leader knows whom it has displaced.
+    pub(super) fn record_coordinator(&mut self, chain: &ChainId, leader: MemberId, now: Instant) {
+        let coordinator = self.assigned.get(chain).copied().unwrap_or(leader);
+        self.coordinators.entry(chain.clone()).or_default().record_role(coordinator, now);
+    }
+
+    /// Updates the assignments on the leader. `best` has the best coordinator of each
+    /// chain that has a node. Returns the peer that should become the leader.
+    pub(super) fn plan(
+        &mut self,
+        me: MemberId,
+        best: &BTreeMap<ChainId, MemberId>,
+        now: Instant,
+    ) -> Option<MemberId> {
+        let is_held = self.held_until.is_some_and(|until| now < until);
+        let is_one_site = best.values().collect::<BTreeSet<_>>().len() <= 1;
+
+        let mut chain_counts: BTreeMap<MemberId, usize> = BTreeMap::new();
+        for (chain, &best) in best {
+            // If one cosigner is best for all chains, assigning them to it would undo the
+            // operator's choice of leader.
+            let wanted = if is_held && is_one_site { me } else { best };
+            let mut coordinator = self.assigned.get(chain).copied().unwrap_or(me);
+            let hysteresis = self.coordinators.entry(chain.clone()).or_default();
+            if hysteresis.allows((wanted != coordinator).then_some(wanted), now) {
+                coordinator = wanted;
+                self.assigned.insert(chain.clone(), wanted);
+            }
+            *chain_counts.entry(coordinator).or_default() += 1;
+        }
+        self.assigned.retain(|_, coordinator| *coordinator != me);
+
+        let is_needed = best.values().any(|best| *best == me);
+        let peer = best.values().next().copied().filter(|_| !is_needed);
+        let is_confirmed = self.leader.allows(peer, now);
+        if !is_confirmed
+            || is_held
+            || chain_counts.contains_key(&me)
+            || self.transfers.is_paused(now)
+        {
+            return None;
+        }
+        let (successor, _) = chain_counts.into_iter().max_by_key(|(_, count)| *count)?;
+        self.transfers.record_failure(MOVE_BACKOFF, now);
+        Some(successor)
+    }
+}

@@ -1,0 +1,51 @@
+//! The home directory: its paths, permissions and lock, and the loading and validation of its
+//! contents.
+
+mod addition;
+mod approval;
+mod certificates;
+mod directory;
+mod dropped_chains;
+mod history_files;
+mod incarnation_store;
+mod keys_secret;
+mod load;
+mod member_list;
+mod noise_identity;
+mod seen_votes;
+mod service_identity;
+mod service_key;
+mod stored_shares;
+
+pub use crate::keystore::{HeldGeneration, KeysCipher};
+pub use addition::{
+    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, check_key_origin,
+    settings_with_chain,
+};
+pub use approval::{Approval, Validators, read_approval, write_approval};
+pub use certificates::{
+    CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
+    render_certificates, use_next_certificate, write_certificates,
+};
+pub use directory::{Home, HomeError, HomeLock, read_cluster};
+pub use dropped_chains::dropped_chain_warnings;
+pub use history_files::{read_histories, write_history};
+pub use incarnation_store::{
+    IncarnationError, IncarnationStore, StoredIncarnations, check_owner, clear_proven_in,
+    forget_incarnations, put_incarnation, put_lost, put_owner, put_proven_in, put_refuted,
+    put_trusted, put_unproven, read_incarnations,
+};
+pub use keys_secret::{open_keys, read_keys_secret};
+pub use load::{
+    KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
+    LoadedWatermark, LockedState, Membership, check_without_lock, consensus_keys, identity_of,
+    known_members, load, load_with, lock_state,
+};
+pub use member_list::{
+    MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
+};
+pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
+pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
+pub use service_identity::{ServiceIdentity, ServiceIdentityError};
+pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};
+pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};

@@ -1,0 +1,242 @@
+//! Plans the addition of a key to a home directory, whether its cosigner is stopped or running.
+//!
+//! Planning runs every check and writes nothing. The caller then writes in this order: watermark,
+//! share, `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before,
+//! and an interrupted addition can be repeated.
+
+use cosigner_core::added_key::{self, DroppedKeyError, KeyOrigin, KeyPast, OriginError};
+use cosigner_core::types::{ChainId, Cluster, ClusterKey, KeyId, UnixMillis};
+use cosigner_core::watermark::{
+    Fault, FileError, KeyEvent, Record, Refusal, Stored, Transition, list, peek, transition,
+};
+use zeroize::Zeroizing;
+
+use super::{Home, LoadError};
+use crate::config::{ConfigError, Overrides, with_tables};
+use crate::keystore::{Keystore, KeystoreError};
+
+/// The initial watermark of an added key. An existing watermark is only ever raised to it (I2).
+pub enum InitialWatermark {
+    /// No state was provided, so a watermark must already exist.
+    Unknown,
+    /// The state for a chain that this cosigner has never served. It never replaces the lost
+    /// watermark of a chain that was served, because it may be older than what was signed since.
+    Initial(Record),
+    /// A state that the operator provides now, for this home directory. It may replace a lost
+    /// watermark.
+    Given(Record),
+    /// The state on which all running cosigners have agreed.
+    Agreed(Record),
+}
+
+/// The write that an addition needs: a new watermark file, or a change to the existing one.
+pub enum WatermarkWrite {
+    Create(Record),
+    Change(Transition),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum AdditionError {
+    #[error(transparent)]
+    Dropped(#[from] DroppedKeyError),
+    #[error("chain {0}: {1}. Nothing was changed")]
+    Origin(ChainId, OriginError),
+    #[error(transparent)]
+    Watermarks(#[from] FileError),
+    #[error(
+        "chain {0} has no watermark, and the file does not provide one. Pass --state-height H with \
+         a height that the chain has not reached"
+    )]
+    NoWatermark(ChainId),
+    #[error(
+        "this cosigner has had the key of chain {0} before, and has lost its watermark. Add the key \
+         with --state-later, and activate it with `cosigner begin`"
+    )]
+    LostWatermark(ChainId),
+    #[error(
+        "adding chain {0} would make cosigner.toml invalid: {1}. Nothing was changed. Fix the file \
+         and try again. If it has the line `validator = []`, remove that line"
+    )]
+    Settings(ChainId, Box<ConfigError>),
+    #[error(transparent)]
+    Home(#[from] LoadError),
+    #[error(transparent)]
+    Keystore(#[from] KeystoreError),
+    #[error(transparent)]
+    Transition(#[from] Refusal),
+}
+
+cosigner_engine::fail_calls_with!(AdditionError);
+
+/// A key that is being added to a home directory.
+pub struct KeyAddition<'a> {
+    pub home: &'a Home,
+    pub keystore: &'a Keystore,
+    /// The member list before the addition.
+    pub list: &'a Cluster,
+    pub key: &'a ClusterKey,
+    /// Whether an interrupted addition has already stored this very share.
+    pub has_share: bool,
+}
+
+impl KeyAddition<'_> {
+    /// Checks that the key may be added, and returns the write that its watermark needs, if any.
+    pub fn plan(
+        &self,
+        initial: InitialWatermark,
+        now: UnixMillis,
+    ) -> Result<Option<WatermarkWrite>, AdditionError> {
+        let Self { home, keystore, list, key, has_share } = *self;
+        let ClusterKey { chain, public_key, .. } = key;
+        let unusable = |source| LoadError::Watermark {
+            chain: chain.clone(),
+            home: home.root().to_owned(),
+            source: Box::new(source),
+        };
+        let stored = match peek(&home.watermarks(), chain, &public_key.id()) {
+            Err(error) if !matches!(error.fault, Fault::Missing) => {
+                return Err(unusable(error).into());
+            }
+            stored => stored,
+        };
+
+        // I6: the next start would refuse a whole key that was split here, because it needs fewer
+        // approvals. The other chains would stop too.
+        let held_generation = keystore.latest_generation(chain, public_key)?;
+        if key.threshold.is_none() && held_generation.is_some() {
+            return Err(LoadError::IsSplit { path: home.keys(), chain: chain.clone() }.into());
+        }
+
+        // The generation that this home directory has had before. An interrupted addition must not
+        // count: on running cosigners it leaves an inactive generation behind, and on a stopped one
+        // it leaves the share that is being added.
+        let generation = match initial {
+            InitialWatermark::Agreed(_) => keystore.last_active_generation(chain, public_key)?,
+            _ => held_generation.filter(|_| !has_share),
+        };
+        added_key::check(list, key, KeyPast { generation, watermark: stored.as_ref().ok() })?;
+
+        let is_listed = list.keys().get(chain).is_some_and(|own| own.public_key == *public_key);
+        let was_served =
+            if key.threshold.is_none() { is_listed } else { held_generation.is_some() };
+        match (stored, initial) {
+            (Ok(Stored { record, .. }), initial) => self.plan_change(&record, &initial, now),
+            (Err(_), InitialWatermark::Unknown) => Err(AdditionError::NoWatermark(chain.clone())),
+            // I2: a share file may be older than what the lost watermark covered.
+            (Err(_), InitialWatermark::Agreed(first))
+                if generation.is_some() && !first.is_staged() =>
+            {
+                Err(AdditionError::LostWatermark(chain.clone()))
+            }
+            (Err(missing), InitialWatermark::Initial(_)) if was_served => {
+                Err(unusable(missing).into())
+            }
+            (
+                Err(_),
+                InitialWatermark::Initial(first)
+                | InitialWatermark::Given(first)
+                | InitialWatermark::Agreed(first),
+            ) => Ok(Some(WatermarkWrite::Create(first))),
+        }
+    }
+
+    fn plan_change(
+        &self,
+        own: &Record,
+        initial: &InitialWatermark,
+        now: UnixMillis,
+    ) -> Result<Option<WatermarkWrite>, AdditionError> {
+        // I1: if the members have changed, a split key may previously have been a whole key here. A
+        // whole key has generation 0, so a minimum of 1 rules it out even if older settings return.
+        let min_generation = u32::from(self.list.name().is_some() && self.key.threshold.is_some());
+        let event = match initial {
+            InitialWatermark::Unknown => KeyEvent::AddChain { first: None, min_generation },
+            InitialWatermark::Initial(first) | InitialWatermark::Given(first) => {
+                KeyEvent::AddChain { first: Some(first), min_generation }
+            }
+            InitialWatermark::Agreed(first) => KeyEvent::AddKey {
+                first,
+                is_first_generation: self.key.generation == 1,
+                min_generation,
+            },
+        };
+        let next = transition(Some(own), event, now)?;
+
+        // Staging on a stopped cosigner always writes, so that it asks its peers at its next start.
+        let stages =
+            matches!(event, KeyEvent::AddChain { first: Some(first), .. } if first.is_staged());
+        Ok((stages || next.record() != own).then_some(WatermarkWrite::Change(next)))
+    }
+}
+
+/// Applies [`added_key::check_origin`] to a home directory. Returns the record of a key that was
+/// lost in a cluster recovery, which replaces the operator's state.
+pub fn check_key_origin(
+    home: &Home,
+    cluster: &Cluster,
+    (chain, key): (&ChainId, KeyId),
+    origin: Option<KeyOrigin>,
+    now: UnixMillis,
+) -> Result<Option<Record>, AdditionError> {
+    let files: Vec<Stored> = list(&home.watermarks())?.into_iter().flatten().collect();
+    let latest = added_key::latest_recovery(files.iter().map(|file| &file.record));
+
+    // The watermark of an unlisted key may come from an old playbook's import on a restored peer.
+    let is_listed = cluster.keys().get(chain).is_some_and(|listed| listed.public_key.id() == key);
+    let own = files.iter().find(|file| file.chain == *chain && file.key == key);
+    let is_known = own.is_some_and(|own| is_listed || own.record.recovery_stop().is_some());
+
+    added_key::check_origin(origin, latest, is_known, now)
+        .map_err(|error| AdditionError::Origin(chain.clone(), error))
+}
+
+/// Returns `cosigner.toml` with a chain's tables appended, or `None` if it already has the chain.
+/// The result is also checked against the member list, if one is given.
+pub fn settings_with_chain(
+    home: &Home,
+    chain: &ChainId,
+    tables: &str,
+    list: Option<&Cluster>,
+) -> Result<Option<Zeroizing<String>>, AdditionError> {
+    let current = home.settings_text().map_err(LoadError::Config)?;
+    let settings = home.settings_in(&current, &Overrides::default()).map_err(LoadError::Config)?;
+    if settings.chains.iter().any(|known| known.id == *chain) {
+        return Ok(None);
+    }
+
+    let invalid = |error| AdditionError::Settings(chain.clone(), Box::new(error));
+    let text = with_tables(&current, tables);
+    let next = home.settings_in(&text, &Overrides::default()).map_err(invalid)?;
+    list.map_or(Ok(()), |list| next.check_against(list, &home.cosigner_toml())).map_err(invalid)?;
+    Ok(Some(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use cosigner_core::types::{CertificatePin, Member, MemberId};
+    use cosigner_core::watermark::WatermarkFile;
+
+    use super::*;
+
+    #[test]
+    fn unlisted_key_is_known_after_a_recovery_only_if_its_watermark_has_the_stop() {
+        let (dir, now) = (tempfile::tempdir().unwrap(), UnixMillis(1));
+        let home = Home::new(dir.path());
+        std::fs::create_dir_all(home.watermarks()).unwrap();
+        let member = Member {
+            id: MemberId::FIRST,
+            address: "a:1".into(),
+            certificate: CertificatePin([1; 32]),
+        };
+        let cluster = Cluster::new(1, vec![member], Vec::new()).unwrap();
+        let check = |chain, record: Record| {
+            let (chain, key) = (ChainId::new(chain).unwrap(), KeyId::from_bytes([7; 32]));
+            WatermarkFile::create(&home.watermarks(), &chain, &key, &record).unwrap();
+            check_key_origin(&home, &cluster, (&chain, key), None, now)
+        };
+
+        assert_eq!(check("dropped-1", added_key::lost_key(9, now)).unwrap(), None);
+        let error = check("from-peer-1", Record::staged(now)).unwrap_err();
+        assert!(matches!(error, AdditionError::Origin(_, OriginError::Unknown(9))), "{error}");
+    }
+}

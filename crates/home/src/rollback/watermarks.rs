@@ -1,0 +1,356 @@
+//! Opens watermark files for writing. `clippy.toml` forbids this everywhere else.
+//!
+//! Every write raises a file's write count, and so could hide a rollback. Write access is therefore
+//! given only after the [verdict](crate::rollback::DiskVerdict) of the rollback check has been
+//! recorded.
+//!
+//! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
+//! then has a lower count, however often it was written. The
+//! [boot record](cosigner_core::watermark::BootRecord) thus never accepts such a copy as current. The
+//! exception is a file that is known to be stale: it keeps its low count, so that it is still
+//! refused.
+//!
+//! Signing requires a [`Watermarked`] receipt, which shows that a record is on disk.
+
+#![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
+
+use std::path::PathBuf;
+
+use cosigner_core::recovery::UnservedWatermark;
+use cosigner_core::types::{ChainId, KeyId};
+use cosigner_core::watermark::{
+    BootRecordSlot, Fault, FileError, KeyEvent, Opened, ReadFile, Record, Repair, Transition,
+    WatermarkFile, Watermarked, list, sequence_at, transition,
+};
+use cosigner_engine::log::info;
+
+use super::error::{PersistError, RollbackError};
+use super::now;
+use crate::home::{Home, LoadedWatermark};
+
+/// Write access to the watermarks of a home whose verdict has been recorded.
+#[derive(Clone, Debug)]
+pub struct Watermarks {
+    dir: PathBuf,
+    /// Whether a boot record matches every file.
+    is_proven: bool,
+}
+
+/// Creates the watermark of a new home.
+pub fn create_first_watermark(
+    home: &Home,
+    chain: &ChainId,
+    key: &KeyId,
+    record: &Record,
+) -> Result<(), FileError> {
+    create_first_watermarks(home, [(chain, key, record)])
+}
+
+/// Like [`create_first_watermark`], for several chains.
+pub fn create_first_watermarks<'w>(
+    home: &Home,
+    watermarks: impl IntoIterator<Item = (&'w ChainId, &'w KeyId, &'w Record)>,
+) -> Result<(), FileError> {
+    let Watermarks { dir, .. } = Watermarks::for_new_home(home)?;
+    watermarks
+        .into_iter()
+        .try_for_each(|(chain, key, record)| WatermarkFile::create(&dir, chain, key, record))
+}
+
+impl Watermarks {
+    /// Write access to files that may be stale copies.
+    pub(super) fn after_verdict(home: &Home) -> Self {
+        Self { dir: home.watermarks(), is_proven: false }
+    }
+
+    /// Write access to a home without watermarks, which has nothing that could have been rolled back.
+    pub fn for_new_home(home: &Home) -> Result<Self, FileError> {
+        let dir = home.watermarks();
+        if !list(&dir)?.is_empty() {
+            return Err(FileError { path: dir, fault: Fault::Exists });
+        }
+        Ok(Self { dir, is_proven: false })
+    }
+
+    /// Write access to files that match a boot record.
+    pub(super) fn for_proven_disk(home: &Home) -> Self {
+        Self { dir: home.watermarks(), is_proven: true }
+    }
+
+    /// Opens the file of a configured chain, and returns its record and the receipt for it. A
+    /// damaged or missing file has no receipt, and gets its record from state recovery (I2).
+    pub fn open(
+        &self,
+        chain: &ChainId,
+        key: KeyId,
+        loaded: LoadedWatermark,
+    ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
+        let (state, record, receipt) = match loaded {
+            LoadedWatermark::Intact(file) => {
+                let (file, record, receipt) = open_for_writing(file, !self.is_proven)?;
+                (FileState::Open(Box::new(file)), Some(record), Some(receipt))
+            }
+            LoadedWatermark::Damaged { best, repair } => (FileState::Damaged(repair), best, None),
+            LoadedWatermark::Absent => {
+                let dir = self.dir.clone();
+                let chain = chain.clone();
+                (FileState::Absent { dir, chain, key }, None, None)
+            }
+        };
+
+        Ok((WritableWatermark(Some(state)), record, receipt))
+    }
+
+    /// Creates a file. Its count starts at the current time, so that another cosigner's file does
+    /// not match this cosigner's boot record.
+    pub fn create(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), FileError> {
+        self.create_after(chain, key, record, sequence_at(now()))
+    }
+
+    /// Changes a file that is not open.
+    pub fn commit(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Result<(), FileError> {
+        let (mut file, ..) = WatermarkFile::open(&self.dir, chain, key)?;
+        file.commit(next).map(drop)
+    }
+
+    /// Stores what state recovery has found for an unconfigured chain.
+    pub fn store_recovered(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        recovered: &Transition,
+    ) -> Result<(), PersistError> {
+        let next = |local: Option<&Record>, is_damaged| {
+            transition(local, KeyEvent::StoreUnserved { learnt: recovered, is_damaged }, now())
+        };
+
+        match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
+            Ok(Opened::Whole(file)) => {
+                let (mut file, local, _) = open_for_writing(file, true)?;
+                file.commit(&next(Some(&local), false)?)?;
+            }
+            Ok(Opened::Damaged { best, mend: repair }) => {
+                repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
+            }
+            Err(FileError { fault: Fault::Missing, .. }) => {
+                self.create(chain, key, recovered.record())?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Deactivates ("leaves out") the key of an unconfigured chain, because another signer may use
+    /// it from now on. A file that is known to be stale keeps its low count, and so stays stale.
+    pub(super) fn leave_out(
+        &self,
+        unconfigured: &mut UnservedWatermark,
+        is_stale: bool,
+    ) -> Result<(), RollbackError> {
+        let UnservedWatermark { chain, key, .. } = &*unconfigured;
+        info!(
+            %chain,
+            "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
+        );
+
+        let (mut file, record, _) =
+            open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
+        let next = transition(Some(&record), KeyEvent::LeaveOut, now());
+        file.commit(&next.map_err(RollbackError::persist)?)?;
+        unconfigured.record = file.record().clone();
+        Ok(())
+    }
+
+    /// Rewrites a file, if it exists, so that every earlier copy has a lower count. The count must
+    /// not jump to the current time. Another Unix user may own a boot record with a higher count,
+    /// which this process cannot read, and a jump would hide the rollback from that record.
+    pub(super) fn rewrite(&self, chain: &ChainId, key: &KeyId) -> Result<(), FileError> {
+        match WatermarkFile::read(&self.dir, chain, key) {
+            Err(FileError { fault: Fault::Missing, .. }) => Ok(()),
+            file => file?.begin().map(drop),
+        }
+    }
+
+    /// Creates a file whose write count continues from `count`.
+    pub(super) fn create_after(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+        count: u64,
+    ) -> Result<(), FileError> {
+        WatermarkFile::create_after(&self.dir, chain, key, record, count)
+    }
+
+    pub(super) fn replace(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        next: &Transition,
+        count: u64,
+    ) -> Result<(), FileError> {
+        WatermarkFile::replace(&self.dir, chain, key, next, count)
+    }
+}
+
+/// Opening counts as a write. With `jump_count_to_now`, the count also jumps to the current time.
+fn open_for_writing(
+    file: ReadFile,
+    jump_count_to_now: bool,
+) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
+    if jump_count_to_now { file.begin_after(now()) } else { file.begin() }
+}
+
+/// The watermark file of a configured chain. Holds `None` after a failed repair or creation.
+pub struct WritableWatermark(Option<FileState>);
+
+enum FileState {
+    Open(Box<WatermarkFile>),
+    /// Repaired by the first write, which is the result of state recovery.
+    Damaged(Repair),
+    /// Created by the first write, which is the result of state recovery.
+    Absent {
+        dir: PathBuf,
+        chain: ChainId,
+        key: KeyId,
+    },
+}
+
+impl WritableWatermark {
+    /// Writes a record, which is durable when this returns. After a failure, every later write
+    /// fails.
+    pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
+        let (file, receipt) = match self.0.take() {
+            Some(FileState::Open(mut file)) => {
+                let written = file.commit(transition);
+                self.0 = Some(FileState::Open(file));
+                return written;
+            }
+            Some(FileState::Damaged(repair)) => repair.commit(transition, sequence_at(now()))?,
+            Some(FileState::Absent { dir, chain, key }) => {
+                let record = transition.record();
+                WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(now()))?;
+                let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
+                (file, receipt)
+            }
+            None => return Err(poisoned()),
+        };
+
+        self.0 = Some(FileState::Open(Box::new(file)));
+        Ok(receipt)
+    }
+
+    /// Attaches the file's boot record slot, which counts every write from now on.
+    pub fn prove(&mut self, slot: BootRecordSlot) -> Result<(), FileError> {
+        match &mut self.0 {
+            Some(FileState::Open(file)) => file.prove(slot),
+            // The file was never written, so the disk cannot be known to be current.
+            _ => Err(poisoned()),
+        }
+    }
+}
+
+fn poisoned() -> FileError {
+    FileError { path: PathBuf::new(), fault: Fault::Poisoned }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use cosigner_core::privval::{Fields, Vote, VoteKind};
+    use cosigner_core::types::{Height, Round, Threshold, Timestamp, UnixMillis};
+    use cosigner_core::watermark::{InactiveReason, Mark, Reports, SLOT_BYTES, file_name, peek};
+
+    use super::*;
+
+    fn watermarks(dir: &Path) -> Watermarks {
+        Watermarks { dir: dir.to_owned(), is_proven: false }
+    }
+
+    #[test]
+    fn a_first_watermark_is_not_created_beside_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = Home::new(dir.path());
+        fs::create_dir_all(home.watermarks()).unwrap();
+        let create = |name| {
+            let chain = ChainId::new(name).unwrap();
+            create_first_watermark(&home, &chain, &KeyId::from_bytes([8; 32]), &record_at(5))
+        };
+        create("a-1").unwrap();
+        assert!(matches!(create("b-1").unwrap_err().fault, Fault::Exists));
+    }
+
+    fn record_at(height: i64) -> Record {
+        let vote = Vote {
+            kind: VoteKind::Prevote,
+            height: Height::new(height).unwrap(),
+            round: Round::new(0).unwrap(),
+            block_id: None,
+            timestamp: Timestamp::new(1, 0).unwrap(),
+        };
+        Record::at_mark(Mark::signed(Fields::Vote(vote)), UnixMillis(1))
+    }
+
+    /// The result of a state recovery in which no peer knows more than `record`.
+    fn recovered(record: &Record) -> Transition {
+        let reports = Reports {
+            peer_reports: &[],
+            threshold: Threshold::new(2, 3).unwrap(),
+            min_generation: 0,
+        };
+        transition(Some(record), KeyEvent::RecoverUnserved(reports), UnixMillis(1)).unwrap()
+    }
+
+    #[test]
+    fn repaired_unconfigured_watermark_keeps_the_recovered_limits() {
+        let chain = ChainId::new("dormant-1").unwrap();
+        let key = KeyId::from_bytes([8; 32]);
+        let found = record_at(9).with_ceiling(Height::new(70).ok()).with_min_generation(3);
+        for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
+            let dir = tempfile::tempdir().unwrap();
+            WatermarkFile::create(dir.path(), &chain, &key, &record_at(5)).unwrap();
+            fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
+            watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&found)).unwrap();
+            let record = peek(dir.path(), &chain, &key).unwrap().record;
+            assert_eq!(
+                (record.configured_ceiling(), record.min_generation()),
+                (found.configured_ceiling(), 3)
+            );
+            assert_eq!(record.inactive_reason(), Some(InactiveReason::LeftOut));
+        }
+    }
+
+    #[test]
+    fn state_recovery_never_lowers_an_unconfigured_chain_watermark() {
+        let chain = ChainId::new("dormant-1").unwrap();
+        let key = KeyId::from_bytes([8; 32]);
+        for case in ["missing", "intact", "one slot damaged", "empty"] {
+            for (local, found) in [(5, 9), (9, 5), (9, 9)] {
+                let dir = tempfile::tempdir().unwrap();
+                let path = dir.path().join(file_name(&chain, &key));
+                if case != "missing" {
+                    WatermarkFile::create(dir.path(), &chain, &key, &record_at(local)).unwrap();
+                    let mut content = fs::read(&path).unwrap();
+                    assert_eq!(content.len(), SLOT_BYTES * 2);
+                    match case {
+                        "one slot damaged" => content[100] ^= 1,
+                        "empty" => content.clear(),
+                        _ => {}
+                    }
+                    fs::write(&path, content).unwrap();
+                }
+                watermarks(dir.path())
+                    .store_recovered(&chain, &key, &recovered(&record_at(found)))
+                    .unwrap();
+                let own_can_be_read = case == "intact" || case == "one slot damaged";
+                let expected = if own_can_be_read { local.max(found) } else { found };
+                assert_eq!(
+                    peek(dir.path(), &chain, &key).unwrap().record.hrs(),
+                    record_at(expected).hrs()
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Calculates which cosigners the cluster can do without, for `status`, `drain` and `reload`.
+
+use cosigner_core::types::{MemberId, name_members};
+
+use super::status::{ChainStatus, Code, Status};
+
+/// Something that a chain needs for each vote.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Resource {
+    /// Shares or approvals.
+    Quorum,
+    WholeKey,
+    Node,
+}
+
+/// A chain needs `needed` of the `providers`.
+struct Requirement<'s> {
+    chain: &'s ChainStatus,
+    resource: Resource,
+    providers: Vec<u16>,
+    needed: usize,
+}
+
+fn requirements(chain: &ChainStatus) -> impl Iterator<Item = Requirement<'_>> {
+    let new = |resource, providers, needed| Requirement { chain, resource, providers, needed };
+    let quorum = new(Resource::Quorum, chain.able.clone(), chain.threshold.into());
+    let key = chain.reaching_key.as_ref().map(|all| {
+        let able = all.iter().copied().filter(|id| chain.able.contains(id));
+        new(Resource::WholeKey, able.collect(), 1)
+    });
+    // If no cosigner reaches a node, losing one makes that no worse.
+    let node = (!chain.reaching_node.is_empty())
+        .then(|| new(Resource::Node, chain.reaching_node.clone(), 1));
+    [Some(quorum), key, node].into_iter().flatten()
+}
+
+impl Requirement<'_> {
+    fn spare(&self) -> Option<usize> {
+        self.providers.len().checked_sub(self.needed)
+    }
+
+    /// Explains why it is not met without the cosigner of `own` and the `stopping` peers.
+    fn obstacle(mut self, own: &Status, stopping: &[u16]) -> Option<String> {
+        self.providers.retain(|id| *id != own.node_id && !stopping.contains(id));
+        let id = &self.chain.id;
+        self.spare().is_none().then(|| match self.resource {
+            Resource::Quorum => self.describe_shortfall(own),
+            Resource::WholeKey => format!("no other cosigner can use the key of chain {id}"),
+            Resource::Node => format!(
+                "no other cosigner can reach a node of chain {id}. Run `cosigner status` to see why"
+            ),
+        })
+    }
+
+    fn describe_shortfall(&self, own: &Status) -> String {
+        let Self { chain: ChainStatus { id, .. }, needed, .. } = self;
+        let left: Vec<MemberId> =
+            self.providers.iter().filter_map(|id| MemberId::new((*id).into()).ok()).collect();
+        let who = if left.is_empty() {
+            "no other cosigner".to_owned()
+        } else {
+            format!("only {}", name_members(&left))
+        };
+
+        let unable = own.members.iter().filter_map(|peer| Some((peer.id, peer.unable.get(id)?)));
+        let ahead = own.findings.iter().filter(|finding| {
+            finding.code == Code::WatermarkAhead && finding.chain_id.as_ref() == Some(id)
+        });
+        let reasons: Vec<String> = unable
+            .chain(ahead.filter_map(|finding| Some((finding.member?, &finding.text))))
+            .map(|(member, reason)| format!("Cosigner {member} cannot sign: {reason}"))
+            .collect();
+        let remedy = if reasons.is_empty() {
+            "All cosigners must be up in `cosigner status`".to_owned()
+        } else {
+            reasons.join(". ")
+        };
+        format!(
+            "chain {id} needs {needed} cosigners to sign, and without this cosigner {who} can \
+             sign. {remedy}"
+        )
+    }
+}
+
+impl Status {
+    /// How many more cosigners the cluster can lose, whichever they are, on the running chain with
+    /// the least redundancy. `None` if there is no such chain, if one cannot be signed for, or if
+    /// one is missing here.
+    pub fn spare_cosigners(&self) -> Option<usize> {
+        let spare = self.running_chains().flat_map(requirements).map(|it| it.spare());
+        spare.min().flatten().filter(|_| !self.not_ready.contains(&Code::ShareMissing))
+    }
+
+    /// Describes [`Self::spare_cosigners`] for operators.
+    pub fn margin(&self) -> Option<String> {
+        Some(match self.spare_cosigners()? {
+            _ if self.members.is_empty() => {
+                "this is a standalone signer, with no failover".to_owned()
+            }
+            0 => "no redundancy left".to_owned(),
+            1 => "the cluster can lose 1 cosigner".to_owned(),
+            spare => format!("the cluster can lose {spare} cosigners"),
+        })
+    }
+
+    /// Explains why a chain would lose its votes without this cosigner.
+    pub fn drain_obstacle(&self) -> Option<String> {
+        // A cosigner whose own key is inactive may still pass a node's requests to its peers.
+        let depends_on_me = |it: &Requirement<'_>| {
+            it.chain.state().is_active()
+                || (it.resource == Resource::Node && it.chain.stopped.is_none())
+        };
+        let mut all = self.chains.iter().flat_map(requirements).filter(depends_on_me);
+        all.find_map(|requirement| requirement.obstacle(self, &[]))
+    }
+
+    /// Like [`Self::drain_obstacle`], but for a brief restart, after which `chains` are served. It
+    /// does not rely on the peers that may be `stopping`.
+    ///
+    /// It ignores what waiting would not help: all holders must sign, this cosigner cannot sign
+    /// anyway, too few can sign even with it, or no peer reaches the node, which retries meanwhile.
+    pub fn reload_obstacle(&self, chains: &[&str], stopping: &[u16]) -> Option<String> {
+        let is_needed = |chain: &&ChainStatus| {
+            chain.state().is_active()
+                && chain.threshold < chain.members
+                && chain.able.contains(&self.node_id)
+                && chain.able.len() >= chain.threshold.into()
+        };
+        let chains = chains.iter().filter_map(|id| self.chain(id)).filter(is_needed);
+        let mut all = chains.flat_map(requirements).filter(|it| it.resource != Resource::Node);
+        all.find_map(|requirement| requirement.obstacle(self, stopping))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::view::tests::{status, view};
+    use super::*;
+
+    const ALL: &[u16] = &[1, 2, 3];
+
+    /// The status of cosigner 1. Its view still has the last report of a peer that is not `online`.
+    fn own(online: &[u16], reaching_node: &[u16], change: fn(&mut Status)) -> Status {
+        let member = |id: u16| {
+            let state = if reaching_node.contains(&id) { "waiting" } else { "dialling" };
+            let node = json!({ "chain_id": "c", "address": "tcp://n:1", "connected": false,
+                               "state": state, "connects": 0, "losses": 0, "lines_left_out": 0 });
+            let mut status = status(id, online, &json!({ "validators": [node] }));
+            change(&mut status);
+            status
+        };
+        view((1..=3).map(member).collect(), vec![]).into_status().unwrap()
+    }
+
+    #[test]
+    fn drain_requires_a_threshold_of_other_proven_cosigners() {
+        let obstacle = |online, change| own(online, ALL, change).drain_obstacle();
+        assert_eq!(obstacle(ALL, |_| {}), None);
+        assert!(obstacle(&[1], |_| {}).unwrap().contains("no other cosigner can sign"));
+
+        let recovering = obstacle(ALL, |status| status.members[2].proven = Some(false)).unwrap();
+        assert!(recovering.contains("without this cosigner only cosigner 2 can sign"));
+        let unable = obstacle(ALL, |it| it.members[2].unable = [("c".into(), "why".into())].into());
+        assert!(unable.unwrap().ends_with("only cosigner 2 can sign. Cosigner 3 cannot sign: why"));
+    }
+
+    #[test]
+    fn status_and_drain_both_count_who_reaches_the_node() {
+        let judge = |reaching_node| {
+            let status = own(ALL, reaching_node, |_| {});
+            assert_eq!(status.reload_obstacle(&["c"], &[]), None);
+            (status.spare_cosigners(), status.drain_obstacle().is_none())
+        };
+
+        assert_eq!(judge(&[1]), (Some(0), false));
+        assert_eq!(judge(&[2]), (Some(0), true));
+        assert_eq!(judge(&[1, 2]), (Some(1), true));
+        assert_eq!(judge(&[]), (Some(1), true));
+        assert_eq!(own(&[1, 2], &[1, 3], |_| {}).chains[0].reaching_node, [1]);
+    }
+
+    #[test]
+    fn whole_key_needs_a_peer_that_can_use_it() {
+        let shared = own(ALL, ALL, |status| status.chains[0].reaching_key = Some(vec![1, 3]));
+        assert_eq!((shared.spare_cosigners(), shared.drain_obstacle()), (Some(1), None));
+
+        let only_here = own(ALL, ALL, |status| status.chains[0].reaching_key = Some(vec![1]));
+        assert_eq!(only_here.spare_cosigners(), Some(0));
+        assert!(only_here.drain_obstacle().unwrap().contains("can use the key"));
+    }
+
+    #[test]
+    fn reload_waits_only_if_that_avoids_missed_votes() {
+        let waits = |online, stopping: &[u16], change| {
+            own(online, ALL, change).reload_obstacle(&["c"], stopping).is_some()
+        };
+
+        assert!(!waits(ALL, &[], |_| {}));
+        assert!(waits(&[1, 2], &[], |_| {}));
+        assert!(waits(ALL, &[2], |_| {}));
+        assert!(waits(ALL, &[2, 3], |_| {}), "they may only be slow, and still sign");
+        assert!(!waits(&[1], &[], |_| {}), "there is no quorum anyway");
+        assert!(!waits(ALL, &[], |status| status.chains[0].threshold = 3), "all are required");
+    }
+
+    #[test]
+    fn handed_over_chain_needs_no_cosigner() {
+        let status = own(&[1, 2], &[1], |it| it.chains[0].key_state = Some("handed_over".into()));
+        assert_eq!((status.drain_obstacle(), status.reload_obstacle(&["c"], &[])), (None, None));
+    }
+}

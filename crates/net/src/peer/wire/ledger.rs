@@ -1,0 +1,91 @@
+//! The encoding of a key's ledger.
+
+use cosigner_core::watermark::InactiveReason;
+use cosigner_core::watermark::ledger::{Binding, Ledger, Occasion, RecoveryStop, Stop, Stops};
+
+use super::{WireError, pb};
+
+const INVALID: WireError = WireError::Missing("valid ledger");
+
+/// The levels of a handover.
+const HANDED_OVER: i64 = 1;
+const LEFT_OUT: i64 = 2;
+
+pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
+    let level = |reason| match reason {
+        InactiveReason::HandedOver => HANDED_OVER,
+        InactiveReason::LeftOut => LEFT_OUT,
+    };
+    let [begin_from_chain, resume, resume_no_other_signer] =
+        ledger.first_uses.map(|binding| binding.map(encode_binding));
+
+    pb::Ledger {
+        pauses: Some(encode_stops(&ledger.pauses, |ceiling| ceiling)),
+        handovers: Some(encode_stops(&ledger.handovers, level)),
+        left_out: ledger.left_out,
+        begin_from_chain,
+        resume,
+        resume_no_other_signer,
+        recovery_id: ledger.recovery.map(|stop| stop.id),
+        was_stopped_before_recovery: ledger.recovery.is_some_and(|stop| stop.was_stopped),
+    }
+}
+
+pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
+    let reason = |level| match level {
+        HANDED_OVER => Some(InactiveReason::HandedOver),
+        LEFT_OUT => Some(InactiveReason::LeftOut),
+        _ => None,
+    };
+    let first_uses = [ledger.begin_from_chain, ledger.resume, ledger.resume_no_other_signer];
+
+    let ledger = Ledger {
+        pauses: decode_stops(ledger.pauses, Some).ok_or(INVALID)?,
+        handovers: decode_stops(ledger.handovers, reason).ok_or(INVALID)?,
+        left_out: ledger.left_out,
+        first_uses: first_uses.map(|binding| binding.map(decode_binding)),
+        recovery: ledger
+            .recovery_id
+            .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
+    };
+    ledger.is_valid().then_some(ledger).ok_or(INVALID)
+}
+
+fn encode_stops<L: Copy>(stops: &Stops<L>, level: impl Fn(L) -> i64) -> pb::Stops {
+    let stop = |stop: &Stop<L>| pb::HeldStop { number: stop.number, level: level(stop.level) };
+    pb::Stops {
+        held: stops.held.iter().map(stop).collect(),
+        approved: stops.approved,
+        contested: stops.contested,
+        lifted: stops.lifted,
+        provisional: stops.is_provisional,
+        withdrawable: stops.is_withdrawable,
+        legacy: stops.is_legacy,
+        approved_date: stops.approved_date,
+    }
+}
+
+fn decode_stops<L>(stops: Option<pb::Stops>, level: impl Fn(i64) -> Option<L>) -> Option<Stops<L>> {
+    let stops = stops?;
+    let stop = |stop: pb::HeldStop| Some(Stop { number: stop.number, level: level(stop.level)? });
+    Some(Stops {
+        held: stops.held.into_iter().map(stop).collect::<Option<_>>()?,
+        approved: stops.approved,
+        contested: stops.contested,
+        lifted: stops.lifted,
+        is_provisional: stops.provisional,
+        is_withdrawable: stops.withdrawable,
+        is_legacy: stops.legacy,
+        approved_date: stops.approved_date,
+    })
+}
+
+const fn encode_binding(binding: Binding) -> pb::FirstUse {
+    let Binding { occasion: Occasion { pause, handover, suspension }, at_unix_ms } = binding;
+    pb::FirstUse { pause, handover, suspension, at_unix_ms }
+}
+
+const fn decode_binding(binding: pb::FirstUse) -> Binding {
+    let pb::FirstUse { pause, handover, suspension, at_unix_ms } = binding;
+    Binding { occasion: Occasion { pause, handover, suspension }, at_unix_ms }
+}

@@ -1,5 +1,0 @@
-//! Draining, reloading, and reports to systemd.
-
-pub(super) mod drain;
-pub(super) mod reload;
-pub(super) mod systemd;

@@ -2,7 +2,7 @@
 //!
 //! Only a relay can be verified. A node talks to nobody but its current signer.
 
-use cosigner_home::config::ValidatorSettings;
+use cosigner_home::config::NodeSettings;
 use cosigner_monitor::{FaultAdvice, Status};
 use cosigner_net::node::{Address, NodeFault, ProbeResult, RelayDescription, probe};
 use cosigner_net::rpc::block_on;
@@ -16,7 +16,7 @@ use crate::types::ChainId;
 
 /// A node or relay of a staged key.
 pub struct StagedNode<'s> {
-    pub settings: &'s ValidatorSettings,
+    pub settings: &'s NodeSettings,
     /// The IDs that the chain had before a rename. Its relay may still have one of them.
     pub previous_ids: Vec<ChainId>,
 }
@@ -62,8 +62,8 @@ pub fn reach_nodes(
 }
 
 /// The probe uses the files, but the cutover will use what the running cosigner has loaded.
-fn not_loaded(node: &ValidatorSettings, signer: &str, running: &Status) -> Option<Finding> {
-    let ValidatorSettings { chain, address: address @ Address::Noise { .. } } = node else {
+fn not_loaded(node: &NodeSettings, signer: &str, running: &Status) -> Option<Finding> {
+    let NodeSettings { chain, address: address @ Address::Noise { .. } } = node else {
         return None;
     };
     let has_identity = running.peer_id.as_deref() == Some(signer);
@@ -88,7 +88,7 @@ fn unverified(text: String, remedy: impl Into<String>) -> Finding {
 fn grade(node: &StagedNode<'_>, result: ProbeResult, signer: &str) -> Vec<Finding> {
     const CHECK_THE_NODE: &str = "check that this is the priv_validator_laddr of the chain's node";
 
-    let ValidatorSettings { chain, address } = node.settings;
+    let NodeSettings { chain, address } = node.settings;
     let is_noise = matches!(address, Address::Noise { .. });
     vec![match result {
         ProbeResult::Relay(Some(description)) => return grade_relay(node, description),
@@ -143,7 +143,7 @@ fn grade_fault(address: &Address, fault: &NodeFault, advice: FaultAdvice) -> Fin
 }
 
 fn grade_relay(staged: &StagedNode<'_>, description: RelayDescription) -> Vec<Finding> {
-    let ValidatorSettings { chain, address } = staged.settings;
+    let NodeSettings { chain, address } = staged.settings;
     let RelayDescription { chain: theirs, node } = description;
 
     if !staged.previous_ids.iter().chain([chain]).any(|id| id.as_str() == theirs) {

@@ -157,10 +157,10 @@ mod signing {
 /// Connections to nodes.
 mod transports {
     pub mod hostile;
+    pub mod node_connection;
     pub mod noise;
     pub mod relay;
     pub mod relay_faults;
-    pub mod validator;
 }
 
 mod chaos;

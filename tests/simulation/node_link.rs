@@ -1,5 +1,5 @@
 //! A cosigner's connection to the simulated `node`: it dials, waits in the backlog, serves and
-//! redials. Mirrors `validator::run` and `validator::serve`.
+//! redials. Mirrors `node::run` and `node::serve`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! A relay on the node's machine. The product's [`Dispatcher`] makes every decision, and this module
-//! mirrors the I/O of `relay.rs` and `validator::pass_on`. `relay_link` is the cosigners' side.
+//! mirrors the I/O of `relay.rs` and `node::pass_on`. `relay_link` is the cosigners' side.
 
 use std::collections::{BTreeMap, BTreeSet};
 

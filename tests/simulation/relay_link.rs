@@ -1,4 +1,4 @@
-//! A cosigner's connection to the simulated `relay`. Mirrors `validator::serve`.
+//! A cosigner's connection to the simulated `relay`. Mirrors `node::serve`.
 
 use std::time::Duration;
 

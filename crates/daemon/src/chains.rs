@@ -20,7 +20,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::chain_check::WatchedChain;
 use crate::clock::now;
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::runtime::event;
 use crate::runtime::key_threads::KeyThread;
 use crate::runtime::writers::{Writer, WriterHandle};
@@ -91,7 +91,7 @@ impl ChainParts {
         loaded: LoadedChain,
         watermarks: &Watermarks,
         events: &UnboundedSender<event::EngineEvent>,
-    ) -> Result<(), NodeError> {
+    ) -> Result<(), DaemonError> {
         let LoadedChain { settings, public_key, key, watermark } = loaded;
         let name = file_name(&chain, &public_key.id());
         let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
@@ -119,7 +119,7 @@ impl ChainParts {
                     message_limit,
                 };
                 let thread = KeyThread::start(chain.clone(), key, events.clone());
-                self.keys.insert(chain, thread.map_err(NodeError::System)?);
+                self.keys.insert(chain, thread.map_err(DaemonError::System)?);
                 ChainKey::whole(info)?
             }
         };
@@ -138,7 +138,7 @@ impl ChainParts {
             &self.history,
             events,
         )
-        .map_err(|reason| NodeError::System(std::io::Error::other(reason)))?;
+        .map_err(|reason| DaemonError::System(std::io::Error::other(reason)))?;
         let facts = KeyFacts {
             settings: settings.cluster_wide_settings(),
             watched: Arc::clone(&watched),
@@ -166,7 +166,7 @@ impl ChainParts {
         // Start the writer. The engine hands it each record before a share may leave (I3).
         let observe = write_observer(self.history.clone(), chain.clone(), writes, watched);
         let writer = Writer::start(chain.clone(), file, events.clone(), observe);
-        let writer = writer.map_err(NodeError::System)?;
+        let writer = writer.map_err(DaemonError::System)?;
         self.handles.insert(name, writer.handle());
         self.writers.insert(chain, writer);
         Ok(())

@@ -119,13 +119,13 @@ impl<'h> ClusterRecovery<'h> {
         destroyed: &BTreeSet<MemberId>,
         drops_unmatched: bool,
     ) -> Result<Self, RecoveryError> {
-        let (Some(node), Some(state), Some(mut members)) =
+        let (Some(own), Some(state), Some(mut members)) =
             (&locked.settings.node, &locked.state, known_members(home)?)
         else {
             return Err(RecoveryError::Standalone);
         };
         let all: BTreeSet<MemberId> = members.cluster.members().keys().copied().collect();
-        if let Some(member) = destroyed.iter().find(|it| **it == node.id || !all.contains(it)) {
+        if let Some(member) = destroyed.iter().find(|it| **it == own.id || !all.contains(it)) {
             return Err(RecoveryError::NoSuchPeer(*member));
         }
 
@@ -133,13 +133,13 @@ impl<'h> ClusterRecovery<'h> {
         if !disk.can_be_proven() {
             return Err(RecoveryError::NoBootRecord);
         }
-        let listener = listen::open("[node] listen", node.listen).map_err(RecoveryError::failed)?;
+        let listener = listen::open("[node] listen", own.listen).map_err(RecoveryError::failed)?;
 
-        let keystore = open_keys(home, node)?;
+        let keystore = open_keys(home, own)?;
         let identity = keystore.identity().map_err(LoadError::from)?;
         let keys = HomeKeys::read(home, keystore)?;
         let identity = Identity::from_bytes(&identity).map_err(RecoveryError::failed)?;
-        members.certificates.set_own(node.id, identity.pin(), []).map_err(RecoveryError::failed)?;
+        members.certificates.set_own(own.id, identity.pin(), []).map_err(RecoveryError::failed)?;
 
         let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
         let known = members.certificates.iter();

@@ -15,7 +15,7 @@ use crate::raft::RaftError;
 
 /// Why a cosigner did not start, or stopped on its own.
 #[derive(Debug, thiserror::Error)]
-pub enum NodeError {
+pub enum DaemonError {
     #[error("cannot bind {what} = \"{address}\": {source}")]
     Listen { what: &'static str, address: SocketAddr, source: io::Error },
     #[error(transparent)]
@@ -58,7 +58,7 @@ pub enum NodeError {
     Ended(&'static str),
 }
 
-impl NodeError {
+impl DaemonError {
     /// Whether the cosigner refused for safety, for instance because of a rolled-back disk or
     /// another cluster's share.
     pub const fn is_refusal(&self) -> bool {
@@ -70,10 +70,10 @@ impl NodeError {
     }
 }
 
-impl From<NodeError> for Failure {
-    fn from(error: NodeError) -> Self {
+impl From<DaemonError> for Failure {
+    fn from(error: DaemonError) -> Self {
         match &error {
-            NodeError::Listen { what: setting, .. } => Self::usage(format!(
+            DaemonError::Listen { what: setting, .. } => Self::usage(format!(
                 "{error}. Stop the process that is using the address (possibly another cosigner), \
                  or change {setting} in cosigner.toml"
             )),

@@ -39,7 +39,7 @@ mod signals;
 mod start;
 mod status;
 
-pub use error::NodeError;
+pub use error::DaemonError;
 pub use lifecycle::reload::{Origin, try_keys};
 pub use membership::changes::{Welcome, ask_for_welcomes, check_change, list_for, roster_of};
 pub use signals::survive_hangup;

@@ -6,14 +6,14 @@ use std::net::{SocketAddr, TcpListener};
 use cosigner_engine::log::warn;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, listen, socket_with, sockopt};
 
-use crate::error::NodeError;
+use crate::error::DaemonError;
 
 /// The length of the accept queue. The standard library uses the same value.
 const BACKLOG: i32 = 128;
 
 /// Listens on the address of the setting `what`. The machine need not have the address yet: a
 /// tunnel may get it after the cosigner starts, and a standby machine when it takes over.
-pub(crate) fn open(what: &'static str, address: SocketAddr) -> Result<TcpListener, NodeError> {
+pub(crate) fn open(what: &'static str, address: SocketAddr) -> Result<TcpListener, DaemonError> {
     let listener = match TcpListener::bind(address) {
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
             let ip = address.ip();
@@ -26,7 +26,7 @@ pub(crate) fn open(what: &'static str, address: SocketAddr) -> Result<TcpListene
         other => other,
     };
 
-    let failed = |source| NodeError::Listen { what, address, source };
+    let failed = |source| DaemonError::Listen { what, address, source };
     let listener = listener.map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
     Ok(listener)
@@ -63,7 +63,7 @@ mod tests {
             assert_eq!(bound_address.ip(), address.ip());
 
             let refused = open("[ops] listen", bound_address).unwrap_err();
-            let NodeError::Listen { source, .. } = refused else { panic!("{refused}") };
+            let DaemonError::Listen { source, .. } = refused else { panic!("{refused}") };
             assert_eq!(source.kind(), io::ErrorKind::AddrInUse);
         }
     }

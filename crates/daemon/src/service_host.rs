@@ -19,7 +19,7 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::runtime::key_threads::spawn_watched;
 use crate::runtime::tasks::run_and_log_error;
 use crate::service::{self, Directory, KeyStatus, ServerSetup, Worker};
@@ -48,7 +48,7 @@ impl RunningService {
     pub(crate) fn start(
         loaded: Option<LoadedService>,
         tcp_listener: Option<std::net::TcpListener>,
-    ) -> Result<Option<Self>, NodeError> {
+    ) -> Result<Option<Self>, DaemonError> {
         let (Some(loaded), Some(tcp_listener)) = (loaded, tcp_listener) else { return Ok(None) };
         let LoadedService { listen, identity, keys } = loaded;
 
@@ -67,14 +67,14 @@ impl RunningService {
             let id = facts.id.clone();
             let worker = Worker::new(facts, opened, &mut directory);
             let ended = spawn_watched(format!("service-{id}"), || worker.run());
-            threads.push((id, ended.map_err(NodeError::System)?));
+            threads.push((id, ended.map_err(DaemonError::System)?));
         }
 
         let directory = Arc::new(directory);
         let tls = identity.is_some();
         let view = ServiceView { listen, tls, directory: Arc::clone(&directory) };
 
-        let listener = TcpListener::from_std(tcp_listener).map_err(NodeError::System)?;
+        let listener = TcpListener::from_std(tcp_listener).map_err(DaemonError::System)?;
         let (stop, stopping) = oneshot::channel::<()>();
         let serving = service::serve(ServerSetup { listener, identity, directory }, async {
             // A dropped sender also means stop.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::control::Reload;
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::lifecycle::reload::{Reloader, SettingsText};
 use crate::runtime::event::StopReason;
 use crate::server::control_socket::{ControlHandler, DrainCalls};
@@ -79,12 +79,12 @@ impl Signals {
     pub(crate) async fn wait_for_exit(
         &mut self,
         engine: oneshot::Receiver<Option<StopReason>>,
-        raft: JoinHandle<Result<Infallible, NodeError>>,
+        raft: JoinHandle<Result<Infallible, DaemonError>>,
         drain_calls: &mut DrainCalls,
         commands: &ControlHandler,
-    ) -> Result<Option<SettingsText>, NodeError> {
+    ) -> Result<Option<SettingsText>, DaemonError> {
         let reloader = &commands.keepers.reloader;
-        let source = &commands.node;
+        let source = &commands.status;
 
         tokio::select! {
             () = drain_calls.wait_for_first() => info!("drained: stopping"),
@@ -93,13 +93,13 @@ impl Signals {
             never = reload_on_hangup(&mut self.hangup, reloader) => match never {},
             never = ignore_signals(&mut self.ignored) => match never {},
             ended = engine => return Err(match ended {
-                Ok(Some(StopReason::Superseded { own, begun })) => NodeError::Superseded { own, begun },
-                Ok(Some(StopReason::NotStarted)) => NodeError::NotStarted,
-                _ => NodeError::Ended("the signing engine"),
+                Ok(Some(StopReason::Superseded { own, begun })) => DaemonError::Superseded { own, begun },
+                Ok(Some(StopReason::NotStarted)) => DaemonError::NotStarted,
+                _ => DaemonError::Ended("the signing engine"),
             }),
             ended = raft => return Err(match ended {
                 Ok(Err(error)) => error,
-                _ => NodeError::Ended("Raft startup"),
+                _ => DaemonError::Ended("Raft startup"),
             }),
         }
         Ok(None)

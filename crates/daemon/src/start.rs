@@ -20,7 +20,7 @@ use cosigner_engine::VERSION;
 use cosigner_engine::history::History;
 use cosigner_engine::log::{error, info, warn};
 use cosigner_engine::signing::{Engine, Input, Start};
-use cosigner_home::config::{Settings, ValidatorSettings};
+use cosigner_home::config::{NodeSettings, Settings};
 use cosigner_home::rollback::{BootRecordWriter, Watermarks, start_standalone};
 use cosigner_home::store::Store;
 use cosigner_home::{Home, IncarnationStore, Loaded, LoadedService, read_histories};
@@ -38,7 +38,7 @@ use tokio::task::JoinHandle;
 use self::state::{MemberState, StartupState, replica};
 use crate::chains::{ChainParts, KeyFacts};
 use crate::clock::wall;
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::keepers::Keepers;
 use crate::lifecycle::drain::try_to_give_up_leadership;
 use crate::lifecycle::reload::{Origin, SettingsText};
@@ -71,13 +71,13 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs a cosigner until SIGTERM, SIGINT or `cosigner drain`. On a reload, the process re-executes
 /// itself, and this function does not return.
-pub fn run(loaded: Loaded, origin: &mut Origin) -> Result<(), NodeError> {
+pub fn run(loaded: Loaded, origin: &mut Origin) -> Result<(), DaemonError> {
     let background = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("background")
         .enable_all()
         .build()
-        .map_err(NodeError::System)?;
+        .map_err(DaemonError::System)?;
 
     let drained = background.block_on(RunningCosigner::run(loaded, origin));
     // Only answers to callers that have disconnected can still be running.
@@ -100,7 +100,7 @@ struct RunningCosigner {
     explainer: Explainer,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     peer_id: Option<String>,
-    nodes: Arc<[ValidatorSettings]>,
+    nodes: Arc<[NodeSettings]>,
 }
 
 /// The listener for health and metrics, and the host names that requests may use.
@@ -110,7 +110,7 @@ type OpsPort = (std::net::TcpListener, Option<Vec<String>>);
 fn open_ports(
     settings: &Settings,
     service: Option<&LoadedService>,
-) -> Result<(Option<OpsPort>, Option<std::net::TcpListener>), NodeError> {
+) -> Result<(Option<OpsPort>, Option<std::net::TcpListener>), DaemonError> {
     let ops = settings.ops_listen.map(|ops| listen::open("[ops] listen", ops)).transpose()?;
     let service =
         service.map(|loaded| listen::open("[service] listen", loaded.listen)).transpose()?;
@@ -144,10 +144,10 @@ fn watch_disk(home: &Home) -> watch::Receiver<Option<u64>> {
 
 impl RunningCosigner {
     /// Returns the `drain` commands that are waiting for this process to exit.
-    async fn run(loaded: Loaded, origin: &mut Origin) -> Result<DrainCalls, NodeError> {
+    async fn run(loaded: Loaded, origin: &mut Origin) -> Result<DrainCalls, DaemonError> {
         // Handle signals and open the ports first: a port in use must stop the start before it
         // changes anything on the disk.
-        let mut signals = Signals::new().map_err(NodeError::System)?;
+        let mut signals = Signals::new().map_err(DaemonError::System)?;
         let Loaded { home, settings, membership, chains, noise_identity, service, lock } = loaded;
         let (ops, service_listener) = open_ports(&settings, service.as_ref())?;
 
@@ -162,8 +162,8 @@ impl RunningCosigner {
         let history = History::new(chains.keys(), wall(), &read_histories(&home));
         let (memory, requests) = HistoryResponder::new(history.clone(), Handle::current());
         let mut startup = match membership.zip(settings.node.as_ref()) {
-            Some((membership, node)) => {
-                StartupState::for_member(&home, node, membership, &chains, &raft, &memory)?
+            Some((membership, own)) => {
+                StartupState::for_member(&home, own, membership, &chains, &raft, &memory)?
             }
             None => StartupState::for_standalone(start_standalone(&home, &chains)?, &raft)?,
         };
@@ -211,7 +211,7 @@ impl RunningCosigner {
         startup.options.chains = parts.starting;
         let engine = Engine::new(startup.options, SysRng, Instant::now(), wall());
         let deferred_work = deferred_work(raft_commands, history, &raft, &parts.facts);
-        let compute = Compute::start(events.clone()).map_err(NodeError::System)?;
+        let compute = Compute::start(events.clone()).map_err(DaemonError::System)?;
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };
         let thread = EngineThread::new(engine, threads, deferred_work, control.clone());
         let raft_generations = thread.raft_generations();
@@ -223,29 +223,29 @@ impl RunningCosigner {
             .filter(|_| settings.uses_noise())
             .map(|identity| identity.peer_id().to_string());
         let nodes = settings.validators.as_slice().into();
-        let node =
+        let cosigner =
             Self { me, cluster, chains, control, events, stop, started, explainer, peer_id, nodes };
 
         // Start signing. Everything after this runs concurrently with it, on the background
         // runtime.
-        let dialling = node.dial_config(settings.validators, noise_identity, &keepers);
+        let dialling = cosigner.dial_config(settings.validators, noise_identity, &keepers);
         let parts = EngineParts { thread, events: event_queue, network, dialling, stop: stopping };
         let (signing, ended) = spawn_signing(parts)?;
 
         // Start Raft, the gRPC service, the health endpoints and the socket for commands.
         let raft_ended =
-            node.spawn_raft(raft_parts, state_current, raft_slot, commands, raft_generations);
+            cosigner.spawn_raft(raft_parts, state_current, raft_slot, commands, raft_generations);
         let service = RunningService::start(service, service_listener)?;
         let (control_socket, mut drain_calls, handler) =
-            node.serve_operators(&home, ops, &raft, service.as_ref(), keepers, requests)?;
+            cosigner.serve_operators(&home, ops, &raft, service.as_ref(), keepers, requests)?;
 
-        node.log_started();
+        cosigner.log_started();
         origin.started();
 
         let outcome = signals.wait_for_exit(ended, raft_ended, &mut drain_calls, &handler).await;
         // Do not wait for a disk that hangs: a half-written record leaves the old one valid, as in
         // a crash.
-        let stopped = node.hand_over_and_finish(&raft, service, &outcome).await;
+        let stopped = cosigner.hand_over_and_finish(&raft, service, &outcome).await;
         join_signing_thread(signing, stopped);
         history_saver.finish().await;
 
@@ -253,7 +253,7 @@ impl RunningCosigner {
             && !signals.is_stop_requested(&mut drain_calls).await
         {
             let renames = handler.keepers.keys.rename_approvals();
-            return Err(NodeError::ReexecFailed(origin.restart_with(next, &renames)));
+            return Err(DaemonError::ReexecFailed(origin.restart_with(next, &renames)));
         }
 
         // Remove the socket while the home directory is still locked, because the next process
@@ -267,7 +267,7 @@ impl RunningCosigner {
 
     fn dial_config(
         &self,
-        validators: Vec<ValidatorSettings>,
+        validators: Vec<NodeSettings>,
         noise_identity: Option<Arc<noise::Identity>>,
         keepers: &Keepers,
     ) -> DialConfig {
@@ -288,7 +288,7 @@ impl RunningCosigner {
         slot: watch::Sender<Option<Raft>>,
         commands: UnboundedReceiver<RaftCommand>,
         raft_generations: watch::Receiver<BTreeMap<MemberId, u64>>,
-    ) -> JoinHandle<Result<Infallible, NodeError>> {
+    ) -> JoinHandle<Result<Infallible, DaemonError>> {
         let me = self.me;
         let events = self.events.clone();
         let Some((cluster, (outgoing, state))) = self.cluster.clone().zip(parts) else {
@@ -329,7 +329,7 @@ impl RunningCosigner {
         service: Option<&RunningService>,
         keepers: Keepers,
         requests: StatusRequests,
-    ) -> Result<(Option<ControlSocket>, DrainCalls, ControlHandler), NodeError> {
+    ) -> Result<(Option<ControlSocket>, DrainCalls, ControlHandler), DaemonError> {
         let observed = watch::Sender::new(Observed::default());
         let source = StatusSource {
             me: self.me,
@@ -353,13 +353,13 @@ impl RunningCosigner {
         tokio::spawn(Observer::new(source.clone(), own_report.clone(), observed).run());
 
         let (drain, drain_calls) = DrainCalls::new();
-        let handler = ControlHandler { node: source.clone(), keepers, drain };
+        let handler = ControlHandler { status: source.clone(), keepers, drain };
         let control_socket = ControlSocket::open(home, handler.clone());
 
         tokio::spawn(systemd::report(source.clone()));
         tokio::spawn(responder::answer(requests, source.clone(), own_report));
         if let Some((listener, hosts)) = port {
-            let listener = TcpListener::from_std(listener).map_err(NodeError::System)?;
+            let listener = TcpListener::from_std(listener).map_err(DaemonError::System)?;
             tokio::spawn(cosigner_monitor::serve(
                 listener,
                 hosts,
@@ -377,7 +377,7 @@ impl RunningCosigner {
         &self,
         raft: &watch::Receiver<Option<Raft>>,
         service: Option<RunningService>,
-        outcome: &Result<Option<SettingsText>, NodeError>,
+        outcome: &Result<Option<SettingsText>, DaemonError>,
     ) -> bool {
         match outcome {
             Ok(Some(_)) => systemd::reloading(),
@@ -455,7 +455,7 @@ fn start_incarnation_keeper(
     start: &Start,
     events: &UnboundedSender<EngineEvent>,
     report: oneshot::Sender<()>,
-) -> Result<(Option<IncarnationKeeper>, Option<BootRecordWriter>), NodeError> {
+) -> Result<(Option<IncarnationKeeper>, Option<BootRecordWriter>), DaemonError> {
     let Some((setup, incarnation_store)) = incarnations else {
         // A standalone signer's disk has no tag. Only the boot and the sequence numbers are
         // compared.

@@ -38,14 +38,14 @@ pub use networks::{
     required_settings,
 };
 pub use new_home::{
-    NewChain, NewHome, NewNode, rpc_line, validator_table, with_first_id, with_required_settings,
-    with_rpc,
+    NewChain, NewCosigner, NewHome, rpc_line, validator_table, with_first_id,
+    with_required_settings, with_rpc,
 };
 pub use read::PublicKeyText;
 pub use reference::reference_tables;
 pub use settings::{
-    Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
-    ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,
+    Bech32Prefix, ChainCheck, ChainSettings, CosignerSettings, LogSettings, NodeSettings,
+    OpsListen, Overrides, ServiceKeySettings, ServiceSettings, Settings, TlsFiles,
 };
 pub use shared_settings::{shared_settings, with_shared_settings};
 pub use text::{nearest, quoted};

@@ -22,7 +22,7 @@ pub use addition::{
     AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, check_key_origin,
     settings_with_chain,
 };
-pub use approval::{Approval, Validators, read_approval, write_approval};
+pub use approval::{Approval, NodeAddresses, read_approval, write_approval};
 pub use certificates::{
     CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
     render_certificates, use_next_certificate, write_certificates,

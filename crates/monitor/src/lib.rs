@@ -52,10 +52,10 @@ pub use server::{STOPPED_PREFIX, serve, serve_stopped};
 pub use source::Source;
 pub use status::{
     BottleneckStatus, ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode, Code,
-    Counts, DenialCode, Finding, KeyFaultStatus, KeyStateCode, LastDenied, LastFailed,
-    LastSignState, LastSigned, Level, MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY,
-    NodeState, PendingAction, RawCounts, RawRefusal, ReadinessLine, RecoveryStatus, RefusalStatus,
-    RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, SlowRouteStatus, Status, Stop,
-    ValidatorStatus, WatermarkStatus,
+    ConnectionStatus, Counts, DenialCode, Finding, KeyFaultStatus, KeyStateCode, LastDenied,
+    LastFailed, LastSignState, LastSigned, Level, MemberStatus, MisplacedStatus, MissingStatus,
+    NO_KEY_REMEDY, NodeState, PendingAction, RawCounts, RawRefusal, ReadinessLine, RecoveryStatus,
+    RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, SlowRouteStatus,
+    Status, Stop, WatermarkStatus,
 };
 pub use view::View;

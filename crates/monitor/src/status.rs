@@ -88,7 +88,7 @@ pub struct Status {
     #[serde(rename = "members_edition")]
     pub member_list_version: Option<u64>,
     pub chains: Vec<ChainStatus>,
-    pub validators: Vec<ValidatorStatus>,
+    pub validators: Vec<ConnectionStatus>,
     /// The watermark of the first chain, under CometKMS's name.
     pub last_sign_state: Option<LastSignState>,
     /// Raft's last applied log index.
@@ -494,7 +494,7 @@ pub struct RawRefusal {
 
 /// The connection to one node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ValidatorStatus {
+pub struct ConnectionStatus {
     pub chain_id: String,
     pub address: String,
     /// Whether the handshake is complete.

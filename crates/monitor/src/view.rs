@@ -8,7 +8,7 @@ use cosigner_engine::history::{Vote, VoteVerdict};
 use cosigner_engine::standing::Standing;
 use cosigner_net::node::NodeFault;
 
-use super::status::{ChainStatus, Finding, NodeState, Status, ValidatorStatus};
+use super::status::{ChainStatus, ConnectionStatus, Finding, NodeState, Status};
 
 /// The combined reports of all reachable cosigners.
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl View {
     pub fn nodes<'v>(
         &'v self,
         chain: &'v str,
-    ) -> impl Iterator<Item = (&'v Status, &'v ValidatorStatus)> + Clone {
+    ) -> impl Iterator<Item = (&'v Status, &'v ConnectionStatus)> + Clone {
         let of_member =
             |status: &'v Status| status.validators.iter().map(move |node| (status, node));
         self.statuses().flat_map(of_member).filter(move |(_, node)| node.chain_id == chain)
@@ -58,7 +58,7 @@ impl View {
 
     /// The fault of a connection. A cosigner in the backlog cannot see that the right node has
     /// replaced another chain's, but the peer that serves it can.
-    pub fn fault<'n>(&self, node: &'n ValidatorStatus) -> Option<&'n NodeFault> {
+    pub fn fault<'n>(&self, node: &'n ConnectionStatus) -> Option<&'n NodeFault> {
         let is_served = || {
             let mut all = self.nodes(&node.chain_id).map(|(_, other)| other);
             all.any(|other| {
@@ -69,7 +69,7 @@ impl View {
     }
 
     /// Whether the node is using this connection, or could.
-    pub fn reaches(&self, node: &ValidatorStatus) -> bool {
+    pub fn reaches(&self, node: &ConnectionStatus) -> bool {
         node.state != NodeState::Dialling && self.fault(node).is_none()
     }
 

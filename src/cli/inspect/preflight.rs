@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 use std::{fmt, io};
 
-use cosigner_daemon::NodeError;
+use cosigner_daemon::DaemonError;
 use cosigner_engine::signing::KeyFault;
 use cosigner_home::config::{KeySource, Settings};
 use cosigner_home::failure::{Exit, Failure};
@@ -78,7 +78,7 @@ pub(super) enum Port {
     Free(String),
     /// The cosigner waits until the address is assigned to this machine.
     Unassigned(String),
-    Unusable(NodeError),
+    Unusable(DaemonError),
 }
 
 pub(super) fn check_ports(loaded: &Loaded) -> Vec<Port> {
@@ -100,7 +100,7 @@ fn check_port((setting, address): (&'static str, SocketAddr)) -> Port {
         Err(_) if setting == "[ops] listen" && supervisor::is_listening_at(address) => {
             Port::Free(format!("{setting} = \"{address}\" is reserved for this cosigner"))
         }
-        Err(source) => Port::Unusable(NodeError::Listen { what: setting, address, source }),
+        Err(source) => Port::Unusable(DaemonError::Listen { what: setting, address, source }),
     }
 }
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use cosigner_engine::code::join;
 use cosigner_home::Home;
 use cosigner_monitor::{
-    ChainStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
-    ServiceStatus, Status, ValidatorStatus, group, group_for_chain, headline,
+    ChainStatus, ConnectionStatus, FindingGroup, KeyFaultStatus, LastDenied, LastFailed, Level,
+    ServiceKeyStatus, ServiceStatus, Status, group, group_for_chain, headline,
 };
 
 use crate::cli::Failure;
@@ -147,7 +147,7 @@ impl Display for Screen<'_> {
         }
 
         let nodes = status.validators.iter().filter(|node| self.is_detailed(&node.chain_id));
-        for ValidatorStatus { chain_id, address, state, .. } in nodes {
+        for ConnectionStatus { chain_id, address, state, .. } in nodes {
             writeln!(out, "\nvalidator {address}  {chain_id}  {state}")?;
         }
         Ok(())

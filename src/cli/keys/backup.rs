@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 
 use cosigner_daemon::{BackupRecord, inventory_of};
 use cosigner_home::backend::{Pin, Source};
-use cosigner_home::config::{KeySource, KeysSecret, NodeSettings, Overrides, Settings};
+use cosigner_home::config::{CosignerSettings, KeySource, KeysSecret, Overrides, Settings};
 use cosigner_home::keystore::{
     BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
 };
@@ -156,7 +156,7 @@ fn read_home(
 fn check_shares(
     home: &Home,
     settings: &Settings,
-    node: &NodeSettings,
+    node: &CosignerSettings,
     keys: &StoredKeys,
 ) -> Result<(), LoadError> {
     let secret = match &node.keys_secret {

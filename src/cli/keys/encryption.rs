@@ -1,6 +1,6 @@
 //! `keys encrypt` and `keys decrypt`: rewrite `keys/` while the cosigner is stopped.
 
-use cosigner_home::config::{KeysSecret, NodeSettings, Overrides};
+use cosigner_home::config::{CosignerSettings, KeysSecret, Overrides};
 use cosigner_home::keystore::{SecretKind, StoredKeys, remove_spare};
 use cosigner_home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use zeroize::Zeroizing;
@@ -62,7 +62,7 @@ pub(in crate::cli) fn run(home: &Home, command: &KeysCommand) -> Result<Outcome,
     }
 }
 
-fn lock_home(home: &Home) -> Result<(NodeSettings, HomeLock), Failure> {
+fn lock_home(home: &Home) -> Result<(CosignerSettings, HomeLock), Failure> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = settings.node else {
         return Err(Failure::usage(
@@ -76,7 +76,7 @@ fn lock_home(home: &Home) -> Result<(NodeSettings, HomeLock), Failure> {
     Ok((node, lock))
 }
 
-fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<Outcome, Failure> {
+fn encrypt(home: &Home, node: &CosignerSettings, args: &EncryptArgs) -> Result<Outcome, Failure> {
     let path = home.keys();
     let Some(source) = &node.keys_secret else {
         return Err(Failure::usage(format!(
@@ -135,7 +135,7 @@ fn read_new_secret(source: &KeysSecret) -> Result<Zeroizing<Vec<u8>>, Failure> {
     Ok(secret)
 }
 
-fn decrypt(home: &Home, node: &NodeSettings) -> Result<Outcome, Failure> {
+fn decrypt(home: &Home, node: &CosignerSettings) -> Result<Outcome, Failure> {
     if !StoredKeys::open(&home.keys())?.is_encrypted() {
         // An earlier run may have been interrupted just before it removed the old database.
         remove_spare(&home.keys())?;

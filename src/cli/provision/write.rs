@@ -5,7 +5,7 @@ use std::path::Path;
 
 use cosigner_daemon::raft::{FIRST_GENERATION, create_state};
 use cosigner_engine::protocol::Identity;
-use cosigner_home::config::{NewChain, NewHome, NewNode, render_cluster};
+use cosigner_home::config::{NewChain, NewCosigner, NewHome, render_cluster};
 use cosigner_home::keystore::Keystore;
 use cosigner_home::rollback::{StartCount, create_first_watermark, create_first_watermarks};
 use cosigner_home::store::{Batch, Store};
@@ -144,7 +144,7 @@ pub(in crate::cli) fn write_joining(
 }
 
 fn settings_of(cosigner: &Cosigner, chain: Option<NewChain>) -> NewHome {
-    let node = Some(NewNode { id: cosigner.id, listen: cosigner.address.listen() });
+    let node = Some(NewCosigner { id: cosigner.id, listen: cosigner.address.listen() });
     NewHome { node, ops_listen: cosigner.ops_listen, chain }
 }
 

@@ -26,8 +26,8 @@ use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::Certificates;
 use cosigner_engine::signing::Start;
 use cosigner_home::{
-    Approval, Home, MemberChange, NewMember, Validators, read_approval, without_ended_whole_keys,
-    write_approval,
+    Approval, Home, MemberChange, NewMember, NodeAddresses, read_approval,
+    without_ended_whole_keys, write_approval,
 };
 use cosigner_monitor::ChangeStatus;
 use cosigner_net::node::Control;
@@ -220,7 +220,8 @@ impl ChangeKeeper {
         let leaving: Vec<u16> = change.leaving.iter().map(|member| member.get()).collect();
         info!(?machines, ?leaving, "approved a change");
         let changed = previous_approval.is_none();
-        let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
+        let new =
+            Approval { change, is_before_first_start: false, validators: NodeAddresses::new() };
         self.store(previous_approval.or(Some(new))).await?;
         Ok(Changed { changed })
     }

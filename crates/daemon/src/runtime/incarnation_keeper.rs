@@ -24,7 +24,7 @@ use cosigner_net::peer::Setup;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::runtime::event::EngineEvent;
 
 /// What the engine asks this thread to store.
@@ -72,7 +72,7 @@ impl IncarnationKeeper {
         start: &Start,
         events: UnboundedSender<EngineEvent>,
         disk_is_current: oneshot::Sender<()>,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Self, DaemonError> {
         let mut sender = Some(disk_is_current);
         // The receiver is gone if the cosigner is stopping.
         let mut report_current = move || {
@@ -99,7 +99,7 @@ impl IncarnationKeeper {
             storage
         });
 
-        Ok(Self { tasks, thread: thread.map_err(NodeError::System)? })
+        Ok(Self { tasks, thread: thread.map_err(DaemonError::System)? })
     }
 
     /// Queues a task. Returns `false` if the thread has exited.

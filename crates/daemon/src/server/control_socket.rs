@@ -66,7 +66,7 @@ pub(crate) struct ControlSocket {
 
 #[derive(Clone)]
 pub(crate) struct ControlHandler {
-    pub(crate) node: StatusSource,
+    pub(crate) status: StatusSource,
     pub(crate) keepers: Keepers,
     /// Takes the connections for [`DrainCalls`].
     pub(crate) drain: UnboundedSender<StdUnixStream>,
@@ -306,7 +306,7 @@ impl ControlHandler {
         shards: Vec<Shard>,
         stream: &mut UnixStream,
     ) -> Result<SecretJson, CallError> {
-        if let Some(service) = &self.node.service {
+        if let Some(service) = &self.status.service {
             shards
                 .iter()
                 .try_for_each(|shard| service.check_not_service_key(shard.public_key()))?;
@@ -342,23 +342,23 @@ impl ControlHandler {
     /// it, and otherwise transfers leadership.
     async fn drain(&self, Drain { force }: Drain) -> Result<DrainProgress, CallError> {
         info!(force, "drain requested");
-        let node = &self.node;
+        let status = &self.status;
 
         let leader = if force {
-            node.raft.borrow().as_ref().and_then(|raft| raft.leadership().borrow().leader)
+            status.raft.borrow().as_ref().and_then(|raft| raft.leadership().borrow().leader)
         } else {
-            let reason = match node.cluster {
+            let reason = match status.cluster {
                 None => Some(STANDALONE_DRAIN_REFUSAL.to_owned()),
-                Some(_) => lasting_obstacle(node).await,
+                Some(_) => lasting_obstacle(status).await,
             };
             if let Some(reason) = reason {
                 return Err(CallError::Failed(reason));
             }
-            give_up_leadership(&node.raft).await.map_err(CallError::failed)?
+            give_up_leadership(&status.raft).await.map_err(CallError::failed)?
         };
 
-        let leader = leader.filter(|leader| *leader != node.me);
-        let connections = node.control.connections();
+        let leader = leader.filter(|leader| *leader != status.me);
+        let connections = status.control.connections();
         let is_connected =
             |connection: &&Connection| connection.state == ConnectionState::Connected;
         let validators = connections.iter().filter(is_connected).count();
@@ -372,7 +372,7 @@ impl ControlHandler {
         let to = to.map(|to| MemberId::new(to.into())).transpose().map_err(CallError::rejected)?;
 
         info!(to = to.map(MemberId::get), "leadership transfer requested");
-        let raft = self.node.raft.borrow().clone().ok_or_else(|| {
+        let raft = self.status.raft.borrow().clone().ok_or_else(|| {
             CallError::failed(
                 "this cosigner does not take part in elections until its state recovery is \
                  complete. See /readyz",
@@ -383,7 +383,7 @@ impl ControlHandler {
         match timeout(REQUEST_TIMEOUT, raft.transfer_leadership(to)).await {
             Ok(Ok(leader)) => {
                 // The receiver is gone if this cosigner is stopping.
-                let _ = self.node.events.send(EngineEvent::Input(Input::HoldLeader(leader)));
+                let _ = self.status.events.send(EngineEvent::Input(Input::HoldLeader(leader)));
                 let term = raft.leadership().borrow().term;
                 Ok(Leadership::Leads {
                     member: leader.get(),
@@ -393,11 +393,11 @@ impl ControlHandler {
             }
             Ok(Err(RaftError::NotLeader { leader })) => {
                 let with_address = |member: MemberId| {
-                    let address = self.node.address_of(member)?;
+                    let address = self.status.address_of(member)?;
                     Some(LeaderAddress { member: member.get(), address })
                 };
                 let leader = leader.and_then(with_address);
-                Ok(Leadership::NotLeader { me: self.node.me.get(), leader })
+                Ok(Leadership::NotLeader { me: self.status.me.get(), leader })
             }
             Ok(Err(error @ RaftError::NotAVoter { .. })) => Err(CallError::rejected(error)),
             Ok(Err(error)) => Err(CallError::failed(error)),

@@ -9,7 +9,7 @@ use cosigner_core::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
 use cosigner_core::types::{ChainId, MemberId, PublicKey};
 use cosigner_engine::log::error;
 use cosigner_engine::signing::{Input, NodeEvent, RawVerdict, RouteReport, SignVerdict};
-use cosigner_home::config::ValidatorSettings;
+use cosigner_home::config::NodeSettings;
 use cosigner_net::node::{self, Address, Control, Origin, Sign};
 use cosigner_net::peer::{self, Setup};
 use cosigner_net::transport::noise::Identity;
@@ -20,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::chains::KeyFacts;
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::runtime::engine_thread::EngineThread;
 use crate::runtime::event::{EngineEvent, Requester, StopReason};
 use crate::runtime::peer_calls::query;
@@ -38,7 +38,7 @@ pub(crate) struct EngineParts {
 
 /// What the connections to the nodes need.
 pub(crate) struct DialConfig {
-    pub(crate) validators: Vec<ValidatorSettings>,
+    pub(crate) validators: Vec<NodeSettings>,
     /// The chains whose old signers are still signing. Their nodes are not dialled yet.
     pub(crate) not_dialled: watch::Receiver<BTreeSet<ChainId>>,
     pub(crate) noise_identity: Option<Arc<Identity>>,
@@ -56,16 +56,17 @@ pub(crate) struct Network {
 /// Starts the thread. The receiver gets the reason if the engine stops by itself.
 pub(crate) fn spawn_signing(
     parts: EngineParts,
-) -> Result<(JoinHandle<()>, oneshot::Receiver<Option<StopReason>>), NodeError> {
+) -> Result<(JoinHandle<()>, oneshot::Receiver<Option<StopReason>>), DaemonError> {
     let (sender, ended) = oneshot::channel();
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(NodeError::System)?;
+    let runtime =
+        Builder::new_current_thread().enable_all().build().map_err(DaemonError::System)?;
 
     let spawned = std::thread::Builder::new().name("signing".to_owned()).spawn(move || {
         let stop_reason = runtime.block_on(run_engine(parts));
         // The receiver is gone if the cosigner is already stopping.
         let _ = sender.send(stop_reason);
     });
-    Ok((spawned.map_err(NodeError::System)?, ended))
+    Ok((spawned.map_err(DaemonError::System)?, ended))
 }
 
 async fn run_engine(
@@ -82,7 +83,7 @@ async fn run_engine(
         return None;
     }
 
-    for ValidatorSettings { chain, address } in validators {
+    for NodeSettings { chain, address } in validators {
         let identity = noise_identity.clone();
         let mut not_dialled = not_dialled.clone();
         let serving = node::run(chain.clone(), address, identity, signer.clone(), control.clone());

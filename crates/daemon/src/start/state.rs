@@ -11,7 +11,7 @@ use cosigner_engine::VERSION;
 use cosigner_engine::key_state::KeyKeeper;
 use cosigner_engine::protocol::{Hello, Identity, PROTOCOL};
 use cosigner_engine::signing::{EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
-use cosigner_home::config::NodeSettings;
+use cosigner_home::config::CosignerSettings;
 use cosigner_home::rollback::{
     BootRecordPlaces, BootRecordWriter, MemberStart, OpenDisk, PersistError, Watermarks,
     next_incarnation,
@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 use crate::chain_check::ChainChecker;
 use crate::chains::ChainParts;
-use crate::error::NodeError;
+use crate::error::DaemonError;
 use crate::keepers::Keepers;
 use crate::key_state::RunningHost;
 use crate::lifecycle::reload::{Origin, ReloadPeers, Reloader};
@@ -110,7 +110,7 @@ impl StartupState {
         events: &UnboundedSender<EngineEvent>,
         control: &Control,
         raft: &watch::Receiver<Option<Raft>>,
-    ) -> Result<Keepers, NodeError> {
+    ) -> Result<Keepers, DaemonError> {
         let me = self.options.me;
         let chains = parts.starting.iter().map(|(chain, _)| chain);
         let watched = parts.facts.values().map(|facts| Arc::clone(&facts.watched));
@@ -210,13 +210,13 @@ impl StartupState {
 
     pub(super) fn for_member(
         home: &Home,
-        node: &NodeSettings,
+        own: &CosignerSettings,
         membership: Membership,
         chains: &BTreeMap<ChainId, LoadedChain>,
         raft: &watch::Receiver<Option<Raft>>,
         memory: &HistoryResponder,
-    ) -> Result<Self, NodeError> {
-        let member_start = MemberStart::judge(home, node, &membership, chains)?;
+    ) -> Result<Self, DaemonError> {
+        let member_start = MemberStart::judge(home, own, &membership, chains)?;
         // Open the port first: if it is in use, nothing on the disk may change.
         let listener = listen::open("[node] listen", membership.listen)?;
 
@@ -243,7 +243,7 @@ impl StartupState {
             me,
             signed_incarnation,
             start,
-            announces_incarnation: node.disk_is_never_restored
+            announces_incarnation: own.disk_is_never_restored
                 || is_trusted
                 || incarnations.unannounced,
             keep_open: KEEP_OPEN,
@@ -302,7 +302,7 @@ impl StartupState {
     pub(super) fn for_standalone(
         disk: OpenDisk,
         raft: &watch::Receiver<Option<Raft>>,
-    ) -> Result<Self, NodeError> {
+    ) -> Result<Self, DaemonError> {
         let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
         // No peer ever sees this identity.
         let identity = Identity::generate().map_err(PersistError::from)?;

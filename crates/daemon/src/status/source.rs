@@ -19,12 +19,12 @@ use cosigner_engine::protocol::Misbehaviour;
 use cosigner_engine::signing::{
     Bottleneck, ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, SlowRoute, Snapshot,
 };
-use cosigner_home::config::ValidatorSettings;
+use cosigner_home::config::NodeSettings;
 use cosigner_monitor::{
-    BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MisplacedStatus,
-    MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
-    SlowRouteStatus, Source, Status, Timeline, ValidatorStatus, View, WatermarkStatus,
-    derive_findings, key_state_code, refusal_status,
+    BottleneckStatus, ChainStatus, Code, ConnectionStatus, KeyFaultStatus, MemberStatus,
+    MisplacedStatus, MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary,
+    Sample, SlowRouteStatus, Source, Status, Timeline, View, WatermarkStatus, derive_findings,
+    key_state_code, refusal_status,
 };
 use cosigner_net::node::{ConnectionState, Control};
 use tokio::sync::mpsc::UnboundedSender;
@@ -65,7 +65,7 @@ pub(crate) struct StatusSource {
     pub(crate) keepers: Keepers,
     /// The ID by which nodes recognise this cosigner on `noise://`.
     pub(crate) peer_id: Option<String>,
-    pub(crate) nodes: Arc<[ValidatorSettings]>,
+    pub(crate) nodes: Arc<[NodeSettings]>,
     pub(crate) observed: watch::Receiver<Observed>,
 }
 
@@ -396,13 +396,13 @@ impl StatusSource {
         own.into_iter().chain(peers.map(|(id, _)| *id)).map(MemberId::get).collect()
     }
 
-    fn validators(&self, snapshot: &Snapshot) -> Vec<ValidatorStatus> {
+    fn validators(&self, snapshot: &Snapshot) -> Vec<ConnectionStatus> {
         let status = |connection: &cosigner_net::node::Connection| {
             let connected = connection.state == ConnectionState::Connected;
             let address = connection.address.to_string();
             let chain = snapshot.chains.get(&connection.chain);
             let misplacement = chain.and_then(|chain| chain.misplacements.get(&address));
-            ValidatorStatus {
+            ConnectionStatus {
                 misplaced: misplacement.map(misplaced_status),
                 chain_id: connection.chain.to_string(),
                 address,

@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::Value;
 
 use super::descriptor::{Descriptor, Shown};
-use super::settings::{RawChain, RawLog, RawNode, RawNoise, RawOps, RawService, RawServiceKey};
+use super::settings::{RawChain, RawCosigner, RawLog, RawNoise, RawOps, RawService, RawServiceKey};
 use super::text::{from_toml, quoted};
 use super::{ConfigError, Settings};
 
@@ -34,7 +34,7 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
     let mut list = SettingsList(Vec::new());
 
     if let Some(node) = &settings.node {
-        list.put_table("node", RawNode::SETTINGS, node, file.get("node"));
+        list.put_table("node", RawCosigner::SETTINGS, node, file.get("node"));
     }
     list.put_table("ops", RawOps::SETTINGS, settings, file.get("ops"));
     list.put_table("log", RawLog::SETTINGS, &settings.log, file.get("log"));

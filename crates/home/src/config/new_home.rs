@@ -11,7 +11,7 @@ use super::descriptor::Descriptor;
 use super::edit::{Assignment, IfSet, with_chain_settings};
 use super::key_source::{KeySource, ShowPin, render};
 use super::networks::{RequiredSetting, default_prefix, required_settings};
-use super::settings::{RawChain, RawLog, RawNode, RawNoise, RawOps, RawValidator};
+use super::settings::{RawChain, RawCosigner, RawLog, RawNode, RawNoise, RawOps};
 use super::text::{joined, quoted, setting_line};
 use super::{Bech32Prefix, ConfigError};
 
@@ -54,7 +54,7 @@ const EXAMPLE_VALIDATOR_HEADER: &str = "
 #[derive(Clone, Debug)]
 pub struct NewHome {
     /// The `[node]` table; `None` for a standalone signer.
-    pub node: Option<NewNode>,
+    pub node: Option<NewCosigner>,
     pub ops_listen: SocketAddr,
     /// The chain to sign for; `None` for a cosigner whose cluster has no key yet.
     pub chain: Option<NewChain>,
@@ -74,7 +74,7 @@ pub struct NewChain {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NewNode {
+pub struct NewCosigner {
     pub id: MemberId,
     pub listen: SocketAddr,
 }
@@ -157,12 +157,12 @@ impl NewHome {
     pub fn render(&self) -> Zeroizing<String> {
         let node = match &self.node {
             None => STANDALONE_COMMENT.to_owned(),
-            Some(NewNode { id, listen }) => {
+            Some(NewCosigner { id, listen }) => {
                 let assignments = [
                     Assignment::new("id", id.to_string()),
                     Assignment::new("listen", quoted(listen)),
                 ];
-                format!("[node]\n{}", template(RawNode::SETTINGS, &assignments))
+                format!("[node]\n{}", template(RawCosigner::SETTINGS, &assignments))
             }
         };
 
@@ -230,7 +230,7 @@ impl NewChain {
             Assignment::new("chain_id", quoted(&self.chain)),
             Assignment::new("address", quoted("tcp://10.0.0.1:26659")),
         ];
-        let lines = template(RawValidator::SETTINGS, &example);
+        let lines = template(RawNode::SETTINGS, &example);
 
         let mut table = String::from(EXAMPLE_VALIDATOR_HEADER);
         table.extend(lines.split_inclusive('\n').flat_map(|line| ["# ", line]));
@@ -250,7 +250,7 @@ mod tests {
 
     fn home(key: KeySource) -> NewHome {
         NewHome {
-            node: Some(NewNode {
+            node: Some(NewCosigner {
                 id: MemberId::new(3).unwrap(),
                 listen: "127.0.0.1:2224".parse().unwrap(),
             }),
@@ -282,7 +282,7 @@ mod tests {
         let settings = read(&home);
 
         let node = settings.node.unwrap();
-        assert_eq!(Some(NewNode { id: node.id, listen: node.listen }), home.node);
+        assert_eq!(Some(NewCosigner { id: node.id, listen: node.listen }), home.node);
         assert_eq!(settings.ops_listen, Some(home.ops_listen));
         assert_eq!(settings.chains[0].id, chain(&mut home).chain);
         assert_eq!(settings.chains[0].key, KeySource::Threshold);

@@ -22,8 +22,8 @@ use chain::{ParseContext, parse_chains};
 
 pub use chain::{Bech32Prefix, ChainCheck, ChainSettings};
 pub(super) use chain::{RawChain, RawJump};
-pub use process::{LogSettings, NodeSettings, OpsListen};
-pub(super) use process::{RawLog, RawNode, RawNoise, RawOps};
+pub use process::{CosignerSettings, LogSettings, OpsListen};
+pub(super) use process::{RawCosigner, RawLog, RawNoise, RawOps};
 pub(super) use service::{RawService, RawServiceKey};
 pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
 
@@ -31,7 +31,7 @@ pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The `[node]` table; `None` for a standalone signer.
-    pub node: Option<NodeSettings>,
+    pub node: Option<CosignerSettings>,
     /// The address that serves `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics`; `None` if
     /// disabled.
     pub ops_listen: Option<SocketAddr>,
@@ -43,7 +43,7 @@ pub struct Settings {
     /// cosigner in a cluster has no key yet.
     pub chains: Vec<ChainSettings>,
     /// The nodes to dial, without duplicates. A cosigner without any still helps its peers sign.
-    pub validators: Vec<ValidatorSettings>,
+    pub validators: Vec<NodeSettings>,
     /// The file with this cosigner's identity for `noise://` nodes.
     pub noise_identity: PathBuf,
     /// The gRPC signer service for non-consensus keys; `None` if disabled.
@@ -52,7 +52,7 @@ pub struct Settings {
 
 /// A `[[validator]]` table: a CometBFT node to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ValidatorSettings {
+pub struct NodeSettings {
     pub chain: ChainId,
     pub address: ValidatorAddress,
 }
@@ -70,7 +70,7 @@ pub struct Overrides {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    node: Option<RawNode>,
+    node: Option<RawCosigner>,
     #[serde(default)]
     ops: RawOps,
     #[serde(default)]
@@ -78,7 +78,7 @@ struct File {
     #[serde(default)]
     chain: Vec<RawChain>,
     #[serde(default)]
-    validator: Vec<RawValidator>,
+    validator: Vec<RawNode>,
     #[serde(default)]
     noise: RawNoise,
     service: Option<Spanned<RawService>>,
@@ -86,7 +86,7 @@ struct File {
 
 settings! {
     #[serde(expecting = "a table [[validator]]")]
-    struct RawValidator for ValidatorSettings {
+    struct RawNode for NodeSettings {
         /// The node's chain.
         chain_id: Spanned<Chain> => {
             values: "the `id` of a `[[chain]]`",
@@ -132,9 +132,8 @@ impl Settings {
 
     /// Whether any node is dialled over `noise://`, and so must know this cosigner's identity.
     pub fn uses_noise(&self) -> bool {
-        let is_noise = |validator: &ValidatorSettings| {
-            matches!(validator.address, ValidatorAddress::Noise { .. })
-        };
+        let is_noise =
+            |validator: &NodeSettings| matches!(validator.address, ValidatorAddress::Noise { .. });
         self.validators.iter().any(is_noise)
     }
 
@@ -178,7 +177,7 @@ impl Settings {
         let mut replaced = Vec::new();
         for address in &overrides.validators {
             let address = address.clone().within(root);
-            let validator = ValidatorSettings { chain: chain.id.clone(), address };
+            let validator = NodeSettings { chain: chain.id.clone(), address };
             if replaced.contains(&validator) {
                 return Err(ConfigError::Refused(format!(
                     "--validator (or COSIGNER_VALIDATOR) lists {} twice; remove one",
@@ -265,10 +264,10 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
 }
 
 fn parse_validators(
-    raw: Vec<RawValidator>,
+    raw: Vec<RawNode>,
     chains: &[ChainSettings],
     context: &ParseContext<'_>,
-) -> Result<Vec<ValidatorSettings>, ConfigError> {
+) -> Result<Vec<NodeSettings>, ConfigError> {
     let known: BTreeSet<&ChainId> = chains.iter().map(|chain| &chain.id).collect();
     let mut seen = BTreeSet::new();
     let mut validators = Vec::new();
@@ -289,7 +288,7 @@ fn parse_validators(
             return Err(line.refuse(problem));
         }
 
-        validators.push(ValidatorSettings { chain, address });
+        validators.push(NodeSettings { chain, address });
     }
 
     Ok(validators)

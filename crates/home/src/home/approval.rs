@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Home;
 
 /// Pairs of a chain and the address of a node.
-pub type Validators = BTreeSet<(ChainId, String)>;
+pub type NodeAddresses = BTreeSet<(ChainId, String)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,7 +22,7 @@ pub struct Approval {
     /// Whether `join` wrote this approval and the cosigner has never been started.
     pub is_before_first_start: bool,
     /// The nodes that a new cosigner dials as soon as it has its shares.
-    pub validators: Validators,
+    pub validators: NodeAddresses,
 }
 
 fn path(home: &Home) -> PathBuf {

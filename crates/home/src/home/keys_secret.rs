@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::{Home, LoadError};
 use crate::backend::{SecretFileError, read_secret_file};
-use crate::config::{ConfigError, KeysSecret, NodeSettings};
+use crate::config::{ConfigError, CosignerSettings, KeysSecret};
 use crate::keystore::{Keystore, StoredKeys};
 
 const FILE_DESCRIPTION: &str = "secret for keys/";
@@ -20,7 +20,7 @@ const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 /// Opens a cosigner's `keys/`, and reads or prompts for its secret if the settings require one.
 /// Fails if the keys belong to another member, cannot be opened, or are not encrypted as
 /// configured.
-pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError> {
+pub fn open_keys(home: &Home, node: &CosignerSettings) -> Result<Keystore, LoadError> {
     let stored = StoredKeys::open(&home.keys())?;
     let shown = home.keys();
     let shown = shown.display();

@@ -28,7 +28,8 @@ use super::{
 };
 use crate::backend::{Backends, OpenError, Source, WholeKey};
 use crate::config::{
-    ChainSettings, ConfigError, KeySource, NodeSettings, Overrides, Settings, share_without_cluster,
+    ChainSettings, ConfigError, CosignerSettings, KeySource, Overrides, Settings,
+    share_without_cluster,
 };
 use crate::keystore::{HeldShare, Keystore};
 use crate::store::Store;
@@ -332,7 +333,7 @@ fn member_list(home: &Home, settings: &Settings) -> Result<Cluster, ConfigError>
 fn load_membership(
     home: &Home,
     settings: &Settings,
-    node: &NodeSettings,
+    node: &CosignerSettings,
 ) -> Result<(Membership, BTreeMap<ChainId, HeldShare>), LoadError> {
     let cluster = member_list(home, settings)?;
     let me = node.id;
@@ -561,7 +562,7 @@ fn open_watermark(
 /// Applies the address overrides from `cosigner.toml` to the member list. This changes no hash.
 pub(super) fn apply_address_overrides(
     cluster: Cluster,
-    node: &NodeSettings,
+    node: &CosignerSettings,
     home: &Home,
 ) -> Result<Cluster, ConfigError> {
     if node.addresses.is_empty() {

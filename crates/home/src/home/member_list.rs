@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::load::{apply_address_overrides, load_certificates};
 use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
-use crate::config::{NodeSettings, Overrides, render_cluster};
+use crate::config::{CosignerSettings, Overrides, render_cluster};
 use crate::keystore::Keystore;
 use crate::store::Store;
 
@@ -104,7 +104,7 @@ impl MemberChange {
         &self,
         home: &Home,
         list: &Cluster,
-        node: &NodeSettings,
+        node: &CosignerSettings,
     ) -> Result<NextList, String> {
         let (_, known) = load_certificates(home, list, node.id).map_err(text)?;
         let next = match self {

@@ -27,7 +27,7 @@ use super::inventory::keys_of;
 use super::member::{MemberEvidence, open_boot_record};
 use super::places::BootRecordPlaces;
 use super::watermarks::Watermarks;
-use crate::config::NodeSettings;
+use crate::config::CosignerSettings;
 use crate::home::{
     Home, IncarnationStore, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
 };
@@ -48,7 +48,7 @@ impl MemberStart {
     /// Reaches the verdict. Writes no watermark and nothing to the database.
     pub fn judge(
         home: &Home,
-        node: &NodeSettings,
+        node: &CosignerSettings,
         membership: &Membership,
         chains: &BTreeMap<ChainId, LoadedChain>,
     ) -> Result<Self, RollbackError> {

@@ -8,7 +8,7 @@ use cosigner_net::node::NodeFault;
 use super::stops::{NODE_ADVICE, before_connecting, is_contested, node_advice};
 use super::{Code, Finding};
 use crate::FaultAdvice;
-use crate::status::{ChainStatus, MisplacedStatus, Status, ValidatorStatus};
+use crate::status::{ChainStatus, ConnectionStatus, MisplacedStatus, Status};
 use crate::view::View;
 
 /// A node without a signer accepts one at once, or after 5 s for each dead entry in its backlog.
@@ -63,7 +63,7 @@ fn advise(
     view: &View,
     chain: &ChainStatus,
     status: &Status,
-    node: &ValidatorStatus,
+    node: &ConnectionStatus,
     is_relay: Option<bool>,
 ) -> Option<FaultAdvice> {
     let guarded = |advice: &str| before_connecting(view, [chain.id.as_str()].into_iter(), advice);
@@ -117,7 +117,7 @@ fn occupied(view: &View, own: &Status, chain: &str) -> Option<Finding> {
     is_occupied.then(|| finding.with_summary("the node is not accepting any cosigner"))
 }
 
-fn other_validator(chain: &ChainStatus, node: &ValidatorStatus) -> Option<Finding> {
+fn other_validator(chain: &ChainStatus, node: &ConnectionStatus) -> Option<Finding> {
     let text = format!(
         "the node at {} requested a vote for validator {}, but this key's address is {}",
         node.address,
@@ -139,7 +139,7 @@ fn lagging(view: &View, chain: &str) -> Vec<Finding> {
     }
 
     // Compare heights from one report, because the reports of two cosigners differ in age.
-    let finding = |(status, node): (&Status, &ValidatorStatus)| {
+    let finding = |(status, node): (&Status, &ConnectionStatus)| {
         let chain = status.chain(chain)?;
         let signed = chain.watermark.filter(|mark| !mark.is_raised());
         let top = signed.map(|mark| mark.height).max(chain.compared_height)?;
@@ -195,10 +195,10 @@ fn misplaced(status: &Status, chain: &str) -> Option<Finding> {
 /// Reports a chain whose node is unreachable from all or some cosigners. A cosigner that reaches no
 /// node at all is covered by `no_validator` instead.
 fn unreachable_nodes(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
-    let is_reachable = |node: &ValidatorStatus| view.reaches(node);
-    let serves_chain = |node: &&ValidatorStatus| node.chain_id == chain;
+    let is_reachable = |node: &ConnectionStatus| view.reaches(node);
+    let serves_chain = |node: &&ConnectionStatus| node.chain_id == chain;
     let reaches_no_node = |status: &Status| status.not_ready.contains(&Code::NoValidator);
-    let unreachable = |prefix: &str, node: &ValidatorStatus| {
+    let unreachable = |prefix: &str, node: &ConnectionStatus| {
         let risk = risk(view, chain);
         let text = format!("{prefix}the node at {} is unreachable", node.address);
         Finding::warning(Code::ValidatorAway, text, node_advice(view, [chain].into_iter()))

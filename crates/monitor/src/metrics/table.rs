@@ -12,7 +12,7 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use super::{Labels, Metric, Row, Sample, Value};
 use crate::log_queue::lost_log_lines;
 use crate::request_stats::{ChainStats, KindStats};
-use crate::status::{ChainStatus, Code, Finding, Level, MemberStatus, Stop, ValidatorStatus};
+use crate::status::{ChainStatus, Code, ConnectionStatus, Finding, Level, MemberStatus, Stop};
 
 const CHAIN: Labels = &["chain_id"];
 
@@ -429,10 +429,10 @@ fn node_metric(
     name: &'static str,
     kind: MetricType,
     help: &'static str,
-    value: fn(&ValidatorStatus) -> Value,
+    value: fn(&ConnectionStatus) -> Value,
 ) -> Metric {
     metric(name, kind, &["chain_id", "addr"], help, move |sample| {
-        let to_row = |node: &ValidatorStatus| row([&node.chain_id, &node.address], value(node));
+        let to_row = |node: &ConnectionStatus| row([&node.chain_id, &node.address], value(node));
         sample.status.validators.iter().map(to_row).collect()
     })
 }

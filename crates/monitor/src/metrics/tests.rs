@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::status::{
-    ChainStatus, Counts, LastSigned, MemberStatus, RawCounts, ValidatorStatus, WatermarkStatus,
+    ChainStatus, ConnectionStatus, Counts, LastSigned, MemberStatus, RawCounts, WatermarkStatus,
 };
 
 fn status(chain: &str, validator: &str) -> Status {
@@ -81,7 +81,7 @@ fn status(chain: &str, validator: &str) -> Status {
             nonces_ready: None,
             key_fault: None,
         }],
-        validators: vec![ValidatorStatus {
+        validators: vec![ConnectionStatus {
             state_seconds: 0,
             fault: None,
             is_relay: None,

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use cosigner_daemon::{BackupRecord, ask_statuses};
 use cosigner_engine::protocol::Identity;
-use cosigner_home::config::{NodeSettings, Overrides};
+use cosigner_home::config::{CosignerSettings, Overrides};
 use cosigner_home::keystore::{
     BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
 };
@@ -321,7 +321,7 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
     )
 }
 
-fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) -> String {
+fn next_step_of_member(home: &Home, node: &CosignerSettings, inventory: &Inventory) -> String {
     let start = format!("Start it to recover its state from its peers: {}", start_command());
     let me = node.id;
 
@@ -363,7 +363,7 @@ enum BackupAge {
 /// Asks the peers what has changed in the cluster since the backup was made.
 fn compare_with_peers(
     home: &Home,
-    node: &NodeSettings,
+    node: &CosignerSettings,
     inventory: &Inventory,
 ) -> Result<BackupAge, Failure> {
     let known = known_members(home)?

@@ -14,7 +14,7 @@ use cosigner_daemon::{Welcome, ask_for_welcomes};
 use cosigner_engine::custody::Change;
 use cosigner_engine::protocol::Identity;
 use cosigner_home::config::{HostPort, parse_cluster, render_cluster};
-use cosigner_home::{Approval, Home, Validators, write_approval};
+use cosigner_home::{Approval, Home, NodeAddresses, write_approval};
 
 use super::invitation::{Invitation, text_or_file};
 use crate::cli::address::host_port;
@@ -293,7 +293,7 @@ fn unanimous<T: PartialEq>(mut all: impl Iterator<Item = T>) -> Option<T> {
 fn common_node_addresses(
     welcomes: &BTreeMap<MemberId, Welcome>,
     own_address: &HostPort,
-) -> Validators {
+) -> NodeAddresses {
     let is_local = |address: &str| match address
         .rsplit_once(['/', '@'])
         .map(|(_, endpoint)| endpoint.parse::<HostPort>())
@@ -304,9 +304,9 @@ fn common_node_addresses(
         _ => true,
     };
 
-    let all: Validators =
+    let all: NodeAddresses =
         welcomes.values().flat_map(|welcome| welcome.validators.iter().cloned()).collect();
-    let (common, others): (Validators, Validators) = all.into_iter().partition(|validator| {
+    let (common, others): (NodeAddresses, NodeAddresses) = all.into_iter().partition(|validator| {
         !is_local(&validator.1)
             && welcomes.values().all(|welcome| welcome.validators.contains(validator))
     });
@@ -356,7 +356,7 @@ mod tests {
                 change: change.clone(),
                 list: render_cluster(&three.with_members((1..=*n).map(member).collect()).unwrap()),
                 certificates: String::new(),
-                validators: Validators::new(),
+                validators: NodeAddresses::new(),
                 identity: None,
             };
             let welcomes =

@@ -16,7 +16,7 @@ use cosigner_engine::custody::{Change, CustodyError, Role};
 use cosigner_engine::log::{info, warn};
 use cosigner_home::config::{Overrides, validator_table, with_tables};
 use cosigner_home::{
-    Approval, Home, MemberChange, Validators, read_certificate_key, use_next_certificate,
+    Approval, Home, MemberChange, NodeAddresses, read_certificate_key, use_next_certificate,
 };
 use cosigner_monitor::ChangeStatus;
 
@@ -410,7 +410,7 @@ fn missing_approvals(
 }
 
 /// Adds node addresses to the settings of the chains that have none. Returns whether it added any.
-fn add_validators(home: &Home, validators: &Validators) -> Result<bool, CallError> {
+fn add_validators(home: &Home, validators: &NodeAddresses) -> Result<bool, CallError> {
     if validators.is_empty() {
         return Ok(false);
     }

@@ -8,7 +8,7 @@ use cosigner_core::types::{Cluster, MemberId};
 use cosigner_engine::custody::Change;
 use cosigner_engine::protocol::{Certificates, Identity};
 use cosigner_home::config::{Overrides, render_cluster};
-use cosigner_home::{Validators, read_noise_identity, render_certificates};
+use cosigner_home::{NodeAddresses, read_noise_identity, render_certificates};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
@@ -33,7 +33,7 @@ pub struct Welcome {
     pub list: String,
     /// The text of `certificates.toml`.
     pub certificates: String,
-    pub validators: Validators,
+    pub validators: NodeAddresses,
     /// The text of `identity.json`, by which `noise://` nodes recognise the cluster.
     pub identity: Option<SecretText>,
 }

@@ -60,7 +60,7 @@ fn open(home: &Home) -> ControlSocket {
     let keepers =
         Keepers { certificates: Some(certificates), ..Keepers::standalone(keys, reloader) };
 
-    let node = StatusSource {
+    let status = StatusSource {
         nodes: Arc::default(),
         me,
         cluster: Some(watch::Sender::new(cluster).subscribe()),
@@ -79,7 +79,7 @@ fn open(home: &Home) -> ControlSocket {
         observed: watch::channel(Default::default()).1,
     };
 
-    ControlSocket::open(home, ControlHandler { node, keepers, drain: unbounded_channel().0 })
+    ControlSocket::open(home, ControlHandler { status, keepers, drain: unbounded_channel().0 })
         .unwrap()
 }
 

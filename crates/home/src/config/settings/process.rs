@@ -19,7 +19,7 @@ const DEFAULT_OPS_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 
 /// The `[node]` table. Despite its name, it describes this cosigner, not a CometBFT node.
 #[derive(Clone, Debug)]
-pub struct NodeSettings {
+pub struct CosignerSettings {
     pub id: MemberId,
     pub listen: SocketAddr,
     /// Overrides for the peer addresses in `cluster.toml`.
@@ -45,7 +45,7 @@ pub struct OpsListen(pub Option<SocketAddr>);
 
 settings! {
     #[serde(expecting = "a table [node]")]
-    struct RawNode for NodeSettings {
+    struct RawCosigner for CosignerSettings {
         /// This cosigner's member ID in `cluster.toml`.
         id: Id => {
             values: "integer from 1",
@@ -165,9 +165,9 @@ settings! {
     }
 }
 
-impl RawNode {
-    pub(super) fn into_settings(self, root: &Path) -> NodeSettings {
-        NodeSettings {
+impl RawCosigner {
+    pub(super) fn into_settings(self, root: &Path) -> CosignerSettings {
+        CosignerSettings {
             id: self.id.0,
             listen: self.listen.0.0,
             addresses: self.addresses(),

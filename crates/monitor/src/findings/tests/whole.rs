@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{from, lose_third, readyz};
 use crate::findings::{Code, FindingGroup, Level, Stop, derive_findings, group};
 use crate::overview::{headline, overview};
-use crate::status::{ChainStatus, NodeState, Status, ValidatorStatus};
+use crate::status::{ChainStatus, ConnectionStatus, NodeState, Status};
 use crate::view::View;
 use crate::view::tests::{view, vote};
 
@@ -26,7 +26,7 @@ fn healthy() -> Vec<Status> {
         let node = status.validators[0].clone();
         status.chains = ids().map(|id| ChainStatus { id, ..chain.clone() }).collect();
         status.validators =
-            ids().map(|chain_id| ValidatorStatus { chain_id, ..node.clone() }).collect();
+            ids().map(|chain_id| ConnectionStatus { chain_id, ..node.clone() }).collect();
     }
     all
 }

@@ -9,7 +9,8 @@ use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{
-    Bytes, Call, CallReply, Generation, LocalKeyState, Member, Peers, Vault,
+    Bytes, Call, CallReply, Generation, ImportExtras, LocalKeyState, Member, Peers, SigningHistory,
+    Vault,
 };
 use cosigner_engine::signing::{Input, KeyCommand, Snapshot};
 use futures_util::future::BoxFuture;
@@ -93,7 +94,7 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        _: cosigner_engine::custody::SigningHistory,
+        _: SigningHistory,
     ) -> Result<Generation, CallError> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }
@@ -159,6 +160,32 @@ impl Vault for HomeVault {
             Ok(())
         })
         .await
+    }
+
+    async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, CallError> {
+        self.with_home(|home| Ok(home.watermark().map(|stored| stored.record))).await
+    }
+
+    fn keep(&self, _: &ChainId, _: Bytes, _: ImportExtras) {
+        panic!("the simulation imports no settings or last signature")
+    }
+
+    async fn list_whole(
+        &self,
+        _: ClusterKey,
+        _: SigningHistory,
+    ) -> Result<Option<String>, CallError> {
+        panic!("the simulation imports no whole key")
+    }
+
+    /// The chain has only default settings.
+    async fn settings(&self, _: &ChainId) -> Result<String, CallError> {
+        Ok(String::new())
+    }
+
+    async fn take_settings(&self, _: &ChainId, settings: String) -> Result<(), CallError> {
+        assert_eq!(settings, "");
+        Ok(())
     }
 }
 

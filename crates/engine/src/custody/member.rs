@@ -14,7 +14,7 @@ mod adopt;
 mod lead;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::{Future, ready};
+use std::future::Future;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use cosigner_core::frost::dkg::DkgError;
@@ -94,10 +94,8 @@ pub trait Vault: Send + Sync {
     /// The watermark record of a key that is held, even if it is not in the member list yet.
     fn record(
         &self,
-        _: &ClusterKey,
-    ) -> impl Future<Output = Result<Option<Record>, CallError>> + Send {
-        ready(Ok(None))
-    }
+        key: &ClusterKey,
+    ) -> impl Future<Output = Result<Option<Record>, CallError>> + Send;
 
     /// Merges the peers' watermark records, and stops signing with generations before
     /// `min_generation`. Both are durable on return.
@@ -114,31 +112,25 @@ pub trait Vault: Send + Sync {
 
     /// Keeps the settings and the last signature that came with an imported key in memory, until
     /// the key is stored.
-    fn keep(&self, _: &ChainId, _public_key: Bytes, _: ImportExtras) {}
+    fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras);
 
     /// Creates the watermark of a whole key, then adds the key to the member list. Returns what the
     /// operator still has to do, if anything.
     fn list_whole(
         &self,
-        _: ClusterKey,
-        _: SigningHistory,
-    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send {
-        ready(Err(CallError::Unsupported))
-    }
+        key: ClusterKey,
+        past: SigningHistory,
+    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send;
 
     /// The chain's settings that peers may copy, as lines of `cosigner.toml`.
-    fn settings(&self, _: &ChainId) -> impl Future<Output = Result<String, CallError>> + Send {
-        ready(Ok(String::new()))
-    }
+    fn settings(&self, chain: &ChainId) -> impl Future<Output = Result<String, CallError>> + Send;
 
     /// Copies a peer's settings if the chain is new here.
     fn take_settings(
         &self,
-        _: &ChainId,
-        _: String,
-    ) -> impl Future<Output = Result<(), CallError>> + Send {
-        ready(Ok(()))
-    }
+        chain: &ChainId,
+        settings: String,
+    ) -> impl Future<Output = Result<(), CallError>> + Send;
 }
 
 /// The state of one chain's key on this cosigner.

@@ -25,7 +25,7 @@ use super::{
     ReshareRequest, SplitKey, Vault,
 };
 use crate::call::CallError;
-use crate::custody::SigningHistory;
+use crate::custody::{ImportExtras, SigningHistory};
 use crate::signing::tests::TestRng;
 
 type Process = Member<Net, Disk>;
@@ -477,6 +477,28 @@ impl Vault for Disk {
         for generation in retired {
             informed_members.entry(generation).or_default().insert(self.0);
         }
+        Ok(())
+    }
+
+    fn keep(&self, _: &ChainId, _: Bytes, _: ImportExtras) {
+        panic!("these tests import no settings or last signature")
+    }
+
+    async fn list_whole(
+        &self,
+        _: ClusterKey,
+        _: SigningHistory,
+    ) -> Result<Option<String>, CallError> {
+        panic!("these tests import no whole key")
+    }
+
+    /// The chain has only default settings.
+    async fn settings(&self, _: &ChainId) -> Result<String, CallError> {
+        Ok(String::new())
+    }
+
+    async fn take_settings(&self, _: &ChainId, settings: String) -> Result<(), CallError> {
+        assert_eq!(settings, "");
         Ok(())
     }
 

@@ -91,9 +91,3 @@ fn every_threat_has_its_row_with_tests() {
     }
     assert!(count > 30, "only {count} threats were found");
 }
-
-/// `tests/invariants.md` names these tests by their file, because doc tests have no names.
-#[test]
-fn nonces_have_compile_fail_tests() {
-    assert!(read("core/src/frost/nonce.rs").contains("```compile_fail"));
-}

@@ -201,3 +201,30 @@ fn benchmark_each_frost_step() {
         report("verify", start);
     }
 }
+
+/// Whether a type implements a trait. An inherent constant takes precedence if its bound holds.
+macro_rules! implements {
+    ($type:ty: $bound:path) => {{
+        struct Probe<T>(std::marker::PhantomData<T>);
+        trait Fallback {
+            const HOLDS: bool = false;
+        }
+        impl<T> Fallback for Probe<T> {}
+        impl<T: $bound> Probe<T> {
+            const HOLDS: bool = true;
+        }
+        Probe::<$type>::HOLDS
+    }};
+}
+
+#[test]
+#[allow(dead_code, reason = "each probe uses one of its two constants")]
+fn nonces_cannot_be_cloned_printed_or_serialized() {
+    let found = [
+        implements!(Nonces: Send),
+        implements!(Nonces: Clone),
+        implements!(Nonces: std::fmt::Debug),
+        implements!(Nonces: serde::Serialize),
+    ];
+    assert_eq!(found, [true, false, false, false]);
+}

@@ -16,7 +16,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const UNKNOWN_PEER_ID: &str = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
 
 fn listen(runtime: &Runtime, signer: &str) -> Node {
-    let address = format!("noise://{signer}@127.0.0.1:0");
+    let address = format!("noise://{signer}@{}", support::ports::free_address());
     runtime.block_on(Node::listen(&address, CHAIN)).unwrap()
 }
 

@@ -135,7 +135,10 @@ impl Network {
 
     /// Starts a mock node at a site. Without namespaces, it is equally near to all cosigners.
     pub fn node_at(&self, site: usize, chain: &str) -> MockNode {
-        MockNode::listen_as(&format!("tcp://{}:0", self.node_ip(site)), chain)
+        MockNode::listen_as(
+            &format!("tcp://{}:{}", self.node_ip(site), super::ports::free()),
+            chain,
+        )
     }
 
     /// The address of the nodes' machine at a site.

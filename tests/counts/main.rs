@@ -67,7 +67,7 @@ fn assert_costs(trace: &TracedVotes, role: &str, members: &[usize], cost: Counts
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
 fn vote_at_the_leader_costs_one_round_trip_and_one_write_per_signer() {
-    let Some(trace) = TracedVotes::record(EntryPoint::Leader) else { return };
+    let trace = TracedVotes::record(EntryPoint::Leader);
     assert_costs(&trace, "the leader", &[trace.leader], LEADER_COST);
     assert_costs(&trace, "the other signer", &trace.followers(), OTHER_SIGNER_COST);
 }
@@ -75,7 +75,7 @@ fn vote_at_the_leader_costs_one_round_trip_and_one_write_per_signer() {
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
 fn vote_at_a_follower_costs_one_more_round_trip_and_no_extra_write() {
-    let Some(trace) = TracedVotes::record(EntryPoint::Follower) else { return };
+    let trace = TracedVotes::record(EntryPoint::Follower);
     assert_costs(&trace, "the leader", &[trace.leader], FORWARDED_LEADER_COST);
     assert_costs(&trace, "both followers", &trace.followers(), BOTH_FOLLOWERS_COST);
 
@@ -93,7 +93,7 @@ fn vote_at_a_follower_costs_one_more_round_trip_and_no_extra_write() {
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
 fn standalone_vote_costs_one_write_and_wakes_only_the_disk_thread() {
-    let Some(trace) = TracedVotes::record(EntryPoint::Standalone) else { return };
+    let trace = TracedVotes::record(EntryPoint::Standalone);
     assert_costs(&trace, "the node", &[trace.holder], STANDALONE_COST);
 }
 

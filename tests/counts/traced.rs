@@ -61,12 +61,9 @@ pub struct TracedVotes {
 }
 
 impl TracedVotes {
-    /// Starts a cluster and traces its votes. Prints a notice and returns `None` if `strace` is
-    /// missing or not permitted.
-    pub fn record(at: EntryPoint) -> Option<Self> {
-        if !trace::is_possible("the system calls of a vote") {
-            return None;
-        }
+    /// Starts a cluster and traces its votes.
+    pub fn record(at: EntryPoint) -> Self {
+        trace::require();
 
         let mut shape = match at {
             EntryPoint::Leader | EntryPoint::Follower => ClusterSpec::new(2, MEMBERS),
@@ -94,7 +91,7 @@ impl TracedVotes {
             vote(node, height);
         }
 
-        let tracer = Tracer::attach(&cluster, CALLS)?;
+        let tracer = Tracer::attach(&cluster, CALLS);
         for (number, height) in (0..VOTES).zip(heights) {
             thread::sleep(MIN_VOTE_INTERVAL + VOTE_INTERVAL_STEP * number);
             vote(node, height);
@@ -106,7 +103,7 @@ impl TracedVotes {
         assert!(votes.len() >= VOTES as usize, "strace has seen only {} votes", votes.len());
         let traced = Self { leader, holder, votes };
         println!("{at:?}, member {leader} leads:\n{}", traced.table());
-        Some(traced)
+        traced
     }
 
     /// All members but the leader.
@@ -139,7 +136,7 @@ struct Tracer {
 
 impl Tracer {
     /// Returns once `strace` is attached, so that it sees every later call.
-    fn attach(cluster: &Cluster, calls: &str) -> Option<Self> {
+    fn attach(cluster: &Cluster, calls: &str) -> Self {
         let output = cluster.directory().join("calls");
         let log = cluster.directory().join("strace.log");
         let mut strace = Command::new("strace");
@@ -161,11 +158,8 @@ impl Tracer {
             },
         );
 
-        if !may_attach {
-            println!("LEFT OUT: the system calls of a vote, because strace may not attach");
-            return None;
-        }
-        Some(Self { strace, output, threads: threads(cluster, |name| name != BACKGROUND_THREAD) })
+        assert!(may_attach, "strace may not attach");
+        Self { strace, output, threads: threads(cluster, |name| name != BACKGROUND_THREAD) }
     }
 
     fn finish(mut self) -> Vec<Call> {
@@ -175,12 +169,12 @@ impl Tracer {
 }
 
 /// Returns all system calls that the cosigners' threads make while `action` runs.
-pub fn calls_while(cluster: &Cluster, action: impl FnOnce()) -> Option<Vec<Call>> {
-    let mut tracer = Tracer::attach(cluster, "trace=all")?;
+pub fn calls_while(cluster: &Cluster, action: impl FnOnce()) -> Vec<Call> {
+    let mut tracer = Tracer::attach(cluster, "trace=all");
     action();
     // Include the threads that were started meanwhile.
     tracer.threads = threads(cluster, |_| true);
-    Some(tracer.finish())
+    tracer.finish()
 }
 
 /// The threads of all cosigners whose name passes `is_counted`.

@@ -75,9 +75,7 @@ fn table() -> BTreeMap<String, BTreeSet<String>> {
 #[test]
 #[ignore = "needs strace and the release binary; step: traced-counts"]
 fn threads_wait_only_for_documented_resources() {
-    if !trace::is_possible("what threads wait for") {
-        return;
-    }
+    trace::require();
     let mut node = MockNode::listen();
     let named = node.address().replace("127.0.0.1", "localhost");
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).shared_node(&named));
@@ -94,7 +92,6 @@ fn threads_wait_only_for_documented_resources() {
             }
         }
     });
-    let Some(calls) = calls else { return };
 
     let table = table();
     let mut seen = BTreeSet::new();

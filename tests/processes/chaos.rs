@@ -111,9 +111,7 @@ fn stop_and_check(
 #[test]
 #[ignore = "needs a minute; step: chaos"]
 fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
-    if !trace::is_possible("disks that are slow, stuck or failing") {
-        return;
-    }
+    trace::require();
 
     let mut rng = Rng::from_environment();
     let (nodes, spec) =
@@ -145,10 +143,7 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
         IdleNodes::for_cluster(ClusterSpec::new(2, 3).log_level(double_sign_oracle::LOG_LEVEL));
     let mut cluster = Cluster::new(spec);
     let disks: Vec<_> =
-        cluster.ids().iter().map_while(|id| SmallDisk::for_state(&cluster, *id)).collect();
-    if disks.len() < cluster.ids().len() {
-        return;
-    }
+        cluster.ids().iter().map(|id| SmallDisk::for_state(&cluster, *id)).collect();
 
     cluster.start_all();
     let load = nodes.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
@@ -200,7 +195,7 @@ fn peripheral_faults_cause_no_missed_votes() {
     );
     mock_node.verify_with(cluster.public_key());
 
-    let Some(faults) = PeripheralFaults::start(cluster) else { return };
+    let faults = PeripheralFaults::start(cluster);
     let duration = Duration::from_secs(env_number("COSIGNER_CHAOS_SECONDS", 6));
     faults.run(&mut mock_node, duration, &mut Rng::from_environment()).print();
 }
@@ -212,9 +207,7 @@ fn last_line(log: &str) -> &str {
 /// Checks the cosigner on disk images after simulated power cuts. `COSIGNER_CHAOS_IMAGES` (default
 /// 100) is the total for both tests that call this function.
 fn assert_survives_power_cuts(title: &'static str, spec: ClusterSpec) {
-    if !trace::is_possible("power cuts") {
-        return;
-    }
+    trace::require();
 
     let images = env_number("COSIGNER_CHAOS_IMAGES", 100).div_ceil(2);
     let mut rng = Rng::from_environment();

@@ -150,8 +150,7 @@ pub struct PeripheralFaults {
 
 impl PeripheralFaults {
     /// Starts the cluster. The last cosigner logs to a small disk, and the others log to pipes.
-    /// Returns `None` if mounting is not permitted.
-    pub fn start(mut cluster: Cluster) -> Option<Self> {
+    pub fn start(mut cluster: Cluster) -> Self {
         let network = Network::proxied(&cluster);
         let log = |id: usize| cluster.directory().join(format!("cosigner-{id}.log"));
         let ids = cluster.ids();
@@ -159,22 +158,15 @@ impl PeripheralFaults {
 
         let disk = cluster.directory().join("log-disk");
         fs::create_dir(&disk).unwrap();
-        let log_disk = SmallDisk::in_memory(&disk)?;
+        let log_disk = SmallDisk::in_memory(&disk);
         symlink(disk.join("log"), log(*last)).unwrap();
 
         let readers = others.iter().map(|id| LogReader::spawn(&log(*id))).collect();
         let boot_record_disks =
-            ids.iter().map_while(|id| SmallDisk::in_memory(cluster.boot_record_dir(*id))).collect();
+            ids.iter().map(|id| SmallDisk::in_memory(cluster.boot_record_dir(*id))).collect();
 
         cluster.start_all();
-        Some(Self {
-            cluster,
-            network,
-            readers,
-            log_disk,
-            boot_record_disks,
-            last_packet_loss: None,
-        })
+        Self { cluster, network, readers, log_disk, boot_record_disks, last_packet_loss: None }
     }
 
     /// Injects every fault in random order, and repeats that until `duration` has elapsed. Every

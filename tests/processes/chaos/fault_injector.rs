@@ -34,7 +34,7 @@ pub struct FaultInjector<'l> {
     pub eras: Eras,
     rng: Rng,
     load: &'l Load,
-    clocks: Option<Clocks>,
+    clocks: Clocks,
     /// The paused cosigners, each with the time at which it resumes.
     paused: Vec<(Instant, usize)>,
     /// The killed cosigners, each with the time at which it restarts.
@@ -83,13 +83,11 @@ impl<'l> FaultInjector<'l> {
         self.assert_signing_resumes();
         self.figures.add("seconds", started_at.elapsed().as_secs());
 
-        if let Some(clocks) = &self.clocks {
-            let count_skewed_lines = |log: &String| clocks.lines_of_wrong_clocks(log);
-            let lines = self.cluster.logs().iter().map(count_skewed_lines).sum();
-            self.figures.add("log lines by a wrong clock", lines);
-            let few_clocks_set = self.figures.get("clocks set") < 5;
-            assert!(few_clocks_set || lines > 0, "the clocks of the members were not set");
-        }
+        let count_skewed_lines = |log: &String| self.clocks.lines_of_wrong_clocks(log);
+        let lines = self.cluster.logs().iter().map(count_skewed_lines).sum();
+        self.figures.add("log lines by a wrong clock", lines);
+        let few_clocks_set = self.figures.get("clocks set") < 5;
+        assert!(few_clocks_set || lines > 0, "the clocks of the members were not set");
     }
 
     fn inject_random_fault(&mut self) {
@@ -112,13 +110,9 @@ impl<'l> FaultInjector<'l> {
 
     fn start(&mut self, id: usize) {
         let mut start = self.cluster.start_command(id, self.cluster.home(id));
-        if let Some(clocks) = &self.clocks {
-            clocks.apply(id, &mut start);
-        }
+        self.clocks.apply(id, &mut start);
         self.cluster.start_by(id, start);
-        if let Some(clocks) = &mut self.clocks {
-            clocks.started(self.cluster.pid(id));
-        }
+        self.clocks.started(self.cluster.pid(id));
     }
 
     /// Sends SIGKILL, which also ends a paused process.
@@ -397,10 +391,9 @@ impl<'l> FaultInjector<'l> {
     }
 
     fn skew_clock(&mut self) {
-        let Some(clocks) = &self.clocks else { return };
         let id = self.rng.pick(&self.cluster.ids());
         let offset: i64 = self.rng.below(2 * MAX_CLOCK_OFFSET_SECONDS);
-        clocks.set(id, offset - i64::from(MAX_CLOCK_OFFSET_SECONDS));
+        self.clocks.set(id, offset - i64::from(MAX_CLOCK_OFFSET_SECONDS));
         self.figures.increment("clocks set");
     }
 

@@ -17,9 +17,8 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Moves the state of a stopped cosigner onto its own file system. Prints a notice and returns
-    /// `None` if mounting is not permitted.
-    pub fn for_state(cluster: &Cluster, id: usize) -> Option<Self> {
+    /// Moves the state of a stopped cosigner onto its own file system.
+    pub fn for_state(cluster: &Cluster, id: usize) -> Self {
         let at = cluster.home(id).join("state");
         let image = cluster.directory().join(format!("disk-{id}"));
         let backup = cluster.directory().join(format!("state-{id}"));
@@ -29,10 +28,7 @@ impl SmallDisk {
         let formatted = run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image));
         let mounted =
             formatted && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&at));
-        if !mounted {
-            println!("LEFT OUT: full disks, because nothing can be mounted here: that needs root");
-            return None;
-        }
+        assert!(mounted, "cannot mount a disk image, which needs root and mkfs.ext4");
 
         let small_disk = Self { mount_point: at };
         fs::remove_dir(small_disk.mount_point.join("lost+found")).unwrap();
@@ -49,18 +45,15 @@ impl SmallDisk {
             }
         }
 
-        Some(small_disk)
+        small_disk
     }
 
-    /// Mounts a 256 KiB tmpfs. Prints a notice and returns `None` if mounting is not permitted.
-    pub fn in_memory(at: &Path) -> Option<Self> {
+    /// Mounts a 256 KiB tmpfs.
+    pub fn in_memory(at: &Path) -> Self {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", "size=256k,mode=0700", "tmpfs"]).arg(at);
-        let mounted = run(&mut mount);
-        if !mounted {
-            println!("LEFT OUT: full memory, because nothing can be mounted here: that needs root");
-        }
-        mounted.then(|| Self { mount_point: at.to_owned() })
+        assert!(run(&mut mount), "cannot mount a tmpfs, which needs root");
+        Self { mount_point: at.to_owned() }
     }
 
     fn filler(&self) -> PathBuf {

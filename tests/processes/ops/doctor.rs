@@ -70,19 +70,29 @@ fn edit(home: &Path, from: &str, to: &str) {
     fs::write(&path, text.replacen(from, to, 1)).unwrap();
 }
 
-/// A command whose clock is one minute ahead, or `None` without Debian's libfaketime.
-fn command_with_clock_ahead() -> Option<Command> {
+/// A command whose clock is one minute ahead.
+fn command_with_clock_ahead() -> Command {
     let architecture = std::env::consts::ARCH;
     let library = format!("/usr/lib/{architecture}-linux-gnu/faketime/libfaketimeMT.so.1");
-    if !Path::new(&library).exists() {
-        println!("LEFT OUT: a clock that is off, because libfaketime is not installed");
-        return None;
-    }
+    assert!(Path::new(&library).exists(), "libfaketime is not installed");
 
     let mut command = command();
     command.env("LD_PRELOAD", library).env("FAKETIME", "+60s");
     command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("DONT_FAKE_MONOTONIC", "1");
-    Some(command)
+    command
+}
+
+#[test]
+#[ignore = "needs libfaketime; step: monitoring"]
+fn doctor_reports_a_clock_that_differs_from_a_peers() {
+    let mut cluster = Cluster::split(2, 3);
+    cluster.start(2);
+    cluster.status(2);
+
+    let report = doctor_with(command_with_clock_ahead(), cluster.home(1), &[]);
+    let clocks = &report.findings["clock"];
+    let finding = clocks.iter().find(|text| text.contains("the clock of cosigner 2 is at least"));
+    assert!(finding.is_some_and(|text| text.ends_with(" s behind the local clock")), "{clocks:?}");
 }
 
 /// A cosigner's peer address, according to the member list.
@@ -109,17 +119,6 @@ fn doctor_checks_home_ports_and_peers_before_the_first_start() {
     report.assert_findings("witness", &["ok in memory"]);
     assert!(report.findings.contains_key("disk_writes") && report.findings.contains_key("swap"));
     assert!(!cluster.log(2).contains("refused an incoming connection"), "{}", cluster.log(2));
-
-    if let Some(ahead) = command_with_clock_ahead() {
-        let report = doctor_with(ahead, &home, &[]);
-        let clocks = &report.findings["clock"];
-        let finding =
-            clocks.iter().find(|text| text.contains("the clock of cosigner 2 is at least"));
-        assert!(
-            finding.is_some_and(|text| text.ends_with(" s behind the local clock")),
-            "{clocks:?}"
-        );
-    }
 
     // Swap the addresses of the two peers.
     let [second, third] = [2, 3].map(|id| address(&cluster, id));

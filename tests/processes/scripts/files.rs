@@ -124,9 +124,7 @@ fn has_owner(path: &Path, owner: u32) -> bool {
 #[test]
 #[ignore = "needs root; step: monitoring"]
 fn root_runs_commands_for_the_services_user_with_its_own_files() {
-    if !rustix::process::geteuid().is_root() {
-        return println!("LEFT OUT: commands as root, because this is another user");
-    }
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     let program = cluster.directory().join("cosigner");
     fs::copy(binary(), &program).unwrap();

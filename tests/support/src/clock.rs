@@ -25,15 +25,12 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// All clocks start out correct. Prints a notice and returns `None` if libfaketime is missing.
-    pub fn new(directory: &Path) -> Option<Self> {
+    /// All clocks start out correct.
+    pub fn new(directory: &Path) -> Self {
         let found = LIBRARIES.iter().map(PathBuf::from).find(|path| path.exists());
-        let Some(library) = found else {
-            println!("LEFT OUT: clocks that are hours off, because libfaketime is not installed");
-            return None;
-        };
+        let library = found.expect("libfaketime is not installed");
         let hours = RefCell::new(BTreeSet::from([hour()]));
-        Some(Self { library, directory: directory.to_owned(), pids: Vec::new(), hours })
+        Self { library, directory: directory.to_owned(), pids: Vec::new(), hours }
     }
 
     fn file(&self, id: usize) -> PathBuf {

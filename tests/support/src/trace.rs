@@ -96,14 +96,10 @@ pub fn wrapped(inner: &Command, options: &[&str], to: &Path) -> Command {
     outer
 }
 
-/// Whether `strace` is installed and permitted to trace. If not, prints that `what` is skipped.
-pub fn is_possible(what: &str) -> bool {
+/// Fails the test unless `strace` is installed and permitted to trace.
+pub fn require() {
     let probe = Command::new("strace").args(["-o", "/dev/null", "true"]).status();
-    let possible = probe.is_ok_and(|status| status.success());
-    if !possible {
-        println!("LEFT OUT: {what}, because strace is not installed or may not trace");
-    }
-    possible
+    assert!(probe.is_ok_and(|status| status.success()), "strace is missing or may not trace");
 }
 
 impl Trace {

@@ -12,7 +12,7 @@ use support::key;
 #[ignore = "needs libfaketime; step: monitoring"]
 fn clock_skew_is_reported_until_it_is_corrected() {
     let mut scenario = Scenario::new(ClusterSpec::new(2, 3));
-    let mut clocks = Clocks::new(scenario.cluster.directory()).unwrap();
+    let mut clocks = Clocks::new(scenario.cluster.directory());
     let mut start = scenario.cluster.start_command(3, scenario.cluster.home(3));
     clocks.apply(3, &mut start);
     scenario.cluster.start_by(3, start);

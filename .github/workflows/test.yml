@@ -33,4 +33,12 @@ jobs:
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/checked
+            target/cometbft
+            tests/model/target
+          key: test-${{ hashFiles('Cargo.*', 'tests/model/Cargo.*', 'scripts/cometbft', '.github/workflows/test.yml') }}
       - run: .ci/run

@@ -282,13 +282,13 @@ def passes(name: str) -> bool:
     except Exception:
         print(f"test {name} ... FAILED\n{traceback.format_exc()}", flush=True)
         return False
-    print(f"test {name} ... ok ({time.monotonic() - started:.0f} s)", flush=True)
+    print(f"test {name} ... ok <{time.monotonic() - started:.1f}s>", flush=True)
     return True
 
 
 def main() -> int:
     names = [name for name in TESTS if any(word in name for word in sys.argv[1:] or [""])]
-    with ThreadPoolExecutor(2) as pool:
+    with ThreadPoolExecutor(4) as pool:
         results = list(pool.map(passes, names))
     is_ok = bool(results) and all(results)
     print(f"test result: {'ok' if is_ok else 'FAILED'}. {sum(results)} passed; {results.count(False)} failed")

@@ -165,8 +165,7 @@ impl Scratch {
                 name => cargo.args(["--test", name]),
             };
         }
-        // Debug information would only slow the build down.
-        cargo.env_remove("CARGO_TARGET_DIR").env("CARGO_PROFILE_DEV_DEBUG", "0");
+        cargo.env_remove("CARGO_TARGET_DIR").env_remove("RUSTC_BOOTSTRAP");
         cargo.env("CARGO_TERM_COLOR", "never");
 
         let (exit_status, output) = self.run_bounded(cargo, BUILD_TIMEOUT);

@@ -156,12 +156,18 @@ impl<'h> ClusterRecovery<'h> {
         Ok(Self { home, state, disk, listener, members, identity, next_identity, keys, offer })
     }
 
-    pub const fn participants(&self) -> &BTreeSet<MemberId> {
-        &self.offer.participants
+    /// Has the operator `confirm` the recovery of the participants, then agrees on the plan and
+    /// writes it. `keeps_waiting` is called while participants are missing.
+    pub fn run(
+        self,
+        confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
+        keeps_waiting: impl FnMut(&Missing) -> bool,
+    ) -> Result<Plan, Failure> {
+        confirm(&self.offer.participants)?;
+        Ok(self.recover(keeps_waiting)?)
     }
 
-    /// Agrees on the plan and writes it. `keeps_waiting` is called while participants are missing.
-    pub fn run(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
+    fn recover(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
         let Self { home, state, disk, listener, members, identity, next_identity, keys, offer } =
             self;
         let KnownMembers { me, cluster, mut certificates } = members;

@@ -50,10 +50,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let destroyed = args.destroyed.iter().copied().collect();
     let recovery = ClusterRecovery::prepare(home, &locked, &destroyed, args.drop_unmatched_shares)?;
-    confirm_recovery(recovery.participants(), &destroyed)?;
+    let confirm = |participants: &_| confirm_recovery(participants, &destroyed);
 
     let mut reported = Missing::new();
-    let plan = recovery.run(|missing| {
+    let plan = recovery.run(confirm, |missing| {
         for (member, reason) in missing.iter().filter(|(it, _)| !reported.contains_key(it)) {
             note(format_args!("waiting for the same command on cosigner {member} ({reason})"));
         }

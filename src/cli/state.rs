@@ -1,44 +1,36 @@
 //! The `state` commands, which show or change watermarks. This file has `state show`, `state init`
-//! and the shared helpers. Each other command has its own submodule.
-//!
-//! A command that writes to a watermark first locks the home directory, so it fails while the
-//! cosigner is running. It then writes through [`StoppedDisk`], which checks the disk for a
-//! rollback before the write can hide one. These commands contact no other signer,
-//! so they rely on the operator to stop every other signer for the chain.
-//!
-//! Some commands take a chain back: they activate a key that is
-//! [inactive](crate::watermark::KeyState).
+//! and the shared text. All decisions are made in [`cosigner_home::state`].
 
 mod ceiling;
 mod export;
-mod history_check;
 mod import;
 mod raise;
 mod recover_cluster;
 mod rejoin;
-mod replicated;
 mod reset;
 mod trust_disk;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
+use cosigner_daemon::commands::{recovery_hint, stopped_home};
 use cosigner_home::config::{ChainSettings, ConfigError, Overrides};
 use cosigner_home::rollback::{StoppedDisk, record_rollback};
+use cosigner_home::state::{HANDED_OVER_HINT, Init, describe_mark};
 use cosigner_home::{Home, LoadError, LockedState, consensus_keys, lock_state};
-use cosigner_monitor::{RECOVERED_KEY, key_state_code, recovery_advice};
+use cosigner_monitor::key_state_code;
 
-use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
+use crate::cli::address::chain_id;
 use crate::cli::common::network;
-use crate::cli::common::state_path::check_chain;
-use crate::cli::common::values::{STAGED_HINT, is_valid_signature, now, parse_height};
-use crate::cli::{Failure, Outcome};
-use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey};
-use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
+use crate::cli::common::values::{STAGED_HINT, now, parse_height};
+use crate::cli::{Failure, Outcome, note};
+use crate::types::{ChainId, Height, KeyId, PublicKey};
+use crate::watermark::{self, FileError, KeyState, Mark, Record, Stored};
 
-pub(in crate::cli) use export::{hand_over, has_state, open_current, stale_export_warning};
-pub(in crate::cli) use import::{Program, read_state_file};
+pub(in crate::cli) use cosigner_home::state::describe_hrs;
+pub(in crate::cli) use export::{hand_over, open_current, stale_export_warning};
+pub(in crate::cli) use import::{Program, read_state_file, state_files};
 
 /// Show or change the watermark (last sign state)
 ///
@@ -130,7 +122,7 @@ pub(in crate::cli) fn run(home: &Home, command: &StateCommand) -> Result<Outcome
 fn show(home: &Home, json: bool, is_rolled_back: bool) -> Result<(), Failure> {
     // An operator might start another signer based on this output, so warn if it is stale.
     if is_rolled_back {
-        crate::cli::note(format_args!(
+        note(format_args!(
             "WARNING: this disk was rolled back, so the state below is stale. This cosigner may \
              have been activated or may have signed since. Do not start another signer from this \
              state. Run `cosigner doctor` for the next steps."
@@ -217,7 +209,8 @@ fn as_text(stored: &Stored) -> String {
     match record.state() {
         KeyState::Staged => lines.push(format!("staged: {STAGED_HINT}")),
         KeyState::LeftOut | KeyState::HandedOver => {
-            let hint = recovery_hint(chain, record).unwrap_or_else(|| HANDED_OVER_HINT.to_owned());
+            let hint = record.recovery_stop().map(|stop| recovery_hint(chain, stop));
+            let hint = hint.unwrap_or_else(|| HANDED_OVER_HINT.to_owned());
             lines.extend([describe_mark(record.mark()), hint]);
         }
         suspended @ KeyState::Suspended(_) => {
@@ -230,94 +223,6 @@ fn as_text(stored: &Stored) -> String {
         lines.push(format!("ceiling {ceiling}, nothing above this height is signed"));
     }
     lines.join("\n  ") + "\n"
-}
-
-fn recovery_hint(chain: &ChainId, record: &Record) -> Option<String> {
-    let advice = recovery_advice(chain.as_str(), record.recovery_stop()?);
-    Some(format!("{RECOVERED_KEY}. Start the cosigners, and {advice}"))
-}
-
-/// Explains why a command cannot activate or export a key after a cluster recovery.
-fn check_not_recovered(home: &Home, chain: &ChainId, key: &KeyId) -> Result<(), Failure> {
-    let stored = peek(&home.watermarks(), chain, key).ok();
-    match stored.and_then(|stored| recovery_hint(chain, &stored.record)) {
-        Some(hint) => Err(Failure::refused(format!("chain {chain}: {hint}. Nothing was changed"))),
-        None => Ok(()),
-    }
-}
-
-/// Describes a watermark for the operator, and notes if its signed content is unknown.
-pub(in crate::cli) fn describe_mark(mark: Option<&Mark>) -> String {
-    let text = describe_hrs(mark.map(Mark::hrs));
-    match mark {
-        Some(mark) if mark.fields().is_none() && !is_floor(mark.hrs()) => {
-            format!("{text}, signed content unknown")
-        }
-        _ => text,
-    }
-}
-
-/// Describes the height, round and step of a watermark for the operator.
-pub(in crate::cli) fn describe_hrs(hrs: Option<Hrs>) -> String {
-    match hrs {
-        None => "never signed".to_owned(),
-        Some(hrs) if is_floor(hrs) => {
-            format!("watermark {}/max, nothing at or below this height is signed", hrs.height)
-        }
-        Some(hrs) => format!("watermark {hrs}"),
-    }
-}
-
-/// Returns the selected chain and its key. Without `--chain-id`, selects the only configured chain,
-/// or else the only chain that has a key.
-fn select_key<'c>(
-    locked: &'c LockedState,
-    named: Option<&ChainId>,
-) -> Result<(&'c ChainId, &'c PublicKey), Failure> {
-    let keys = &locked.keys;
-    let only = match (locked.settings.chains.as_slice(), keys.len()) {
-        ([served], _) => Some(&served.id),
-        (_, 1) => keys.keys().next(),
-        _ => None,
-    };
-    let chain = named.or(only).ok_or_else(|| ambiguous_chain(keys.keys()))?;
-
-    keys.get_key_value(chain).ok_or_else(|| {
-        let mut unknown = unknown_chain(chain, keys.keys());
-        // Only a standalone signer has no state database.
-        if locked.state.is_none() {
-            unknown.message.push_str(
-                ". If the chain was removed, first add its [[chain]] table back to cosigner.toml",
-            );
-        }
-        unknown
-    })
-}
-
-/// Requires `--chain-id` if a wrong default would be dangerous, because the operator may mean a
-/// chain that was removed from the settings.
-///
-/// Fails if [`select_key`] chose `chain` by default and `would_harm` holds for the watermark of
-/// another chain.
-pub(in crate::cli) fn check_unambiguous_chain(
-    home: &Home,
-    named: Option<&ChainId>,
-    chain: &ChainId,
-    would_harm: impl Fn(&Stored) -> bool,
-) -> Result<(), Failure> {
-    let all: Vec<Stored> = watermark::list(&home.watermarks())?.into_iter().flatten().collect();
-    if named.is_none() && all.iter().any(|other| other.chain != *chain && would_harm(other)) {
-        let chains: BTreeSet<&ChainId> = all.iter().map(|stored| &stored.chain).collect();
-        return Err(ambiguous_chain(chains.into_iter()));
-    }
-    Ok(())
-}
-
-/// Builds the error for an unusable watermark file, which names the command that repairs it.
-fn watermark_failure(home: &Home, chain: &ChainId, source: FileError) -> Failure {
-    let chain = chain.clone();
-    let home = home.root().to_owned();
-    LoadError::Watermark { chain, home, source: Box::new(source) }.into()
 }
 
 /// Returns `text` for a cosigner in a cluster, and an empty string for a standalone signer.
@@ -340,66 +245,25 @@ const OTHER_SIGNER_WARNING: &str = "WARNING: this watermark has no record of any
 const SUSPENDED_HINT: &str =
     "that block has a vote that the cosigners have no record of. See `cosigner resume --help`";
 
-const HANDED_OVER_HINT: &str = "handed over to another signer. Nothing is signed. To take it back, \
-     permanently stop that signer first, then pass its final state to `cosigner begin`";
-
 /// Printed after a command has written a watermark of a cosigner in a cluster.
 const STATE_RECOVERY_NOTE: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \
      Enough other cosigners must be online then.\n";
 
-/// Opens the disk for writing, and warns if the boot record of the last start cannot be found.
 pub(in crate::cli) fn open_disk<'t>(
     home: &'t Home,
     locked: &'t LockedState,
 ) -> Result<StoppedDisk<'t>, Failure> {
-    let disk = StoppedDisk::open(home, locked)?;
-    if disk.misses_boot_record() {
-        crate::cli::note(format_args!("{MISSING_BOOT_RECORD_WARNING}"));
-    }
-    Ok(disk)
+    cosigner_home::state::open_disk(home, locked, note)
 }
-
-/// If this cosigner has a stop record, tells the operator to run the command on its confirmers too.
-/// Otherwise an earlier image of this disk could pass state recovery with their answers, and sign
-/// without the limit that the command is setting.
-fn warn_of_confirmers(locked: &LockedState) {
-    let Some(stored) = &locked.incarnations else { return };
-    let awaited = stored.waiting_record.map(|record| record.stop().confirmers());
-    if let Some(confirmers) = stored.stop_record.map(|record| record.confirmers()).or(awaited) {
-        crate::cli::note(format_args!(
-            "cosigner: also stop {} and run this command there. This cosigner was stopped while \
-             others were offline, so an earlier image of its disk could otherwise sign what this \
-             command forbids.",
-            crate::types::name_members(&confirmers)
-        ));
-    }
-}
-
-const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this cosigner's last \
-     start. If the cosigner runs in a container with a mount for the boot record, give this \
-     command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before this \
-     command is accepted as current until the machine reboots.";
 
 fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
-    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
-    let record = match args.height {
-        Some(height) => Record::floor(height, now()),
-        None => Record::never_signed(now()),
-    };
-
-    let disk = open_disk(home, &locked)?;
-    if is_exactly_at(home, &disk, (chain, &key.id()), &record) {
+    let stopped = stopped_home(home, &locked, note);
+    let Init { chain, record, is_changed } =
+        cosigner_home::state::init(stopped, args.chain_id.as_ref(), args.height)?;
+    if !is_changed {
         return unchanged_watermark(chain, &record);
     }
-    // Check the history only for a missing watermark. `disk.init` refuses an existing one with its
-    // own error.
-    if peek(&home.watermarks(), chain, &key.id())
-        .is_err_and(|error| matches!(error.fault, Fault::Missing))
-    {
-        history_check::check_not_below_history(home, &locked, (chain, &key.id()), record.hrs())?;
-    }
-    disk.init(chain, &key.id(), &record)?;
 
     // This is how a standalone signer gets a chain that was added to its settings by hand.
     network::warn_of_limits(chain);
@@ -412,19 +276,6 @@ fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
     let ceiling_note = if locked.state.is_none() { SET_CEILING_NOTE } else { "" };
     Outcome::Changed
         .report(&format!("chain {chain}: {outcome}\n{OTHER_SIGNER_WARNING}\n{ceiling_note}"))
-}
-
-/// Whether a command is being repeated: the file is current, and the key is active with exactly the
-/// `wanted` watermark. A request for a lower watermark does not count, because it may be a mistake.
-fn is_exactly_at(
-    home: &Home,
-    disk: &StoppedDisk<'_>,
-    (chain, key): (&ChainId, &KeyId),
-    wanted: &Record,
-) -> bool {
-    let is_wanted = |own: Record| own.state().is_active() && own.mark() == wanted.mark();
-    disk.condition_of(chain, key) == watermark::FileCondition::Current
-        && peek(&home.watermarks(), chain, key).is_ok_and(|stored| is_wanted(stored.record))
 }
 
 fn unchanged_watermark(chain: &ChainId, record: &Record) -> Result<Outcome, Failure> {
@@ -457,7 +308,7 @@ pub(in crate::cli) fn confirm(prompt: Arguments<'_>, expected: &str) -> Result<(
         Ok(())
     } else {
         // If there was no answer, the cursor is still on the prompt's line.
-        crate::cli::note(format_args!(""));
+        note(format_args!(""));
         Err(Failure::refused(format!("the answer was not `{expected}`. Nothing was changed")))
     }
 }

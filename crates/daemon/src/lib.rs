@@ -22,6 +22,7 @@ mod chain_check;
 mod chains;
 mod clock;
 pub mod cluster_recovery;
+pub mod commands;
 pub mod control;
 mod error;
 mod keepers;

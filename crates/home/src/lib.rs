@@ -18,6 +18,7 @@ pub mod rollback;
 #[cfg(test)]
 #[path = "../../../tests/support/src/starts.rs"]
 mod starts;
+pub mod state;
 pub mod store;
 
 pub use home::*;

@@ -63,6 +63,6 @@ pub struct OpenDisk {
     pub places: BootRecordPlaces,
 }
 
-fn now() -> UnixMillis {
+pub(crate) fn now() -> UnixMillis {
     SystemTime::now().into()
 }

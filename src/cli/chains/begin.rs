@@ -3,22 +3,17 @@
 use std::path::PathBuf;
 
 use cosigner_engine::chain::RpcUrl;
-use cosigner_engine::custody::{AbortCheck, LastSigned};
-use cosigner_engine::key_state::{Command, Request, StartingPoint};
-use cosigner_home::{Home, consensus_keys};
+use cosigner_engine::custody::AbortCheck;
+use cosigner_home::Home;
+use cosigner_home::state::{Begin, BeginFrom, chosen_key};
 
-use crate::cli::address::{ambiguous_chain, chain_id, unknown_chain};
+use crate::cli::address::chain_id;
 use crate::cli::chains::request::{Client, RepeatArgs};
 use crate::cli::common::rpc::{UrlParser, chosen_rpc};
 use crate::cli::common::values::parse_height;
-use crate::cli::state::{Program, check_unambiguous_chain, read_state_file};
+use crate::cli::state::{Program, state_files};
 use crate::cli::{Failure, Outcome};
-use crate::types::{ChainId, Height, PublicKey, members_and_verb};
-use crate::watermark::{Mark, highest};
-
-/// The advice to print if a state file is rejected.
-const REJECTED_FILE_ADVICE: &str = "To continue without the file, use `--state-height H` with a height that \
-    the chain has not reached";
+use crate::types::{ChainId, Height, members_and_verb};
 
 /// Activate a staged key using the old signer's final state
 ///
@@ -106,63 +101,24 @@ fn parse_state_height(text: &str) -> Result<Height, String> {
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
-    let rpc = chosen_rpc(home, &chain, &args.rpc)?.filter(|_| !args.skip_chain_check);
+    let rpc = chosen_rpc(home, &chain, &args.rpc)?;
     let stopped_at = args.repeat.stopped_at(!args.from_chain)?;
 
-    if args.recovery.is_some() && rpc.is_none() && !args.skip_chain_check {
-        return Err(Failure::usage("--recovery needs --rpc URL, or `rpc` in cosigner.toml"));
-    }
-
-    let start = match args.state_height {
-        Some(height) => {
-            StartingPoint::Height { height: height.get(), may_be_far_ahead: args.far_ahead }
-        }
-        None if args.from_chain => StartingPoint::Chain,
-        None => StartingPoint::Files(LastSigned::from_mark(
-            &chain,
-            &args.highest_mark(home, &chain, &key)?,
-        )),
+    let from = match args.state_height {
+        Some(height) => BeginFrom::Height { height, may_be_far_ahead: args.far_ahead },
+        None if args.from_chain => BeginFrom::Chain,
+        None => BeginFrom::Files(state_files(&args.state_files, args.from)),
     };
-    Client::new(home).run(Request {
+    let begin = Begin {
+        chain,
+        key,
+        from,
         rpc,
+        skips_chain_check: args.skip_chain_check,
         stopped_at,
         recovery_id: args.recovery,
-        ..Request::new(chain, Command::Begin(start))
-    })
-}
-
-impl Args {
-    /// Returns the highest mark among the state files. Refuses a state that says that the key has
-    /// never signed.
-    fn highest_mark(&self, home: &Home, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
-        let read = |path: &PathBuf| {
-            read_state_file(home, path, self.from.into(), chain, key, REJECTED_FILE_ADVICE)
-        };
-        let file_marks: Vec<Option<Mark>> =
-            self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-
-        highest(file_marks).ok_or_else(|| {
-            Failure::refused(format!(
-                "this state says that the key has never signed. It may be the unused file of a \
-                 node that has a remote signer. If so, use the remote signer's state file. \
-                 {REJECTED_FILE_ADVICE}"
-            ))
-        })
-    }
-}
-
-/// Returns the named chain, or the only chain, with its key. An ambiguous choice is refused, so
-/// that a state meant for one chain never activates another.
-pub(in crate::cli) fn chosen_key(
-    home: &Home,
-    named: Option<&ChainId>,
-) -> Result<(ChainId, PublicKey), Failure> {
-    let keys = consensus_keys(home)?;
-    let only = if keys.len() == 1 { keys.keys().next() } else { None };
-    let chain = named.or(only).ok_or_else(|| ambiguous_chain(keys.keys()))?;
-    check_unambiguous_chain(home, named, chain, |_| true)?;
-    let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
-    Ok((chain.clone(), key.clone()))
+    };
+    Client::new(home).run(begin.into_request(home)?)
 }
 
 /// Returns a line that says whether the old signer of a chain may be started again.

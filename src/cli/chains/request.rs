@@ -6,6 +6,7 @@ use cosigner_engine::call::CallError;
 use cosigner_engine::custody::ChainAction;
 use cosigner_engine::key_state::{Command, Conclusion, Progress, Prompt, Request};
 use cosigner_home::Home;
+use cosigner_home::state::has_state;
 
 use crate::cli::common::approval::{ask_operator, confirm};
 use crate::cli::common::files::Output;
@@ -13,7 +14,6 @@ use crate::cli::common::running::{RestartWait, request_failure};
 use crate::cli::common::script::{is_interactive, remaining_wait};
 use crate::cli::common::values::parse_height;
 use crate::cli::run::reload::reload;
-use crate::cli::state::has_state;
 use crate::cli::{Failure, Outcome, note};
 use crate::types::Height;
 

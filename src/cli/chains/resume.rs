@@ -3,9 +3,9 @@
 use cosigner_engine::chain::RpcUrl;
 use cosigner_engine::key_state::{Command, Request, SignedSince};
 use cosigner_home::Home;
+use cosigner_home::state::chosen_key;
 
 use crate::cli::address::chain_id;
-use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::{Client, RepeatArgs};
 use crate::cli::common::rpc::{UrlParser, chosen_rpc};
 use crate::cli::common::values::parse_height;

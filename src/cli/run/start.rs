@@ -1,13 +1,13 @@
 //! `start`: sets up logging and process limits, loads the home directory, and runs the cosigner.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use cosigner_daemon::commands::launch;
 use cosigner_daemon::{Origin, survive_hangup};
-use cosigner_home::config::{ConfigError, LogFormat, LogLevel, Settings};
-use cosigner_home::keystore::remove_spare;
-use cosigner_home::rollback::{leave_out_all, record_rollback};
-use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
+use cosigner_home::Home;
+use cosigner_home::config::{LogFormat, LogLevel, Settings};
+use cosigner_home::keystore::KeystoreError;
 use cosigner_monitor::{LogError, LogStyle, init_log};
 use rustix::io::Errno;
 use rustix::mm::{MlockAllFlags, mlockall};
@@ -34,8 +34,6 @@ const HOME_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same wait under a supervisor. A pod that was deleted by force can hold the lock for its grace
 /// period, and its successor would otherwise stay stopped.
 const SUPERVISED_HOME_LOCK_TIMEOUT: Duration = Duration::from_secs(20);
-
-const HOME_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Run the cosigner until SIGTERM or SIGINT
 ///
@@ -103,14 +101,7 @@ fn run_cosigner(home: &Home, args: &Args) -> Result<(), Failure> {
     let lock_timeout =
         if args.supervise { SUPERVISED_HOME_LOCK_TIMEOUT } else { HOME_LOCK_TIMEOUT };
 
-    // Record a rollback however this start fails. The operator might reboot to fix the failure,
-    // which would erase the evidence.
-    let origin = Origin::read(home, args.overrides.overrides());
-    let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
-    start(home, &mut origin, lock_timeout).inspect_err(|failure| {
-        record_rollback(home);
-        origin.fall_back(&failure.message);
-    })
+    launch(home, args.overrides.overrides(), lock_timeout, set_up_process, warn_of_spare)
 }
 
 pub(super) fn start_log(level: &LogLevel, format: LogFormat) -> Result<(), Failure> {
@@ -124,9 +115,8 @@ pub(super) fn start_log(level: &LogLevel, format: LogFormat) -> Result<(), Failu
     })
 }
 
-fn start(home: &Home, origin: &mut Origin, lock_timeout: Duration) -> Result<(), Failure> {
-    let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
-    let mut warnings = variables::unknown_variable_warnings(&settings);
+fn set_up_process(settings: &Settings) -> Result<(), Failure> {
+    let mut warnings = variables::unknown_variable_warnings(settings);
     warnings.extend(crate::cli::common::network::setting_warnings(&settings.chains));
 
     start_log(&settings.log.level, settings.log.format)?;
@@ -150,45 +140,11 @@ fn start(home: &Home, origin: &mut Origin, lock_timeout: Duration) -> Result<(),
         );
     }
 
-    let loaded = load_when_free(home, &settings, lock_timeout)?;
-    // This is safe only after loading, which shows that keys/ is intact and locks the home
-    // directory.
-    if let Err(error) = remove_spare(&home.keys()) {
-        warn!(why = %error, "could not remove the files left by an interrupted `cosigner keys` command");
-    }
-    Ok(cosigner_daemon::run(loaded, origin)?)
+    Ok(())
 }
 
-/// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`
-/// hold the lock for a moment, and a start that failed because of them would not be retried.
-fn load_when_free(
-    home: &Home,
-    settings: &Settings,
-    timeout: Duration,
-) -> Result<Loaded, LoadError> {
-    let started_at = Instant::now();
-    loop {
-        match load_with(home, settings.clone()) {
-            Err(LoadError::Home(HomeError::InUse { .. })) if started_at.elapsed() < timeout => {
-                std::thread::sleep(HOME_LOCK_POLL_INTERVAL);
-            }
-            loaded => return loaded,
-        }
-    }
-}
-
-/// Converts a settings error into a failure. If a standalone signer's last chain was removed, this
-/// first marks its keys as left out, because the operator may give them to another signer.
-fn fail_on_settings_error(home: &Home, error: ConfigError) -> Result<Settings, Failure> {
-    if matches!(error, ConfigError::NoChain { .. }) && home.state().exists() && leave_out_all(home)?
-    {
-        return Err(Failure::usage(format!(
-            "{error}. The chains that this signer served are now marked as handed over to another \
-             signer. If you add one back, record what was signed in the meantime with `cosigner \
-             state import` or `cosigner state raise`"
-        )));
-    }
-    Err(error.into())
+fn warn_of_spare(error: &KeystoreError) {
+    warn!(why = %error, "could not remove the files left by an interrupted `cosigner keys` command");
 }
 
 /// Raises the soft limit on open files, because each connection needs one. Fails with the limit if

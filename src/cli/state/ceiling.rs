@@ -1,16 +1,13 @@
-//! `state ceiling`: sets or removes the ceiling (max height) of a stopped cosigner.
+//! `state ceiling`: the arguments and the report. [`set_ceiling`] decides and writes.
 
+use cosigner_daemon::commands::stopped_home;
+use cosigner_home::state::{CeilingChange, set_ceiling};
 use cosigner_home::{Home, lock_state};
 
-use super::history_check::check_votes_seen;
-use super::{
-    STATE_RECOVERY_NOTE, check_unambiguous_chain, describe_hrs, if_in_cluster, now, open_disk,
-    parse_height, select_key, watermark_failure,
-};
+use super::{STATE_RECOVERY_NOTE, describe_hrs, if_in_cluster, parse_height};
 use crate::cli::address::chain_id;
-use crate::cli::{Failure, Outcome};
+use crate::cli::{Failure, Outcome, note};
 use crate::types::{ChainId, Height};
-use crate::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
 
 /// Set or remove the ceiling (max height)
 ///
@@ -56,39 +53,9 @@ pub(in crate::cli) struct Args {
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
-    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
-    let dir = home.watermarks();
-    let file_error = |error| watermark_failure(home, chain, error);
-
-    let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
-    let next = match transition(Some(&record), KeyEvent::SetCeiling(args.height), now()) {
-        Err(Refusal::Inactive) => {
-            return Err(Failure::refused(format!(
-                "chain {chain}: the key is staged, suspended or handed over, and changing the \
-                 ceiling does not activate it. Run `cosigner state show` to see how to activate \
-                 the key. Nothing was changed"
-            )));
-        }
-        next => next?,
-    };
-
-    let has_ceiling = |other: &Stored| other.record.configured_ceiling().is_some();
-    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, has_ceiling)?;
-
-    // No ceiling (`None`) counts as higher than any ceiling.
-    let is_raised_or_removed =
-        record.configured_ceiling().is_some_and(|old| args.height.is_none_or(|new| new > old));
-    if is_raised_or_removed {
-        let ceiling = record
-            .configured_ceiling()
-            .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
-        check_votes_seen(home, &locked, (chain, &key.id()), record.hrs().max(ceiling))?;
-    }
-
-    open_disk(home, &locked)?.commit(chain, &key.id(), &next)?;
-    if !args.clear {
-        super::warn_of_confirmers(&locked);
-    }
+    let stopped = stopped_home(home, &locked, note);
+    let CeilingChange { chain, before: record, is_raised_or_removed } =
+        set_ceiling(stopped, args.chain_id.as_ref(), args.height)?;
 
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",

@@ -1,40 +1,22 @@
-//! `state import`: raises or creates the watermark from another signer's state files.
-//!
-//! An import never lowers the watermark (I2), but it can activate a key that was staged or handed
-//! over. The files cannot show that their signer has stopped, so the operator must ensure that.
-//!
-//! Invariant I2 is defined in `docs/internals/design.md`.
+//! `state import`: the arguments and the report. [`import`] decides and writes.
 
 use std::fmt::Write as _;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use cosigner_home::failure::{Exit, Failure};
+use cosigner_daemon::commands::stopped_home;
+use cosigner_home::failure::Failure;
+use cosigner_home::state::file::{self, MAX_STATE_FILE_BYTES, Reader, StateFiles};
+use cosigner_home::state::{Import, ImportEffect, import};
 use cosigner_home::{Home, LockedState, lock_state};
 use zeroize::Zeroizing;
 
-use super::history_check::{check_not_below_history, check_votes_seen};
-use super::replicated::last_replicated;
-use super::{
-    HANDED_OVER_HINT, STATE_RECOVERY_NOTE, check_chain, check_unambiguous_chain, describe_hrs,
-    describe_mark, if_in_cluster, is_valid_signature, now, open_disk, select_key,
-    watermark_failure,
-};
-use crate::cli::Outcome;
+use super::{STATE_RECOVERY_NOTE, describe_mark, if_in_cluster};
 use crate::cli::address::chain_id;
 use crate::cli::common::files::read_text;
+use crate::cli::{Outcome, note};
 use crate::types::{ChainId, PublicKey};
-use crate::watermark::{
-    Dialect, Fault, KeyEvent, Mark, Record, Refusal, highest, list, peek, read_state, transition,
-};
-
-/// Tells the operator how to continue if a state file is refused.
-const WITHOUT_FILE_HINT: &str = "To continue without the file, run `cosigner state raise --height H` \
-     (`cosigner state init --height H` if there is no watermark). Use a height that the chain has \
-     not reached, a few blocks above its latest block";
-
-/// No supported signer writes a larger state file.
-pub(super) const MAX_STATE_FILE_BYTES: usize = 65_536;
+use crate::watermark::{Dialect, Mark};
 
 /// Import the watermark from another signer's state files
 ///
@@ -103,36 +85,31 @@ impl From<Program> for Dialect {
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
-    let (chain, key) = select_key(&locked, args.chain_id.as_ref())?;
-    super::check_not_recovered(home, chain, &key.id())?;
-    let activates_key = peek(&home.watermarks(), chain, &key.id())
-        .is_ok_and(|stored| !stored.record.state().is_active());
-    check_unambiguous_chain(home, args.chain_id.as_ref(), chain, |_| activates_key)?;
+    let stopped = stopped_home(home, &locked, note);
+    let files = state_files(&args.files, args.from);
+    let Import { chain, marks, effect, is_changed } =
+        import(stopped, args.chain_id.as_ref(), files)?;
 
     let mut text = String::new();
-    let mut marks = Vec::new();
-    for path in &args.files {
-        let mark = read_state_file(home, path, args.from.into(), chain, key, WITHOUT_FILE_HINT)?;
+    for (path, mark) in args.files.iter().zip(&marks) {
         // Writing to a String does not fail.
         let _ = writeln!(text, "{}: {}", path.display(), describe_mark(mark.as_ref()));
-        marks.push(mark);
     }
 
-    let read_record = || peek(&home.watermarks(), chain, &key.id()).ok().map(|file| file.record);
-    let before = read_record();
-    let outcome = import(home, &locked, chain, key, highest(marks))?;
+    let outcome = describe_effect(&locked, &effect);
     let _ = writeln!(text, "chain {chain}: {outcome}");
     text.push_str("The signer that wrote these files must never sign with this key again.\n");
     text.push_str(if_in_cluster(
         &locked,
         "Import the same files into every other cosigner of the cluster.\n",
     ));
-    Outcome::from_changed(read_record() != before).report(&text)
+    Outcome::from_changed(is_changed).report(&text)
 }
 
-/// Reads the last sign state from a file, or from standard input if `path` is `-`. Returns `None`
-/// if the file says that the key has never signed. `hint` explains how to continue without the
-/// file.
+pub(in crate::cli) fn state_files(paths: &[PathBuf], from: Program) -> StateFiles<'_> {
+    StateFiles { paths, reader: reader(from.into()) }
+}
+
 pub(in crate::cli) fn read_state_file(
     home: &Home,
     path: &Path,
@@ -141,146 +118,42 @@ pub(in crate::cli) fn read_state_file(
     key: &PublicKey,
     hint: &str,
 ) -> Result<Option<Mark>, Failure> {
-    let shown = path.display();
+    file::read_state_file(home, path, reader(dialect), chain, key, hint)
+}
+
+fn reader(dialect: Dialect) -> Reader {
+    Reader { dialect, read_text: read_input, note }
+}
+
+/// Reads a file, or standard input if `path` is `-`.
+fn read_input(path: &Path) -> io::Result<Zeroizing<String>> {
     // Do not open /dev/stdin by path. A process of another user may read an inherited pipe, but may
     // not reopen it.
     let read_stdin = || {
         io::read_to_string(io::stdin().take(MAX_STATE_FILE_BYTES as u64 + 1)).map(Zeroizing::new)
     };
-    let json = if path == Path::new("-") { read_stdin() } else { read_text(path) };
-    let json = json.map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
-    if json.len() > MAX_STATE_FILE_BYTES {
-        return Err(Failure::usage(format!(
-            "{shown}: not a state file (larger than {MAX_STATE_FILE_BYTES} bytes)"
-        )));
-    }
-    if json.trim().is_empty() {
-        return Err(Failure::usage(format!(
-            "{shown}: the state is empty. Check the file, or the command that should have printed \
-             it"
-        )));
-    }
-
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let verify = |message: &[u8], signature: &[u8]| is_valid_signature(key, message, signature);
-    let mark = read_state(dialect, &name, &json, chain, &verify).map_err(|error| {
-        let exit = if error.is_foreign() { Exit::Refused } else { Exit::Usage };
-        Failure::new(exit, format!("{shown}: {error}. {hint}"))
-    })?;
-
-    let watermarks = list(&home.watermarks()).into_iter().flatten().flatten();
-    let known: Vec<ChainId> = watermarks.map(|stored| stored.chain).collect();
-    check_chain(path, mark.as_ref(), chain, &known)?;
-    Ok(mark)
+    if path == Path::new("-") { read_stdin() } else { read_text(path) }
 }
 
-/// Raises or creates the watermark, and returns a description of the outcome.
-fn import(
-    home: &Home,
-    locked: &LockedState,
-    chain: &ChainId,
-    key: &PublicKey,
-    imported_mark: Option<Mark>,
-) -> Result<String, Failure> {
-    let dir = home.watermarks();
-    let id = key.id();
-    let refused = |source| watermark_failure(home, chain, source);
-
-    // The home directory's lock keeps other processes from writing between this read and the write.
-    // Reading changes nothing, so a refusal leaves the disk untouched.
-    let stored_record = match peek(&dir, chain, &id) {
-        Ok(stored) => stored.record,
-        Err(error) if matches!(error.fault, Fault::Missing) => {
-            return create(home, locked, chain, key, imported_mark);
-        }
-        Err(error) => return Err(refused(error)),
-    };
-
-    let imported_hrs = imported_mark.as_ref().map(Mark::hrs);
-    let next = match transition(
-        Some(&stored_record),
-        KeyEvent::Import(imported_mark.as_ref()),
-        now(),
-    ) {
-        Err(Refusal::NotHigher(hrs)) => {
-            return Err(Failure::refused(format!(
-                "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \
-                 is never lowered. Nothing was imported",
-                describe_hrs(Some(hrs)),
-                describe_hrs(imported_hrs)
-            )));
-        }
-        Err(Refusal::NeverSigned) => {
-            return Err(Failure::refused(format!(
-                "chain {chain}: {HANDED_OVER_HINT}. The files say that this key has never signed, but a \
-                 node that used a remote signer also writes such a file. Use the state file of the \
-                 signer that was used last, or run `cosigner state raise --height H` with a height \
-                 that the chain has not reached. Nothing was changed"
-            )));
-        }
-        next => next?,
-    };
-
-    let unchanged_message = format!("nothing to raise: {}", describe_mark(stored_record.mark()));
-    if *next.record() == stored_record {
-        return Ok(unchanged_message);
-    }
-
-    if !stored_record.state().is_active() {
-        check_votes_seen(home, locked, (chain, &id), imported_hrs)?;
-    }
-    open_disk(home, locked)?.commit(chain, &id, &next)?;
-    super::warn_of_confirmers(locked);
-
-    if next.record().mark() == stored_record.mark() {
-        return Ok(format!(
-            "{unchanged_message}\n\
+fn describe_effect(locked: &LockedState, effect: &ImportEffect) -> String {
+    let describe = |mark: &Option<Mark>| describe_mark(mark.as_ref());
+    let recovery = recovery_note(locked);
+    match effect {
+        ImportEffect::Unchanged(mark) => format!("nothing to raise: {}", describe(mark)),
+        ImportEffect::Created(mark) => format!("created {}{recovery}", describe(mark)),
+        ImportEffect::TakenBack(mark) => format!(
+            "nothing to raise: {}\n\
              This cosigner will sign again above this watermark. According to the files, nothing \
              was signed since the handover.\n\
              WARNING: if another signer has signed since, do NOT start this cosigner. Import that \
              signer's state file first. Permanently stop any signer that was set up to take over, \
-             even if it has not signed yet.{}",
-            recovery_note(locked)
-        ));
+             even if it has not signed yet.{recovery}",
+            describe(mark)
+        ),
+        ImportEffect::Raised { before, after } => {
+            format!("raised\nbefore: {}\nnow: {}{recovery}", describe(before), describe(after))
+        }
     }
-
-    let after = describe_mark(next.record().mark());
-    let before = describe_mark(stored_record.mark());
-    Ok(format!("raised\nbefore: {before}\nnow: {after}{}", recovery_note(locked)))
-}
-
-/// Creates a missing watermark, and returns a description of the outcome.
-fn create(
-    home: &Home,
-    locked: &LockedState,
-    chain: &ChainId,
-    key: &PublicKey,
-    imported_mark: Option<Mark>,
-) -> Result<String, Failure> {
-    let Some(mark) = imported_mark else {
-        return Err(Failure::refused(format!(
-            "chain {chain}: the files say that this key has never signed. If the key has signed, \
-             these files were reset and you must find the real ones. If it really has never \
-             signed, run `cosigner state init --never-signed`"
-        )));
-    };
-
-    if let Some(later) =
-        last_replicated(locked, chain, key).filter(|replicated| mark.hrs() < *replicated)
-    {
-        return Err(Failure::refused(format!(
-            "chain {chain}: the files end at {}, but this disk has a later signature from the key, \
-             at {later}. Start this cosigner so that it recovers its watermark from its peers. If \
-             the other cosigners are lost, run `cosigner state init --height H` with a height that \
-             the chain has not reached. Nothing was changed",
-            mark.hrs()
-        )));
-    }
-    check_not_below_history(home, locked, (chain, &key.id()), Some(mark.hrs()))?;
-
-    let record = Record::imported(mark, now());
-    open_disk(home, locked)?.create(chain, &key.id(), &record)?;
-    Ok(format!("created {}{}", describe_mark(record.mark()), recovery_note(locked)))
 }
 
 fn recovery_note(locked: &LockedState) -> String {

@@ -1,10 +1,12 @@
-//! `state rejoin`: replaces a lost `state/` with an empty one, which state recovery then fills.
+//! `state rejoin`: the prompt and the report. [`rejoin`] decides.
 
-use cosigner_home::{Home, identity_of};
+use cosigner_home::Home;
+use cosigner_home::state::rejoin;
 
-use super::{confirm, now};
+use super::confirm;
 use crate::cli::provision::write_empty_state;
 use crate::cli::{Failure, Outcome};
+use crate::types::MemberId;
 
 const CONFIRMATION_WORD: &str = "rejoin";
 
@@ -27,23 +29,14 @@ Example:
 pub(in crate::cli) struct Args {}
 
 pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
-    let path = home.state();
-    if path.exists() {
-        return Err(Failure::refused(format!(
-            "{}: the state already exists. If it is intact and belongs to this cosigner, just \
-             start the cosigner, which runs state recovery automatically. If it is unusable, move \
-             it out of the home directory, never put it back, and run this command again",
-            path.display()
-        )));
-    }
-    let Some((me, certificate)) = identity_of(home)? else {
-        return Err(Failure::refused(
-            "this is a standalone signer, so no other cosigner knows what it has signed. Create a \
-             new home directory with `cosigner restore` or `cosigner init`, and set --state-height \
-             to a height that the chain has not reached",
-        ));
-    };
+    let me = rejoin(home, confirm_rejoin, write_empty_state)?;
+    Outcome::Changed.report(&format!(
+        "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
+         answered.\n"
+    ))
+}
 
+fn confirm_rejoin(me: MemberId) -> Result<(), Failure> {
     confirm(
         format_args!(
             "Cosigner {me} will get an empty state and recover its watermarks from its peers when \
@@ -54,11 +47,5 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
              Are both true? Type {CONFIRMATION_WORD} to confirm: "
         ),
         CONFIRMATION_WORD,
-    )?;
-
-    write_empty_state(home, me, certificate, now())?;
-    Outcome::Changed.report(&format!(
-        "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
-         answered.\n"
-    ))
+    )
 }

@@ -1,16 +1,13 @@
-//! `state reset`: erases the watermark for a test network that is restarting. No other command
-//! lowers a watermark (I2).
-//!
-//! Invariant I2 is defined in `docs/internals/design.md`.
+//! `state reset`: the arguments, the prompt and the report. [`reset`] decides and writes.
 
-use cosigner_daemon::raft::remove_settled_signatures;
-use cosigner_home::{Home, lock_state};
+use cosigner_daemon::commands::stopped_home;
+use cosigner_home::state::{ErasedWatermark, reset};
+use cosigner_home::{Home, LockedState, lock_state};
 
-use super::{confirm, describe_hrs, now, open_disk, select_key};
+use super::confirm;
 use crate::cli::address::chain_id;
-use crate::cli::{Failure, Outcome};
+use crate::cli::{Failure, Outcome, note};
 use crate::types::ChainId;
-use crate::watermark::{KeyEvent, Refusal, peek, transition};
 
 /// Erase the watermark of a test network that is restarting from its first block
 ///
@@ -41,33 +38,24 @@ const ACTIVATION_WARNING: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
-    let (chain, key) = select_key(&locked, Some(&args.chain_id))?;
-    super::check_not_recovered(home, chain, &key.id())?;
-    let dir = home.watermarks();
-    let id = key.id();
+    let stopped = stopped_home(home, &locked, note);
+    let chain = &args.chain_id;
+    let before = reset(stopped, chain, |erased| confirm_reset(&locked, chain, erased))?.description;
 
-    let stored = peek(&dir, chain, &id);
-    let current_record = stored.as_ref().ok().map(|stored| &stored.record);
-    let next = match transition(current_record, KeyEvent::Reset, now()) {
-        Err(Refusal::Staged) => {
-            return Err(Failure::refused(format!(
-                "chain {chain}: there is nothing to reset, because the key is staged and has not \
-                 signed here. It stays staged on the new network until you run `cosigner begin`"
-            )));
-        }
-        next => next?,
-    };
+    Outcome::Changed.report(&format!(
+        "chain {chain}: reset to never signed, with no ceiling. The key may now sign at any \
+         height\n\
+         before: {before}\n"
+    ))
+}
 
-    let activation_warning =
-        if current_record.is_some_and(|current_record| !current_record.state().is_active()) {
-            ACTIVATION_WARNING
-        } else {
-            ""
-        };
-    let before = match stored {
-        Ok(stored) => describe_hrs(stored.record.hrs()),
-        Err(error) => error.fault.to_string(),
-    };
+fn confirm_reset(
+    locked: &LockedState,
+    chain: &ChainId,
+    erased: &ErasedWatermark,
+) -> Result<(), Failure> {
+    let before = &erased.description;
+    let activation_warning = if erased.is_inactive { ACTIVATION_WARNING } else { "" };
     let cluster_note = if locked.settings.node.is_some() {
         "Stop all cosigners of the cluster now, and reset all of them before you start any.\n"
     } else {
@@ -84,23 +72,5 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
              Type the chain ID to confirm: "
         ),
         chain.as_str(),
-    )?;
-
-    let disk = open_disk(home, &locked)?;
-    if let Some(state) = &locked.state {
-        // Delete the replicated signatures first, so that a reset watermark never coexists with
-        // them.
-        remove_settled_signatures(state, chain, &id).map_err(|error| {
-            Failure::failed(format!(
-                "cannot delete the replicated signatures: {error}. Nothing was reset"
-            ))
-        })?;
-    }
-    disk.reset(chain, &id, &next)?;
-
-    Outcome::Changed.report(&format!(
-        "chain {chain}: reset to never signed, with no ceiling. The key may now sign at any \
-         height\n\
-         before: {before}\n"
-    ))
+    )
 }

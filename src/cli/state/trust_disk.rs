@@ -1,21 +1,13 @@
-//! `state trust-disk`: lets the next start skip state recovery.
-//!
-//! The operator's word then replaces the peers' answers as proof that the disk is current (I8). The
-//! command refuses a disk that is known to be lost, damaged or rolled back, but it cannot detect
-//! every rollback.
+//! `state trust-disk`: the prompt and the report. [`trust_disk`] decides and writes.
 
-use cosigner_home::rollback::{DiskVerdict, StoppedDisk};
-use cosigner_home::{Home, LockedState, lock_state};
+use cosigner_daemon::commands::stopped_home;
+use cosigner_home::state::trust_disk;
+use cosigner_home::{Home, lock_state};
 
 use super::confirm;
-use crate::cli::{Failure, Outcome};
-use crate::watermark::{FileError, list, peek};
+use crate::cli::{Failure, Outcome, note};
 
 const CONFIRMATION_WORD: &str = "trust";
-
-const NOTHING_TO_TRUST: &str = "there is nothing to trust, because `cosigner state rejoin` created \
-     this state empty. Start this cosigner so that it recovers its watermarks from its peers. If \
-     they cannot answer, see `cosigner state recover-cluster --help`";
 
 /// Let the next start sign without waiting for state recovery
 ///
@@ -41,42 +33,23 @@ Example:
 It is safer to start the missing cosigners. /readyz lists them.")]
 pub(in crate::cli) struct Args {}
 
-/// Refuses a state that was recreated empty, or that has an unreadable watermark.
-fn check_intact(home: &Home, locked: &LockedState) -> Result<(), Failure> {
-    if locked.incarnations.as_ref().is_some_and(|incarnations| incarnations.lost) {
-        return Err(Failure::refused(NOTHING_TO_TRUST));
-    }
-
-    let unreadable = |error: FileError| {
-        Failure::refused(format!(
-            "{error}. An unreadable watermark cannot be trusted. Start this cosigner so that it \
-             recovers the watermark from its peers, or run `cosigner state raise --height H` with \
-             a height that the chain has not reached"
-        ))
-    };
-    let dir = home.watermarks();
-    for chain in &locked.settings.chains {
-        let Some(key) = locked.keys.get(&chain.id) else { continue };
-        peek(&dir, &chain.id, &key.id()).map_err(unreadable)?;
-    }
-
-    // Also check chains that are not in the settings, because the peers' state recovery relies on
-    // their watermarks.
-    let all = list(&dir).map_err(unreadable)?;
-    all.into_iter().try_for_each(|file| file.map(drop).map_err(unreadable))
-}
-
 pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
-    if locked.state.is_none() {
+    if !trust_disk(stopped_home(home, &locked, note), confirm_trust)? {
         return Outcome::Unchanged.report(
             "This is a standalone signer. It has no peers to ask, so it always relies on its own \
              disk. Nothing was changed.\n",
         );
     }
 
-    check_intact(home, &locked)?;
-    let disk = StoppedDisk::open(home, &locked)?;
+    Outcome::Changed.report(
+        "The next start will trust this disk, unless the machine reboots first. The override \
+         applies only once. After a later reboot, the cosigner runs state recovery again.\n\
+         Restore no image of this disk until each other cosigner has reconnected or restarted.\n",
+    )
+}
+
+fn confirm_trust() -> Result<(), Failure> {
     confirm(
         format_args!(
             "At its next start, this cosigner will sign without waiting for state recovery.\n\
@@ -87,30 +60,5 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
              Are both true? Type {CONFIRMATION_WORD} to confirm: "
         ),
         CONFIRMATION_WORD,
-    )?;
-
-    match disk.vouch()? {
-        DiskVerdict::Current => {}
-        DiskVerdict::RolledBack(reason) => {
-            return Err(Failure::refused(format!(
-                "this disk was rolled back and must not be trusted: {reason}. Start the other \
-                 cosigners so that this cosigner can recover its watermarks from them, or see \
-                 `cosigner state recover-cluster --help`. Nothing was changed"
-            )));
-        }
-        DiskVerdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),
-        DiskVerdict::Unverified { .. } => {
-            return Err(Failure::refused(
-                "there is no in-memory directory for the override, and on disk a restored snapshot \
-                 could re-enable it. Set witness_dir under [node] in cosigner.toml to a tmpfs \
-                 directory that the cosigner can also reach when it starts. Nothing was changed",
-            ));
-        }
-    }
-
-    Outcome::Changed.report(
-        "The next start will trust this disk, unless the machine reboots first. The override \
-         applies only once. After a later reboot, the cosigner runs state recovery again.\n\
-         Restore no image of this disk until each other cosigner has reconnected or restarted.\n",
     )
 }

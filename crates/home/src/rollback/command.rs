@@ -87,7 +87,7 @@ impl<'t> StoppedDisk<'t> {
 
     /// What `state raise` may assume about an undamaged file. In a cluster the file counts as
     /// current, because the next start asks the peers.
-    pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
+    pub(crate) fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
         match &self.signer {
             Signer::Member(_) => FileCondition::Current,
             Signer::Standalone(standalone) => standalone.disk.condition_of(chain, key),
@@ -95,7 +95,7 @@ impl<'t> StoppedDisk<'t> {
     }
 
     /// Refuses a standalone signer's disk if it was rolled back, and names the remedy.
-    pub fn check_standalone(&self) -> Result<(), RollbackError> {
+    pub(crate) fn check_standalone(&self) -> Result<(), RollbackError> {
         match &self.signer {
             Signer::Member(_) => Ok(()),
             Signer::Standalone(standalone) => standalone.receipt().map(drop),
@@ -105,7 +105,7 @@ impl<'t> StoppedDisk<'t> {
     /// Whether a start in this boot wrote a boot record that this command cannot find, for example
     /// in a container without that directory. That record would still prove an older copy of the
     /// disk.
-    pub fn misses_boot_record(&self) -> bool {
+    pub(crate) fn misses_boot_record(&self) -> bool {
         let Signer::Member(Member { incarnations, evidence, .. }) = &self.signer else {
             return false;
         };
@@ -126,7 +126,7 @@ impl<'t> StoppedDisk<'t> {
 
     /// Like [`Self::commit`], for handing a key over to another signer. A proven disk stays proven,
     /// so that its other keys can also be exported.
-    pub fn hand_over(
+    pub(crate) fn hand_over(
         self,
         chain: &ChainId,
         key: &KeyId,
@@ -155,7 +155,12 @@ impl<'t> StoppedDisk<'t> {
     /// A watermark with a height covers everything that a lost file contained, so it gets a write
     /// count above that file's. A watermark that says "never signed" does not. Its count starts at
     /// 0, so it is refused as stale if a boot record has seen the lost file.
-    pub fn init(self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), RollbackError> {
+    pub(crate) fn init(
+        self,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+    ) -> Result<(), RollbackError> {
         let has_height = record.hrs().is_some();
         let count = if has_height { self.count_above_every_copy(chain, key) } else { 0 };
         self.forget_proving_boot()?;
@@ -164,7 +169,7 @@ impl<'t> StoppedDisk<'t> {
 
     /// Raises a watermark, whatever the verdict. This fixes the stale file of this key, but no
     /// other stale file.
-    pub fn raise(
+    pub(crate) fn raise(
         self,
         chain: &ChainId,
         key: &KeyId,
@@ -179,7 +184,7 @@ impl<'t> StoppedDisk<'t> {
     }
 
     /// Resets a watermark, whatever the verdict.
-    pub fn reset(
+    pub(crate) fn reset(
         self,
         chain: &ChainId,
         key: &KeyId,
@@ -193,7 +198,7 @@ impl<'t> StoppedDisk<'t> {
     ///
     /// Returns the new verdict. It is unchanged if the disk is lost or rolled back, or if there is
     /// no directory for a boot record.
-    pub fn vouch(self) -> Result<DiskVerdict, RollbackError> {
+    pub(crate) fn vouch(self) -> Result<DiskVerdict, RollbackError> {
         let Signer::Member(member) = self.signer else { return Ok(self.verdict) };
         let has_boot_record_dir = member.evidence.boot_records().next().is_some();
         if matches!(self.verdict, DiskVerdict::Lost | DiskVerdict::RolledBack(_))

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use cosigner_engine::key_state::{Command, Conclusion, Request};
 use cosigner_home::Home;
+use cosigner_home::state::chosen_key;
 
 use super::remove::{finish, is_configured};
 use crate::cli::address::chain_id;
-use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::{Client, unexpected_reply};
 use crate::cli::common::files::Output;
 use crate::cli::common::rpc::chosen_rpc;

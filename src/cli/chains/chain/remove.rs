@@ -3,9 +3,9 @@
 use cosigner_engine::key_state::{Command, Request};
 use cosigner_home::Home;
 use cosigner_home::config::Overrides;
+use cosigner_home::state::chosen_key;
 
 use crate::cli::address::chain_id;
-use crate::cli::chains::begin::chosen_key;
 use crate::cli::chains::request::Client;
 use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;

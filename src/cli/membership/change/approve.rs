@@ -1,16 +1,13 @@
 //! `approve`, and the confirmation prompt that `propose` shares with it.
 //!
-//! A new certificate is approved only if the operator enters the verification code that its machine
-//! displays. This protects against an altered join request or invitation, provided that the
-//! operator reads the code from that machine's own screen.
-//!
 //! Approving the activation of a key completes a cutover, after which the old signer must not start
 //! again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use cosigner_daemon::control::{ApproveChange, ListProposals, Withdraw};
+use cosigner_daemon::commands::verify_change;
+use cosigner_daemon::control::{ListProposals, Withdraw};
 use cosigner_daemon::roster_of;
 use cosigner_engine::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
 use cosigner_engine::key_state::{
@@ -78,6 +75,18 @@ pub(super) struct Answers {
     yes: bool,
 }
 
+impl Answers {
+    fn codes_for(&self, Machine { address, .. }: &Machine) -> Result<Vec<String>, Failure> {
+        if !self.number.is_empty() {
+            return Ok(self.number.clone());
+        }
+        let code = prompt(&format!(
+            "Type the verification code (`number`) that {address} shows on its own screen: "
+        ))?;
+        Ok(vec![code])
+    }
+}
+
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     if args.withdraw {
         return withdraw(home);
@@ -118,16 +127,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 
 /// Withdraws all approvals of this cosigner. Fails if a cutover cannot be aborted.
 fn withdraw(home: &Home) -> Result<Outcome, Failure> {
-    let Withdrawal { withdrawn, concerned: mut cutover_chains, abort_checks } =
-        ask(home, &Withdraw)?;
-
-    // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
-    // ignore the chains whose key is already active on some cosigner.
-    let is_activation = |action: &Action| matches!(action, Action::Activate(..));
-    if !withdrawn.is_empty() && !withdrawn.iter().any(is_activation) {
-        cutover_chains
-            .retain(|chain| abort_checks.get(chain).is_none_or(|check| check.active.is_empty()));
-    }
+    let withdrawal = ask(home, &Withdraw)?;
+    let Withdrawal { withdrawn, abort_checks, .. } = &withdrawal;
 
     let mut text: String =
         withdrawn.iter().map(|action| format!("approval withdrawn: {action}\n")).collect();
@@ -137,17 +138,14 @@ fn withdraw(home: &Home) -> Result<Outcome, Failure> {
         "Steps that were already applied are not undone. Check them with `cosigner status`\n"
     });
     text.extend(abort_checks.iter().map(|(chain, check)| {
-        if cutover_chains.contains(chain) {
+        if withdrawal.is_cutover(chain) {
             begin::describe_abort(chain, check)
         } else {
             format!("chain {chain} is active: no other signer may sign for it\n")
         }
     }));
 
-    let cannot_abort = abort_checks
-        .iter()
-        .any(|(chain, check)| cutover_chains.contains(chain) && !check.is_safe());
-    if cannot_abort {
+    if withdrawal.cannot_abort() {
         Err(Failure::refused(text.trim_end()))
     } else {
         Outcome::from_changed(!withdrawn.is_empty()).report(&text)
@@ -161,17 +159,10 @@ pub(super) fn approve(
     change: Change,
     answers: &Answers,
 ) -> Result<Outcome, Failure> {
-    let is_unknown = |machine: &&Machine| {
-        machine.member != known.me
-            && !known.certificates.accepts(machine.member, machine.certificate)
-    };
-    let unverified_machines: Vec<&Machine> = change.machines.iter().filter(is_unknown).collect();
-    // Entering a verification code is the confirmation.
     let action = Action::Membership(change.clone());
-    confirm(home, &action, answers.yes || !unverified_machines.is_empty())?;
-    unverified_machines
-        .iter()
-        .try_for_each(|machine| check_verification_code(&change, machine, &answers.number))?;
+    // Entering a verification code is the confirmation.
+    let review = |needs_code: bool| confirm(home, &action, answers.yes || needs_code);
+    let approval = verify_change(known, &change, review, |machine| answers.codes_for(machine))?;
 
     let mut missing_approvers = change.approvers(&known.cluster, &BTreeSet::new());
     missing_approvers.retain(|member| *member != known.me && !change.is_new(*member));
@@ -181,7 +172,7 @@ pub(super) fn approve(
         missing_approvers.retain(|member| !by.contains(member));
     }
 
-    ask(home, &ApproveChange(change.clone()))?;
+    ask(home, &approval)?;
     if let Some(own) = change.machine(known.me).filter(|own| own.role == Role::Renews) {
         let code = change.before.verification_code(&own.address, own.certificate);
         print(&format!("number  {}\n", code.map_err(Failure::failed)?))?;
@@ -218,41 +209,4 @@ fn approval_message(missing_approvers: &BTreeSet<MemberId>) -> String {
         "approved. Waiting for {}. Run `cosigner approve` there\n",
         name_members(missing_approvers)
     )
-}
-
-/// Checks the verification code of a new machine.
-///
-/// The operator enters the code instead of comparing it by eye. An attacker who proposes their own
-/// machine cannot make its code match the genuine machine's.
-fn check_verification_code(
-    change: &Change,
-    machine: &Machine,
-    codes: &[String],
-) -> Result<(), Failure> {
-    let Machine { address, certificate, .. } = machine;
-    let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
-    let expected = digits(
-        &change
-            .before
-            .verification_code(address, *certificate)
-            .map_err(Failure::failed)?
-            .to_string(),
-    );
-
-    let codes = if codes.is_empty() {
-        &[prompt(&format!(
-            "Type the verification code (`number`) that {address} shows on its own screen: "
-        ))?][..]
-    } else {
-        codes
-    };
-
-    if codes.iter().any(|code| digits(code) == expected) {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "the verification code does not match the machine proposed for {address}. Nothing was \
-         approved. If you typed the code correctly, either the join request or the invitation was \
-         altered in transit, or the invitation predates a membership change"
-    )))
 }

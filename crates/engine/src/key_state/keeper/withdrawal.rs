@@ -24,6 +24,23 @@ pub struct Withdrawal {
     pub abort_checks: BTreeMap<ChainId, AbortCheck>,
 }
 
+impl Withdrawal {
+    /// Whether the operator may have meant to abort the cutover of this chain.
+    pub fn is_cutover(&self, chain: &ChainId) -> bool {
+        // An operator who withdraws another kind of proposal is not aborting a finished cutover. So
+        // ignore the chains whose key is already active on some cosigner.
+        let is_activation = |action: &Action| matches!(action, Action::Activate(..));
+        let is_other_kind = !self.withdrawn.is_empty() && !self.withdrawn.iter().any(is_activation);
+        let is_active = self.abort_checks.get(chain).is_some_and(|check| !check.active.is_empty());
+        self.concerned.contains(chain) && !(is_other_kind && is_active)
+    }
+
+    /// Whether the old signer of some cutover must not be started again.
+    pub fn cannot_abort(&self) -> bool {
+        self.abort_checks.iter().any(|(chain, check)| self.is_cutover(chain) && !check.is_safe())
+    }
+}
+
 impl KeyKeeper {
     /// Whether a command has exited, or is older than a withdrawal. It must then approve nothing.
     pub(in crate::key_state) fn is_abandoned(&self, requester: &dyn Requester) -> bool {

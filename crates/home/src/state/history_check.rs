@@ -5,23 +5,24 @@
 //! The history may lack the newest votes. It can therefore show that a state is too low, but never
 //! that a state is high enough.
 
+use cosigner_core::types::{ChainId, Hrs, KeyId};
+use cosigner_core::watermark::{Record, peek};
 use cosigner_engine::history::HistoryEvent;
-use cosigner_home::rollback::history_of;
-use cosigner_home::{Home, LockedState, SeenVotesFile};
 
+use super::StoppedHome;
 use super::replicated::last_replicated;
-use crate::cli::Failure;
-use crate::types::{ChainId, Hrs, KeyId};
-use crate::watermark::{Record, peek};
+use crate::failure::Failure;
+use crate::home::{Home, SeenVotesFile};
+use crate::rollback::history_of;
 
 /// Refuses to create or raise a standalone signer's watermark to less than its history records. A
 /// standalone signer has no peers that know what it has signed.
 pub(super) fn check_not_below_history(
-    home: &Home,
-    locked: &LockedState,
+    stopped: StoppedHome<'_>,
     (chain, key): (&ChainId, &KeyId),
     new_watermark: Option<Hrs>,
 ) -> Result<(), Failure> {
+    let StoppedHome { home, locked, .. } = stopped;
     match history_of(home, chain, key)?.written_above(chain, new_watermark) {
         // Only a standalone signer has no state database.
         Some(HistoryEvent { height, round, step, .. }) if locked.state.is_none() => {
@@ -34,13 +35,13 @@ pub(super) fn check_not_below_history(
 /// Refuses to take a chain back from another signer if this cosigner has seen a block with a vote
 /// from the key that is later than `last`.
 pub(super) fn check_votes_seen(
-    home: &Home,
-    locked: &LockedState,
+    stopped: StoppedHome<'_>,
     (chain, key): (&ChainId, &KeyId),
     last: Option<Hrs>,
 ) -> Result<(), Failure> {
+    let StoppedHome { home, locked, .. } = stopped;
     // Replicated signatures are the cluster's own, so they are no evidence of another signer.
-    let replicated = locked.keys.get(chain).and_then(|key| last_replicated(locked, chain, key));
+    let replicated = locked.keys.get(chain).and_then(|key| last_replicated(stopped, chain, key));
     let last = last.max(replicated);
     // There are two sources: the blocks in the history, and the votes that the chain check has
     // verified and stored.
@@ -59,17 +60,14 @@ pub(super) fn check_votes_seen(
 
 /// Refuses to export a state that ends before a vote that this cosigner has seen. The history does
 /// not count here, because it also lists the votes that the peers signed without this cosigner.
-pub(super) fn check_export(
-    home: &Home,
-    locked: &LockedState,
-    chain: &ChainId,
-) -> Result<(), Failure> {
+pub(super) fn check_export(stopped: StoppedHome<'_>, chain: &ChainId) -> Result<(), Failure> {
+    let StoppedHome { home, locked, .. } = stopped;
     let Some(key) = locked.keys.get(chain) else { return Ok(()) };
     // An export refuses an unreadable or staged watermark with a better reason.
     let record = peek(&home.watermarks(), chain, &key.id()).ok().map(|stored| stored.record);
     let Some(record) = record.filter(|record| !record.is_staged()) else { return Ok(()) };
 
-    let last = record.hrs().max(last_replicated(locked, chain, key));
+    let last = record.hrs().max(last_replicated(stopped, chain, key));
     match highest_seen(home, (chain, &key.id()), Some(&record))? {
         Some(seen) if Some(seen) > last => Err(Failure::refused(format!(
             "chain {chain}: this cosigner has seen a vote from the key at {seen}, which is later \
@@ -99,11 +97,12 @@ fn highest_seen(
 
 fn refusal(home: &Home, chain: &ChainId, evidence: &str) -> Failure {
     Failure::refused(format!(
-        "chain {chain}: this cosigner's history shows that {evidence}, and more may have been signed \
-         since. Permanently stop every other signer for this chain. Then run `cosigner state raise \
-         --height H` with a height that the chain has not reached (`cosigner state init --height \
-         H` if there is no watermark). Only if this is a test network that is restarting from its \
-         first block, delete history-* and seen-votes-* in {} instead. Nothing was changed",
+        "chain {chain}: this cosigner's history shows that {evidence}, and more may have been \
+         signed since. Permanently stop every other signer for this chain. Then run `cosigner \
+         state raise --height H` with a height that the chain has not reached (`cosigner state \
+         init --height H` if there is no watermark). Only if this is a test network that is \
+         restarting from its first block, delete history-* and seen-votes-* in {} instead. Nothing \
+         was changed",
         home.state().display()
     ))
 }

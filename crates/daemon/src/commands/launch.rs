@@ -1,0 +1,85 @@
+//! `start`: loads the home directory and runs the cosigner. Even a start that fails records a
+//! rollback, and the removal of the last chain (I8).
+
+use std::time::{Duration, Instant};
+
+use cosigner_home::config::{ConfigError, Overrides, Settings};
+use cosigner_home::failure::Failure;
+use cosigner_home::keystore::{KeystoreError, remove_spare};
+use cosigner_home::rollback::{leave_out_all, record_rollback};
+use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
+
+use crate::Origin;
+use crate::start::run;
+
+const HOME_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs the cosigner until it stops. `set_up_process` is called before any key is loaded, and
+/// `warn_of_spare` if the files of an interrupted `keys` command cannot be removed.
+pub fn launch(
+    home: &Home,
+    overrides: Overrides,
+    lock_timeout: Duration,
+    set_up_process: impl FnOnce(&Settings) -> Result<(), Failure>,
+    warn_of_spare: impl FnOnce(&KeystoreError),
+) -> Result<(), Failure> {
+    // Record a rollback however this start fails. The operator might reboot to fix the failure,
+    // which would erase the evidence.
+    let origin = Origin::read(home, overrides);
+    let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
+    start(home, &mut origin, lock_timeout, set_up_process, warn_of_spare).inspect_err(|failure| {
+        record_rollback(home);
+        origin.fall_back(&failure.message);
+    })
+}
+
+fn start(
+    home: &Home,
+    origin: &mut Origin,
+    lock_timeout: Duration,
+    set_up_process: impl FnOnce(&Settings) -> Result<(), Failure>,
+    warn_of_spare: impl FnOnce(&KeystoreError),
+) -> Result<(), Failure> {
+    let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
+    set_up_process(&settings)?;
+
+    let loaded = load_when_free(home, &settings, lock_timeout)?;
+    // This is safe only after loading, which shows that keys/ is intact and locks the home
+    // directory.
+    if let Err(error) = remove_spare(&home.keys()) {
+        warn_of_spare(&error);
+    }
+    Ok(run(loaded, origin)?)
+}
+
+/// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`
+/// hold the lock for a moment, and a start that failed because of them would not be retried.
+fn load_when_free(
+    home: &Home,
+    settings: &Settings,
+    timeout: Duration,
+) -> Result<Loaded, LoadError> {
+    let started_at = Instant::now();
+    loop {
+        match load_with(home, settings.clone()) {
+            Err(LoadError::Home(HomeError::InUse { .. })) if started_at.elapsed() < timeout => {
+                std::thread::sleep(HOME_LOCK_POLL_INTERVAL);
+            }
+            loaded => return loaded,
+        }
+    }
+}
+
+/// Converts a settings error into a failure. If a standalone signer's last chain was removed, this
+/// first marks its keys as left out, because the operator may give them to another signer.
+fn fail_on_settings_error(home: &Home, error: ConfigError) -> Result<Settings, Failure> {
+    if matches!(error, ConfigError::NoChain { .. }) && home.state().exists() && leave_out_all(home)?
+    {
+        return Err(Failure::usage(format!(
+            "{error}. The chains that this signer served are now marked as handed over to another \
+             signer. If you add one back, record what was signed in the meantime with `cosigner \
+             state import` or `cosigner state raise`"
+        )));
+    }
+    Err(error.into())
+}

@@ -1,0 +1,61 @@
+//! `state ceiling`: sets or removes the ceiling (max height) of a stopped cosigner.
+
+use cosigner_core::types::{ChainId, Height};
+use cosigner_core::watermark::{KeyEvent, Record, Refusal, Stored, peek, transition};
+
+use super::StoppedHome;
+use super::disk::{warn_of_confirmers, watermark_failure};
+use super::history_check::check_votes_seen;
+use super::select::{check_unambiguous_chain, select_key};
+use crate::failure::Failure;
+use crate::rollback::now;
+
+/// The result of [`set_ceiling`].
+pub struct CeilingChange<'t> {
+    pub chain: &'t ChainId,
+    pub before: Record,
+    pub is_raised_or_removed: bool,
+}
+
+/// Without a `height`, removes the ceiling.
+pub fn set_ceiling<'t>(
+    stopped: StoppedHome<'t>,
+    named: Option<&ChainId>,
+    height: Option<Height>,
+) -> Result<CeilingChange<'t>, Failure> {
+    let StoppedHome { home, locked, .. } = stopped;
+    let (chain, key) = select_key(locked, named)?;
+    let dir = home.watermarks();
+    let file_error = |error| watermark_failure(home, chain, error);
+
+    let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
+    let next = match transition(Some(&record), KeyEvent::SetCeiling(height), now()) {
+        Err(Refusal::Inactive) => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: the key is staged, suspended or handed over, and changing the \
+                 ceiling does not activate it. Run `cosigner state show` to see how to activate \
+                 the key. Nothing was changed"
+            )));
+        }
+        next => next?,
+    };
+
+    let has_ceiling = |other: &Stored| other.record.configured_ceiling().is_some();
+    check_unambiguous_chain(home, named, chain, has_ceiling)?;
+
+    // No ceiling (`None`) counts as higher than any ceiling.
+    let is_raised_or_removed =
+        record.configured_ceiling().is_some_and(|old| height.is_none_or(|new| new > old));
+    if is_raised_or_removed {
+        let ceiling = record
+            .configured_ceiling()
+            .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
+        check_votes_seen(stopped, (chain, &key.id()), record.hrs().max(ceiling))?;
+    }
+
+    stopped.open_disk()?.commit(chain, &key.id(), &next)?;
+    if height.is_some() {
+        warn_of_confirmers(stopped);
+    }
+    Ok(CeilingChange { chain, before: record, is_raised_or_removed })
+}

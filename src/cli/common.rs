@@ -3,6 +3,7 @@
 pub(super) mod approval;
 pub(super) mod chain_table;
 pub(super) mod files;
+pub(super) mod hooks;
 pub(super) mod network;
 pub(super) mod overrides;
 pub(super) mod prompt;

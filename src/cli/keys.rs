@@ -1,6 +1,5 @@
 //! Commands that add, move, encrypt and back up keys.
 
-pub(super) mod add_chain;
 pub(super) mod backup;
 pub(super) mod encryption;
 pub(super) mod keygen;

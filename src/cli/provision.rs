@@ -1,32 +1,25 @@
-//! Creates new home directories for commands such as `split-key` and `init`: their shared flags,
-//! checks, writes and reports.
-//!
-//! Either all home directories are written or none is. Existing files are never replaced.
+//! The shared flags and reports of the commands that create home directories, such as `split-key`
+//! and `init`. [`cosigner_home::provision`] does the writing.
 
 mod flags;
 mod key_list;
-mod members;
-mod out;
 mod owner;
 mod report;
-mod write;
 
 use std::fmt::Write as _;
+use std::path::Path;
 
-pub(in crate::cli) use flags::{ChainArgs, ChainOptions, NewKey};
+use cosigner_home::Home;
+
+use crate::cli::common::hooks::HOOKS;
+use crate::cli::{Failure, Outcome};
+use crate::types::{CertificatePin, MemberId, UnixMillis};
+pub(in crate::cli) use flags::{ChainArgs, ChainOptions};
 pub(in crate::cli) use key_list::read_key_list;
-pub(in crate::cli) use members::{
-    Cosigner, already_set_up, check_absent, check_out, cosigners, has_homes, home_of,
-};
-pub(in crate::cli) use out::{StagedOutput, write_file};
 pub(in crate::cli) use owner::give_to_service;
 pub(in crate::cli) use report::{
     are_all_local, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
     peer_line, start_lines, stop_step, trial_steps,
-};
-pub(in crate::cli) use write::{
-    NewCluster, check_home_unused, write_empty_state, write_joining, write_members,
-    write_one_member, write_standalone_home, write_standalone_state,
 };
 
 /// The width at which steps are wrapped. A longer word or command gets a line of its own.
@@ -90,6 +83,23 @@ fn flush_line(text: &mut String, line: &mut String, indent: usize) {
 /// The step that checks and starts the new cosigners.
 pub(in crate::cli) fn on_each_machine(home: &str) -> String {
     format!("On each machine:\n  cosigner config check {home}\n  cosigner start {home}")
+}
+
+/// The result of a command whose home directories already exist.
+pub(in crate::cli) fn already_set_up(place: &Path) -> Result<Outcome, Failure> {
+    let place = place.display();
+    Outcome::Unchanged
+        .report(&format!("{place} is already set up in this way. Nothing was changed.\n"))
+}
+
+/// Writes an empty state that is marked as lost, so that the cosigner must run state recovery.
+pub(in crate::cli) fn write_empty_state(
+    home: &Home,
+    me: MemberId,
+    certificate: CertificatePin,
+    now: UnixMillis,
+) -> Result<(), Failure> {
+    cosigner_home::provision::write_empty_state(home, me, certificate, now, HOOKS)
 }
 
 #[cfg(test)]

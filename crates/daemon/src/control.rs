@@ -5,14 +5,17 @@ mod caller;
 mod client;
 mod replies;
 mod requests;
+mod shares;
 mod socket_path;
 
 use std::time::Duration;
 
+pub use crate::membership::join::{Candidate, join_cluster};
 pub use caller::Caller;
 pub use client::{ControlCall, REPLY_TIMEOUT, ask_cosigner};
 pub use replies::*;
 pub use requests::*;
+pub use shares::{ImportRequest, request_shares};
 pub(crate) use socket_path::ShortSocketPath;
 
 /// The maximum request size, including the newline. It must fit the shards of one share file.

@@ -2,4 +2,5 @@
 
 pub(crate) mod certificates;
 pub(crate) mod changes;
+pub(crate) mod join;
 pub(crate) mod members;

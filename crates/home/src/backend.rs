@@ -44,10 +44,11 @@ use cosigner_core::types::PublicKey;
 
 pub use cosigner_core::approvals::{ApprovalSet, ApprovalSubject, Approved};
 pub use cosigner_engine::signing::{KeyFault, Signatures};
+pub(crate) use file::ExpandedKey;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use file::fuzz_key_file;
-pub use file::{ExpandedKey, FileKeyError, KeyFile};
+pub use file::{FileKeyError, KeyFile};
 pub use open::{Backends, OpenError};
 pub use permit::Permit;
 pub use secret_file::{SecretFileError, read as read_secret_file};

@@ -1,31 +1,44 @@
-//! The home directory: its paths, permissions and lock, and the loading and validation of its
-//! contents.
+//! The home directory: its paths, permissions and lock, the loading and validation of its contents,
+//! and the operations by which commands create it and move keys into and out of it.
 
+pub mod add_chain;
 mod addition;
 mod approval;
+pub mod backup;
 mod certificates;
+pub mod destination;
 mod directory;
 mod dropped_chains;
+pub mod encryption;
 mod history_files;
+pub mod hooks;
 mod incarnation_store;
 mod keys_secret;
 mod load;
 mod member_list;
 mod noise_identity;
+pub mod provision;
+pub mod rotation;
 mod seen_votes;
 mod service_identity;
 mod service_key;
+pub mod share;
 mod stored_shares;
 
+use std::time::SystemTime;
+
+use cosigner_core::types::UnixMillis;
+
 pub use crate::keystore::{HeldGeneration, KeysCipher};
+pub(crate) use addition::check_key_origin;
 pub use addition::{
-    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, check_key_origin,
-    settings_with_chain,
+    AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
 };
 pub use approval::{Approval, NodeAddresses, read_approval, write_approval};
+pub(crate) use certificates::create_next_certificate;
 pub use certificates::{
-    CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
-    render_certificates, use_next_certificate, write_certificates,
+    CertificateKeyError, read_certificate_key, read_certificates, render_certificates,
+    use_next_certificate, write_certificates,
 };
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
 pub use dropped_chains::dropped_chain_warnings;
@@ -49,3 +62,7 @@ pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};
 pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};
+
+fn now() -> UnixMillis {
+    SystemTime::now().into()
+}

@@ -33,9 +33,8 @@ use crate::store::{Batch, StoreError};
 use record::SealedMembers;
 use records::Records;
 
-pub use backup_file::{
-    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, seal_backup,
-};
+pub(crate) use backup_file::seal_backup;
+pub use backup_file::{BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup};
 pub use cipher::SecretKind;
 pub use generations::HeldGeneration;
 pub use rewrite::remove_spare;

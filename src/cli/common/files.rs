@@ -7,13 +7,14 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IsTerminal as _, Seek as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::ArgMatches;
 use cosigner_home::Home;
+use cosigner_home::destination::{Destination, reopen, unwritable};
 use cosigner_home::failure::Failure;
 use rustix::fs::{Access, OFlags, access};
 use rustix::process::{Gid, Uid, geteuid};
@@ -22,7 +23,7 @@ use zeroize::Zeroizing;
 
 use super::script::is_json;
 use crate::access::user_name;
-use crate::fs::{read_text_of, read_up_to, sync_directory_of, write_new};
+use crate::fs::{read_text_of, sync_directory_of};
 
 /// How many files of a named directory root opens.
 const MAX_DIRECTORY_ENTRIES: usize = 500;
@@ -106,11 +107,7 @@ fn opened_as_root(path: &Path) -> Option<&'static File> {
 
 /// Opens a file that the command line names.
 pub(in crate::cli) fn open(path: &Path) -> io::Result<File> {
-    let Some(opened) = opened_as_root(path) else { return File::open(path) };
-    let mut file = opened.try_clone()?;
-    // A pipe cannot be rewound.
-    let _ = file.rewind();
-    Ok(file)
+    reopen(path, opened_as_root(path))
 }
 
 pub(in crate::cli) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
@@ -128,12 +125,6 @@ pub(in crate::cli) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     }
     files.sort();
     Ok(files)
-}
-
-fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| {
-        Failure::failed(format!("--out {}: cannot write the file: {error}", path.display()))
-    }
 }
 
 /// The destination of `--out`. Construct it before the command changes anything, so that an
@@ -191,35 +182,19 @@ impl<'p> Output<'p> {
         max_bytes: usize,
         is_current: impl FnOnce(&[u8]) -> bool,
     ) -> Result<bool, Failure> {
-        let Self::Existing(path) = self else { return Ok(false) };
-        let is_file = opened_as_root(path).is_some()
-            || path.symlink_metadata().is_ok_and(|metadata| metadata.is_file());
-        let content = is_file.then(|| open(path).and_then(|file| read_up_to(file, max_bytes)));
-        match content {
-            Some(Ok(Some(content))) if is_current(&content) => Ok(true),
-            _ => Err(already_exists(path)),
-        }
+        self.destination().is_written(max_bytes, is_current)
     }
 
     /// Writes the content durably, with permissions 0600.
     pub(in crate::cli) fn write(&self, content: &[u8]) -> Result<(), Failure> {
-        match self {
-            Self::Stdout => {
-                let mut out = io::stdout().lock();
-                out.write_all(content)
-                    .and_then(|()| out.flush())
-                    .map_err(crate::cli::stdout_failure)
-            }
-            Self::Existing(path) => Err(already_exists(path)),
-            Self::New(path) => match opened_as_root(path) {
-                // A partial file must not be mistaken for a complete one.
-                Some(mut file) => file
-                    .write_all(content)
-                    .and_then(|()| file.sync_all())
-                    .inspect_err(|_| drop(file.set_len(0))),
-                None => write_new(path, content).and_then(|()| sync_directory_of(path)),
-            }
-            .map_err(unwritable(path)),
+        self.destination().write(content)
+    }
+
+    pub(in crate::cli) fn destination(&self) -> Destination<'p> {
+        match *self {
+            Self::Stdout => Destination::Stdout(io::stdout()),
+            Self::New(path) => Destination::New(path, opened_as_root(path)),
+            Self::Existing(path) => Destination::Existing(path, opened_as_root(path)),
         }
     }
 
@@ -241,11 +216,4 @@ pub(in crate::cli) fn check_directory(out: &Path) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-fn already_exists(path: &Path) -> Failure {
-    Failure::refused(format!(
-        "--out {}: the file already exists, and is never overwritten. Choose another name",
-        path.display()
-    ))
 }

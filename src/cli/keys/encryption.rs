@@ -1,8 +1,9 @@
 //! `keys encrypt` and `keys decrypt`: rewrite `keys/` while the cosigner is stopped.
 
-use cosigner_home::config::{CosignerSettings, KeysSecret, Overrides};
-use cosigner_home::keystore::{SecretKind, StoredKeys, remove_spare};
-use cosigner_home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
+use cosigner_home::config::KeysSecret;
+use cosigner_home::encryption::{decrypt_keys, encrypt_keys};
+use cosigner_home::keystore::SecretKind;
+use cosigner_home::{Home, read_keys_secret};
 use zeroize::Zeroizing;
 
 use crate::cli::keys::share::passphrase::warn_of_lookalikes;
@@ -55,65 +56,25 @@ Stop the cosigner first.")]
 pub(in crate::cli) struct DecryptArgs {}
 
 pub(in crate::cli) fn run(home: &Home, command: &KeysCommand) -> Result<Outcome, Failure> {
-    let (node, _lock) = lock_home(home)?;
     match command {
-        KeysCommand::Encrypt(args) => encrypt(home, &node, args),
-        KeysCommand::Decrypt(_) => decrypt(home, &node),
+        KeysCommand::Encrypt(args) => encrypt(home, args),
+        KeysCommand::Decrypt(_) => decrypt(home),
     }
 }
 
-fn lock_home(home: &Home) -> Result<(CosignerSettings, HomeLock), Failure> {
-    let settings = home.settings(&Overrides::default())?;
-    let Some(node) = settings.node else {
-        return Err(Failure::usage(
-            "a standalone signer has no keys/ directory. The location of its whole key is set in \
-             cosigner.toml",
-        ));
-    };
-
-    home.check_permissions(true).map_err(LoadError::from)?;
-    let lock = home.lock().map_err(LoadError::from)?;
-    Ok((node, lock))
-}
-
-fn encrypt(home: &Home, node: &CosignerSettings, args: &EncryptArgs) -> Result<Outcome, Failure> {
-    let path = home.keys();
-    let Some(source) = &node.keys_secret else {
-        return Err(Failure::usage(format!(
-            "{}: first set `keys_secret` under [node] to the source of the secret, for example \
-             keys_secret = \"credential:cosigner.keys\"",
-            home.cosigner_toml().display()
-        )));
-    };
-
-    let stored = StoredKeys::open(&path)?;
-    let keystore = match (&args.old_secret, stored.is_encrypted()) {
-        (None, false) => stored.read(None)?,
-        (Some(old), true) => {
-            let question = format!("Old passphrase for {}: ", path.display());
-            stored.read(Some(&read_keys_secret(old, &question)?))?
+fn encrypt(home: &Home, args: &EncryptArgs) -> Result<Outcome, Failure> {
+    let new_secret = |source: &KeysSecret| {
+        let secret = read_new_secret(source)?;
+        let is_passphrase = args.passphrase || *source == KeysSecret::Prompt;
+        if is_passphrase && let Ok(passphrase) = str::from_utf8(&secret) {
+            warn_of_lookalikes(passphrase);
         }
-        (Some(_), false) => {
-            let path = path.display();
-            return Err(Failure::usage(format!("{path} is not encrypted. Omit --old-secret")));
-        }
-        (None, true) => {
-            drop(stored);
-            open_keys(home, node)?;
-            // An earlier run may have been interrupted just before it removed the old database.
-            remove_spare(&path)?;
-            return Outcome::Unchanged.report("keys/ is already encrypted with this secret\n");
-        }
+        let kind = if is_passphrase { SecretKind::Passphrase } else { SecretKind::Random };
+        Ok((secret, kind))
     };
-    drop(stored);
-
-    let secret = read_new_secret(source)?;
-    let is_passphrase = args.passphrase || *source == KeysSecret::Prompt;
-    if is_passphrase && let Ok(passphrase) = str::from_utf8(&secret) {
-        warn_of_lookalikes(passphrase);
+    if !encrypt_keys(home, args.old_secret.as_ref(), new_secret)? {
+        return Outcome::Unchanged.report("keys/ is already encrypted with this secret\n");
     }
-    let kind = if is_passphrase { SecretKind::Passphrase } else { SecretKind::Random };
-    keystore.rewrite(Some((&secret, kind)))?;
 
     Outcome::Changed.report(
         "keys/ is now encrypted. Keep a copy of the secret elsewhere: without it, the shares are \
@@ -135,14 +96,11 @@ fn read_new_secret(source: &KeysSecret) -> Result<Zeroizing<Vec<u8>>, Failure> {
     Ok(secret)
 }
 
-fn decrypt(home: &Home, node: &CosignerSettings) -> Result<Outcome, Failure> {
-    if !StoredKeys::open(&home.keys())?.is_encrypted() {
-        // An earlier run may have been interrupted just before it removed the old database.
-        remove_spare(&home.keys())?;
+fn decrypt(home: &Home) -> Result<Outcome, Failure> {
+    if !decrypt_keys(home)? {
         return Outcome::Unchanged.report("keys/ is already in plaintext\n");
     }
 
-    open_keys(home, node)?.rewrite(None)?;
     Outcome::Changed.report(
         "keys/ is now in plaintext. Remove `keys_secret` from cosigner.toml before the next \
          start.\n\

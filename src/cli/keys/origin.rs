@@ -27,7 +27,7 @@ impl OriginArgs {
 }
 
 /// Says how to activate an added key that a cluster recovery has stopped.
-pub(super) fn note_recovery_stop(home: &Home, chain: &ChainId, key: &KeyId) {
+pub(in crate::cli) fn note_recovery_stop(home: &Home, chain: &ChainId, key: &KeyId) {
     let stored = peek(&home.watermarks(), chain, key).ok();
     if let Some(stop) = stored.and_then(|stored| stored.record.recovery_stop()) {
         note(format_args!(

@@ -7,11 +7,8 @@ mod horcrux;
 mod import;
 pub(in crate::cli) mod passphrase;
 
-use std::path::Path;
-
 use cosigner_home::Home;
-use cosigner_home::failure::{Exit, Failure};
-use cosigner_home::keystore::ShareFileError;
+use cosigner_home::failure::Failure;
 
 use crate::cli::Outcome;
 pub(in crate::cli) use passphrase::PassphraseArgs;
@@ -35,19 +32,4 @@ pub(in crate::cli) fn run(home: &Home, command: &ShareCommand) -> Result<Outcome
         ShareCommand::Export(args) => export::run(home, args),
         ShareCommand::Combine(args) => combine::run(args),
     }
-}
-
-/// Builds the failure for a share file that cannot be opened or created.
-fn share_file_failure(path: &Path, error: &ShareFileError) -> Failure {
-    let exit = match error {
-        ShareFileError::NotAShareFile | ShareFileError::Version | ShareFileError::AsText => {
-            Exit::Usage
-        }
-        ShareFileError::Randomness(_) | ShareFileError::Derive(_) => Exit::Failed,
-        ShareFileError::Damaged
-        | ShareFileError::Passphrase
-        | ShareFileError::Short(_)
-        | ShareFileError::TooLong => Exit::Refused,
-    };
-    Failure::new(exit, format!("{}: {error}", path.display()))
 }

@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 
 use cosigner_daemon::control::{CertificateChange, Reload};
 use cosigner_engine::protocol::Identity;
+use cosigner_home::rotation::{next_or_new, read_next_certificate, switch_certificate};
 use cosigner_home::{
-    Home, HomeError, KnownMembers, create_next_certificate, known_members, read_certificate_key,
-    use_next_certificate, write_certificates,
+    Home, HomeError, KnownMembers, known_members, read_certificate_key, write_certificates,
 };
 
 use crate::cli::common::running::request_change;
@@ -167,10 +167,6 @@ pub(in crate::cli) fn run(home: &Home, command: &CertificateCommand) -> Result<O
     Outcome::from_changed(snapshot() != before).report(&output)
 }
 
-fn read_next_certificate(home: &Home) -> Result<Option<Identity>, Failure> {
-    read_certificate_key(&home.next_certificate_key()).map_err(Failure::refused)
-}
-
 fn show(home: &Home, known: &KnownMembers, args: &ShowArgs) -> Result<String, Failure> {
     let own_next = read_next_certificate(home)?.map(|identity| identity.pin());
 
@@ -196,18 +192,6 @@ fn show(home: &Home, known: &KnownMembers, args: &ShowArgs) -> Result<String, Fa
     Ok(text)
 }
 
-/// Returns this member's next certificate, and creates it if there is none.
-pub(in crate::cli) fn next_or_new(home: &Home) -> Result<Identity, Failure> {
-    if let Some(next) = read_next_certificate(home)? {
-        return Ok(next);
-    }
-
-    let identity = Identity::generate().map_err(Failure::failed)?;
-    let path = home.next_certificate_key();
-    create_next_certificate(home, &identity).map_err(Failure::could_not("write", &path))?;
-    Ok(identity)
-}
-
 fn renew(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
     let me = known.me;
     let pin = next_or_new(home)?.pin();
@@ -221,8 +205,9 @@ fn renew(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
 }
 
 fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<String, Failure> {
-    let KnownMembers { me, cluster, certificates } = known;
-    let Some(next) = read_next_certificate(home)? else {
+    let probe =
+        |next: &Identity| refusing_members(&known.cluster, known.me, next, &known.certificates);
+    let Some(pin) = switch_certificate(home, known, without, probe)? else {
         if let Some(current) =
             read_certificate_key(&home.certificate_key()).map_err(Failure::refused)?
         {
@@ -237,25 +222,7 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
         ));
     };
 
-    let pin = next.pin();
-    // Apply the change to a copy, to check that the next start will accept it.
-    certificates.clone().set_own(*me, pin, []).map_err(Failure::refused)?;
-
-    let refusing = refusing_members(cluster, *me, &next, certificates).map_err(Failure::failed)?;
-    let refusing = refusing.into_iter().filter(|(member, _)| !without.contains(member));
-    let refusing: Vec<String> =
-        refusing.map(|(member, reason)| format!("cosigner {member}: {reason}")).collect();
-    if !refusing.is_empty() {
-        return Err(Failure::failed(format!(
-            "some cosigners do not accept {pin} yet: {}. Run `cosigner certificate accept {me} \
-             {pin}` there, then run this command again. To skip an offline cosigner, use \
-             `--without ID`. Nothing was changed",
-            refusing.join("; ")
-        )));
-    }
-
     let path = home.certificate_key();
-    use_next_certificate(home).map_err(Failure::could_not("write", &path))?;
 
     // The lock only shows whether the cosigner is running, and is released at once.
     let is_stopped = home.lock().is_ok();

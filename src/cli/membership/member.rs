@@ -11,22 +11,22 @@ mod replace;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use cosigner_engine::protocol::Identity;
+use cosigner_home::Home;
 use cosigner_home::config::{HostPort, Overrides};
-use cosigner_home::{Home, read_certificate_key};
+use cosigner_home::provision::{
+    check_home_unused, cosigners, create_pending_identity, read_pending_identity,
+    remove_pending_identity, write_one_member,
+};
 use cosigner_monitor::NO_KEY_REMEDY;
 use sha2::{Digest as _, Sha256};
 
 use crate::cli::address::host_port;
 use crate::cli::common::files::read_text;
-use crate::cli::provision::{
-    StagedOutput, check_home_unused, cosigners, next_steps, write_file, write_one_member,
-};
+use crate::cli::common::hooks::HOOKS;
+use crate::cli::provision::next_steps;
 use crate::cli::{Failure, Outcome};
-use crate::fs::remove_secret;
 use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
 pub(in crate::cli) use join_request::{JoinRequest, parse_join_requests};
-pub(in crate::cli) use replace::listed_cosigner;
 
 /// The most that is read from standard input. The join requests of a cluster are far smaller.
 const MAX_INPUT_BYTES: u64 = 1 << 20;
@@ -120,7 +120,7 @@ fn new(home: &Home, address: &HostPort) -> Result<Outcome, Failure> {
     check_home_unused(home)?;
     let (outcome, identity) = match read_pending_identity(home)? {
         Some(identity) => (Outcome::Unchanged, identity),
-        None => (Outcome::Changed, create_pending_identity(home)?),
+        None => (Outcome::Changed, create_pending_identity(home, HOOKS)?),
     };
 
     let request = JoinRequest { address: address.clone(), certificate: identity.pin() };
@@ -136,19 +136,6 @@ fn new(home: &Home, address: &HostPort) -> Result<Outcome, Failure> {
 pub(in crate::cli) fn own_entry(home: &Home) -> Option<Member> {
     let me = home.settings(&Overrides::default()).ok()?.node?.id;
     home.cluster().ok()?.members().get(&me).cloned()
-}
-
-/// Reads the identity from `member.key`, where it is stored until the home directory is set up.
-pub(in crate::cli) fn read_pending_identity(home: &Home) -> Result<Option<Identity>, Failure> {
-    read_certificate_key(&home.member_key()).map_err(Failure::refused)
-}
-
-pub(in crate::cli) fn create_pending_identity(home: &Home) -> Result<Identity, Failure> {
-    let identity = Identity::generate().map_err(Failure::failed)?;
-    let out = StagedOutput::create(home.root())?;
-    write_file(&Home::new(&out.unfinished).member_key(), identity.to_bytes())?;
-    out.finish(&["member.key".to_owned()])?;
-    Ok(identity)
 }
 
 fn list(home: &Home, arguments: &[String]) -> Result<Outcome, Failure> {
@@ -214,7 +201,7 @@ fn create_list(home: &Home, mut requests: Vec<JoinRequest>) -> Result<String, Fa
 
     let me = list.member_by_pin(identity.pin());
     if let Some(own) = cosigners.iter().find(|cosigner| Some(cosigner.id) == me) {
-        write_one_member(home, own, &identity, &list)?;
+        write_one_member(home, own, &identity, &list, HOOKS)?;
     }
     remove_pending_identity(home)?;
 
@@ -277,11 +264,6 @@ fn show_existing_list(home: &Home, mut requests: Vec<JoinRequest>) -> Result<Str
     // An interrupted run may have left `member.key` behind. The identity is in keys/ by now.
     remove_pending_identity(home)?;
     describe_list(&list, me)
-}
-
-pub(in crate::cli) fn remove_pending_identity(home: &Home) -> Result<(), Failure> {
-    let path = home.member_key();
-    remove_secret(&path).map(drop).map_err(Failure::could_not("delete", &path))
 }
 
 fn join_requests_of(list: &Cluster) -> Vec<JoinRequest> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner_daemon::control::{ControlCall, CreatedShares, Reload, Reshare, ShareProgress};
+use cosigner_daemon::control::{CreatedShares, Reload, Reshare, ShareProgress, request_shares};
 use cosigner_engine::call::{Call, CallError};
 use cosigner_home::Home;
 use cosigner_home::config::HostPort;
@@ -18,10 +18,6 @@ use crate::cli::common::values::member;
 use crate::cli::run::reload::reload;
 use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey};
-
-/// The longest wait between two replies of the cosigner. In one step, every cosigner may write to
-/// its disk and query all of its peers.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Tells the operator what still works after a failed reshare, and what to do next.
 pub(in crate::cli) const RESHARE_FAILURE_HINT: &str =
@@ -172,19 +168,17 @@ pub(in crate::cli) fn run_share_request(
     request: &impl Call<Reply = ShareProgress>,
     after_failure: &str,
 ) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
+    run_share_exchange(home, || request_shares(home, request, crate::cli::note), after_failure)
+}
+
+/// Like [`run_share_request`], for a request that `exchange` sends.
+pub(in crate::cli) fn run_share_exchange(
+    home: &Home,
+    exchange: impl FnMut() -> Result<Vec<CreatedShares>, CallError>,
+    after_failure: &str,
+) -> Result<(Outcome, Vec<CreatedShares>), Failure> {
     let list = || home.cluster().ok();
     let before = list();
-    let exchange = || {
-        let mut call = ControlCall::send(home, request)?;
-        let mut created = Vec::new();
-        loop {
-            match call.next(STEP_TIMEOUT)? {
-                ShareProgress::Step { what } => crate::cli::note(format_args!("{what}")),
-                ShareProgress::Shares(shares) => created.push(shares),
-                ShareProgress::Finished => return Ok(created),
-            }
-        }
-    };
     let created = across_restarts(exchange).map_err(|error| match error {
         CallError::Failed(reason) => Failure::failed(format!("{reason}. {after_failure}")),
         error => {

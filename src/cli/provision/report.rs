@@ -5,9 +5,9 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner_home::provision::{Cosigner, NewCluster, NewKey, home_of};
 use cosigner_net::node::Address;
 
-use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
 use crate::cli::common::network::{key_file_at_cutover, required_setting_lines};
 use crate::cli::common::values::STAGED_HINT;
@@ -16,15 +16,15 @@ use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::watermark::is_floor;
 
-pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String {
-    let chain = &key.args.chain_id;
-    let public_key = &key.public_key;
+pub(in crate::cli) fn key_heading(key: &NewKey, in_cluster: bool) -> String {
+    let chain = key.chain();
+    let public_key = key.public_key();
     let algorithm = match public_key.algorithm() {
         Algorithm::Ed25519 => String::new(),
         other => format!("algorithm   {other}\n"),
     };
-    let watermark = match key.record.hrs() {
-        _ if key.record.is_staged() => STAGED_HINT.to_owned(),
+    let watermark = match key.record().hrs() {
+        _ if key.record().is_staged() => STAGED_HINT.to_owned(),
         Some(hrs) if is_floor(hrs) => {
             format!("{}: nothing at or below this height is signed", hrs.height)
         }
@@ -42,8 +42,8 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
 }
 
 /// Returns a line with the signer's peer ID if a `noise://` node needs it, or else an empty string.
-pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
-    if key.args.options.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
+pub(in crate::cli) fn peer_line(key: &NewKey, signer: &PeerId) -> String {
+    if key.validators().iter().any(|address| matches!(address, Address::Noise { .. })) {
         return format!(
             "peer id     {signer}: identifies this signer to relays and noise:// nodes\n"
         );
@@ -70,8 +70,8 @@ fn node_bind_address(ip: &str, host: &str, port: u16) -> String {
 }
 
 /// The `priv_validator_laddr` for the node's config.toml. A `noise://` address pins `signer`.
-fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
-    match key.args.options.validators.first() {
+fn listen_address(key: &NewKey, ip: &str, signer: &PeerId) -> String {
+    match key.validators().first() {
         Some(Address::Unix(path)) => format!("unix://{}", path.display()),
         Some(Address::Tcp(at)) => format!("tcp://{}", node_bind_address(ip, at.host(), at.port())),
         Some(Address::Noise { at, .. }) => {
@@ -83,14 +83,14 @@ fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
 
 /// Returns the step that stops the old signer. It is empty for a staged key, whose old signer keeps
 /// running until the cutover.
-pub(in crate::cli) fn stop_step(key: &NewKey<'_>, step: String) -> String {
-    if key.record.is_staged() { String::new() } else { step }
+pub(in crate::cli) fn stop_step(key: &NewKey, step: String) -> String {
+    if key.record().is_staged() { String::new() } else { step }
 }
 
 /// The cutover instructions for a staged key, which come before the node is pointed at the new
 /// signer. Empty for any other key.
-pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
-    if key.record.is_staged() {
+pub(in crate::cli) fn begin_step(key: &NewKey) -> &'static str {
+    if key.record().is_staged() {
         "When you are ready for the cutover, stop the old signer permanently and pass its \
              final state to `cosigner begin`. In a cluster, then run `cosigner approve` on the \
              other cosigners. `cosigner-cutover` does all of this for you. "
@@ -100,18 +100,18 @@ pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
 }
 
 /// The step that points the node at the new signer.
-pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
+pub(in crate::cli) fn listen_step(key: &NewKey, signer: &PeerId, who: &str) -> String {
     let begin = begin_step(key);
-    let key_file = key_file_at_cutover(&[&key.args.chain_id]);
+    let key_file = key_file_at_cutover(&[key.chain()]);
     let address = listen_address(key, "0.0.0.0", signer);
-    if let Some(Address::Noise { .. }) = key.args.options.validators.first() {
+    if let Some(Address::Noise { .. }) = key.validators().first() {
         return format!(
             "If --validator is a relay, run this on its machine, and follow what it prints:\n  \
              cosigner relay init --chain-id {} --signer {signer}\n\
              {begin}{key_file}Only without a relay, set this in the node's config.toml:\n  \
              priv_validator_laddr = \"{address}\"\n\
              Then start the node.",
-            shell_quote(key.args.chain_id.as_str())
+            shell_quote(key.chain().as_str())
         );
     }
 
@@ -144,7 +144,7 @@ pub(in crate::cli) fn member_lines(out: &Path, list: &Cluster) -> String {
 /// Whether this is a test cluster: all cosigners are on this machine, and the key has never signed.
 /// For any other key, the operator must see the steps that stop the old signer.
 pub(in crate::cli) fn is_trial(new: &NewCluster<'_>) -> bool {
-    new.key.record.mark().is_none() && are_all_local(&new.cosigners)
+    new.key.record().mark().is_none() && are_all_local(&new.cosigners)
 }
 
 pub(in crate::cli) fn are_all_local(cosigners: &[Cosigner]) -> bool {
@@ -159,7 +159,7 @@ pub(in crate::cli) fn trial_steps(
     at_stake: &str,
     warning: &str,
 ) -> String {
-    let add = match new.key.args.options.validators.as_slice() {
+    let add = match new.key.validators() {
         [] => "- Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };

@@ -6,23 +6,26 @@ mod key;
 mod plan;
 mod report;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use cosigner_engine::custody::{Shard, SigningHistory};
 use cosigner_home::Home;
+use cosigner_home::add_chain::{LockedHome, add_to_all};
 use cosigner_home::config::{HostPort, PublicKeyText};
+use cosigner_home::provision::{
+    NewCluster, check_home_unused, check_out, cosigners, has_homes, relative_to_home,
+    write_cluster_without_key, write_standalone_home,
+};
+use cosigner_home::share::RunningMember;
 use cosigner_monitor::NO_KEY_REMEDY;
 
 use crate::cli::address::host_port;
 use crate::cli::common::files::{become_owner, check_directory};
-use crate::cli::keys::add_chain::{LockedHome, add_to_all};
-use crate::cli::keys::live_import::{NewChainKey, RunningMember};
+use crate::cli::common::hooks::HOOKS;
+use crate::cli::keys::live_import::submit;
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::{
-    ChainArgs, NewCluster, already_set_up, are_all_local, begin_step, check_home_unused, check_out,
-    cosigners, has_homes, key_heading, member_lines, next_steps, on_each_machine, start_lines,
-    stop_step, write_members, write_standalone_home,
+    ChainArgs, already_set_up, are_all_local, begin_step, key_heading, member_lines, next_steps,
+    on_each_machine, start_lines, stop_step,
 };
 use crate::cli::{Failure, Outcome};
 use crate::types::Threshold;
@@ -152,8 +155,7 @@ fn init_standalone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<
     }
 
     let mut warnings = Vec::new();
-    let source =
-        request.key.source(Paths::Absolute).map(|source| plan::relative_to_home(home, &source));
+    let source = request.key.source(Paths::Absolute).map(|source| relative_to_home(home, &source));
     let opened = source.and_then(|source| Ok((request.new_key(&source, &mut warnings)?, source)));
     if opened.as_ref().is_ok_and(|(key, _)| key.is_served_by(home, None)) {
         return already_set_up(home.root());
@@ -162,7 +164,7 @@ fn init_standalone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<
     let (key, source) = opened?;
     crate::cli::warn(&warnings);
 
-    let signer = write_standalone_home(home, &key)?;
+    let signer = write_standalone_home(home, &key, HOOKS)?;
     Outcome::Changed.report(&report::standalone(&key, &source, home, &signer))
 }
 
@@ -184,7 +186,7 @@ fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
     crate::cli::warn(&warnings);
 
     let cluster = NewCluster { out, cosigners, key };
-    let written = cluster.write(cluster.key.listed(), &BTreeMap::new())?;
+    let written = cluster.write(cluster.key.as_whole(), HOOKS)?;
     Outcome::Changed.report(&report::cluster(&cluster, &source, approvals, &written))
 }
 
@@ -234,8 +236,8 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
         return already_set_up(first);
     }
 
-    let whole = || Ok((key.listed(), BTreeMap::new()));
-    let home_lines = add_to_all(&homes, &key, None, args.origin.get(), &warnings, whole)?;
+    let whole = || Ok(key.as_whole());
+    let home_lines = add_to_all(&homes, &key, None, args.origin.get(), &warnings, whole, HOOKS)?;
 
     let steps = next_steps(&[
         stop_step(&key, "Permanently stop every other signer for this chain.".to_owned()),
@@ -256,20 +258,11 @@ fn join_running(
     origin: OriginArgs,
 ) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
-    let key = request.new_key(
-        &plan::relative_to_home(home, &request.key.source(Paths::Absolute)?),
-        &mut warnings,
-    )?;
+    let key = request
+        .new_key(&relative_to_home(home, &request.key.source(Paths::Absolute)?), &mut warnings)?;
     crate::cli::warn(&warnings);
 
-    let chain = &key.args.chain_id;
-    let public_key = &key.public_key;
-    let tables = key.settings().render();
-    let shard =
-        Shard::whole(chain, running.known.me, public_key, SigningHistory::from_record(&key.record));
-    let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: &tables };
-
-    let outcome = running.submit(vec![(new, shard)], origin.get())?.0;
+    let outcome = submit(running, vec![running.whole_key(&key)], origin.get())?.0;
     let next_step = if outcome == Outcome::Pending {
         "Run the same command on the other cosigners. Until all have run it, this cosigner holds \
          the new chain only in memory.\n"
@@ -291,7 +284,7 @@ fn members_only(args: &Args) -> Result<Outcome, Failure> {
     check_out(out)?;
     crate::cli::warn(&warnings);
 
-    let (list, _) = write_members(out, &cosigners, None)?;
+    let list = write_cluster_without_key(out, &cosigners, HOOKS)?;
 
     let get_key = format!("Once all cosigners are running, add a key: {NO_KEY_REMEDY}.");
     let steps = if are_all_local(&cosigners) {

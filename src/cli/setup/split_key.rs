@@ -7,32 +7,27 @@
 mod members;
 mod report;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io::{self, Read as _, Write as _};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
 use cosigner_home::Home;
-use cosigner_home::backend::KeyFile;
+use cosigner_home::add_chain::{LockedHome, add_to_all};
 use cosigner_home::config::{HostPort, KeySource};
-use getrandom::SysRng;
-use zeroize::Zeroizing;
+use cosigner_home::provision::{KeyToSplit, NewCluster, check_out, cosigners, has_homes};
 
-use crate::access::exposed;
 use crate::cli::address::host_port;
 use crate::cli::common::files::check_directory;
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
-use crate::cli::keys::add_chain::{LockedHome, add_to_all};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::keys::share::PassphraseArgs;
 use crate::cli::provision::{
-    ChainArgs, NewCluster, NewKey, already_set_up, begin_step, check_out, cosigners, has_homes,
-    key_heading, next_steps, on_each_machine, read_key_list, stop_step,
+    ChainArgs, already_set_up, begin_step, key_heading, next_steps, on_each_machine, read_key_list,
+    stop_step,
 };
-use crate::cli::{Failure, Outcome};
-use crate::key_share::{KeyShare, split};
-use crate::types::{ClusterKey, MemberId, Threshold};
+use crate::cli::{Failure, Outcome, note};
+use crate::types::{MemberId, Threshold};
 use report::tolerance;
 
 /// Split a validator's key among cosigners
@@ -159,56 +154,32 @@ fn new_homes(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     let shared_machine_risk = "an attacker who compromises it gets both shares";
     let cosigners = cosigners(&args.cosigners, shared_machine_risk, &mut warnings)?;
     let opened = read_key(source, &mut warnings);
-    if let Ok((key, _)) = &opened
+    if let Ok(key) = opened.as_ref().map(KeyToSplit::key)
         && has_homes(&args.out, &cosigners, |home| key.is_served_by(home, Some(threshold)))
     {
         return already_set_up(&args.out);
     }
     check_out(&args.out)?;
-    let (key, seed) = opened?;
+    let whole = opened?;
     crate::cli::warn(&warnings);
 
     let members = cosigners.iter().map(|cosigner| cosigner.id).collect();
-    let (listed, shares) = split_and_test(&key, &seed, threshold, &members)?;
-    let cluster = NewCluster { out: &args.out, cosigners, key };
-    let written = cluster.write(listed, &shares)?;
+    let dealt = whole.split(threshold, &members, note)?;
+    let cluster = NewCluster { out: &args.out, cosigners, key: whole.key().clone() };
+    let written = cluster.write(dealt, HOOKS)?;
     Outcome::Changed.report(&report::report(&cluster, threshold, &written))
-}
-
-/// Splits the key among `members`, and tests that every signing set can sign. Returns the key's
-/// entry for the member list, and each member's share.
-fn split_and_test(
-    key: &NewKey<'_>,
-    seed: &[u8; 32],
-    threshold: Threshold,
-    members: &BTreeSet<MemberId>,
-) -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure> {
-    let mut stderr = io::stderr().lock();
-    let mut shown_percent = 0;
-    // Ignore errors when printing progress.
-    let shares =
-        split(key.public_key.algorithm(), seed, (threshold, members), &mut SysRng, |done, all| {
-            let percent = (done * 100).checked_div(all).unwrap_or(100);
-            if done == all || percent >= shown_percent + 10 {
-                shown_percent = percent;
-                let _ = writeln!(stderr, "tested {done} of {all} sets of cosigners: all can sign");
-            }
-        });
-    let (public_key, shares) = shares.map_err(Failure::failed)?;
-
-    let verifying_shares = shares.iter().map(|(id, share)| (*id, share.public().clone())).collect();
-    let listed =
-        ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..key.listed() };
-    Ok((listed, shares))
 }
 
 /// Runs `split-key --join`, which adds a chain to all home directories of a stopped cluster.
 fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     let mut warnings = Vec::new();
-    let (key, seed) = read_key(source, &mut warnings)?;
+    let whole = read_key(source, &mut warnings)?;
+    let key = whole.key();
     let homes = LockedHome::lock_all(&args.join)?;
-    let members: BTreeSet<MemberId> =
-        homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
+    let members: BTreeSet<MemberId> = homes
+        .first()
+        .map(|home| home.list().members().keys().copied().collect())
+        .unwrap_or_default();
     let n = members.len();
     let threshold = checked_threshold(args, n, &format!("in a cluster of {n} cosigners"))?;
     if let Some(first) = args.join.first()
@@ -217,10 +188,11 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
         return already_set_up(first);
     }
 
-    let deal = || split_and_test(&key, &seed, threshold, &members);
-    let home_lines = add_to_all(&homes, &key, Some(threshold), args.origin.get(), &warnings, deal)?;
+    let deal = || whole.split(threshold, &members, note);
+    let home_lines =
+        add_to_all(&homes, key, Some(threshold), args.origin.get(), &warnings, deal, HOOKS)?;
 
-    let signed = match key.record.mark() {
+    let signed = match key.record().mark() {
         Some(_) => "It must not have signed anything above the state that you provided.",
         None => "It must not have signed anything for this chain.",
     };
@@ -229,12 +201,12 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
         _ => "The [[validator]] tables are at the end of each cosigner.toml.",
     };
     let steps = next_steps(&[
-        stop_step(&key, format!("Stop the node or signer that has used this key. {signed}")),
+        stop_step(key, format!("Stop the node or signer that has used this key. {signed}")),
         validators.to_owned(),
         on_each_machine("--home HOME"),
         format!(
             "{}{}Set priv_validator_laddr in the node's config.toml, and start the node.",
-            begin_step(&key),
+            begin_step(key),
             key_file_at_cutover(&[&source.chain.chain_id])
         ),
         delete_key_file_step(&[&source.chain.chain_id]),
@@ -244,13 +216,10 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
         "{}threshold   {}\n\
          {home_lines}{steps}Other chains are unchanged. Run `cosigner backup` for each home \
          directory.\n",
-        key_heading(&key, true),
+        key_heading(key, true),
         tolerance(threshold)
     ))
 }
-
-/// No valid key file is this large.
-const MAX_KEY_FILE_BYTES: usize = 64 << 10;
 
 /// Validates `--threshold` for `n` cosigners. `among` describes them in the error message.
 fn checked_threshold(args: &Args, n: usize, among: &str) -> Result<Threshold, Failure> {
@@ -259,28 +228,6 @@ fn checked_threshold(args: &Args, n: usize, among: &str) -> Result<Threshold, Fa
         .map_err(|error| Failure::usage(format!("--threshold {t} {among}: {error}")))
 }
 
-fn read_key<'a>(
-    source: KeyInput<'a>,
-    warnings: &mut Vec<String>,
-) -> Result<(NewKey<'a>, Zeroizing<[u8; 32]>), Failure> {
-    let shown = source.file.display();
-    let failed =
-        |error: io::Error| Failure::usage(format!("cannot read --key-file {shown}: {error}"));
-    let file = fs::File::open(source.file).map_err(failed)?;
-    if let Some(mode) = exposed(&file).map_err(failed)? {
-        warnings.push(format!(
-            "{shown} has permissions {mode:04o}, so other users of this machine may have read the \
-             key"
-        ));
-    }
-
-    // Preallocate more than can be read, because reallocation would leave unwiped copies of the
-    // key.
-    let mut content = Zeroizing::new(Vec::with_capacity(MAX_KEY_FILE_BYTES + 1));
-    // A longer file is truncated, and then fails to parse.
-    file.take(MAX_KEY_FILE_BYTES as u64).read_to_end(&mut content).map_err(failed)?;
-
-    let KeyFile { seed, public_key } = KeyFile::parse(&content)
-        .map_err(|error| Failure::usage(format!("--key-file {shown}: {error}")))?;
-    Ok((source.chain.new_key(public_key, KeySource::Threshold)?, seed))
+fn read_key(source: KeyInput<'_>, warnings: &mut Vec<String>) -> Result<KeyToSplit, Failure> {
+    KeyToSplit::read(source.file, warnings, |key| source.chain.new_key(key, KeySource::Threshold))
 }

@@ -21,7 +21,7 @@ use ed25519::Ed25519Secret;
 use ml_dsa::PACKED_BYTES;
 use secret::Secret;
 
-pub use comet::ExpandedKey;
+pub(crate) use comet::ExpandedKey;
 pub use comet::KeyFile;
 
 const MAX_FILE_BYTES: usize = 64 * 1024;

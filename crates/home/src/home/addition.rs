@@ -171,7 +171,7 @@ impl KeyAddition<'_> {
 
 /// Applies [`added_key::check_origin`] to a home directory. Returns the record of a key that was
 /// lost in a cluster recovery, which replaces the operator's state.
-pub fn check_key_origin(
+pub(crate) fn check_key_origin(
     home: &Home,
     cluster: &Cluster,
     (chain, key): (&ChainId, KeyId),

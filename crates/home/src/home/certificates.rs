@@ -67,7 +67,7 @@ pub fn read_certificate_key(path: &Path) -> Result<Option<Identity>, Certificate
 }
 
 /// Stores a certificate with its key as this cosigner's next one. Fails if there already is one.
-pub fn create_next_certificate(home: &Home, identity: &Identity) -> io::Result<()> {
+pub(crate) fn create_next_certificate(home: &Home, identity: &Identity) -> io::Result<()> {
     create(&home.next_certificate_key(), &identity.to_bytes())
 }
 

@@ -67,7 +67,10 @@ pub enum BackupFileError {
     Encryption(#[from] ShareFileError),
 }
 
-pub fn seal_backup(entries: &[BackupEntry], passphrase: &str) -> Result<Vec<u8>, BackupFileError> {
+pub(crate) fn seal_backup(
+    entries: &[BackupEntry],
+    passphrase: &str,
+) -> Result<Vec<u8>, BackupFileError> {
     check_passphrase(passphrase)?;
 
     let mut salt = [0; SALT_BYTES];

@@ -38,7 +38,7 @@ impl StoredKeys {
     }
 
     /// All records as stored. Encrypted records stay encrypted, so no secret is needed.
-    pub fn backup_entries(&self) -> Result<Vec<BackupEntry>, KeystoreError> {
+    pub(crate) fn backup_entries(&self) -> Result<Vec<BackupEntry>, KeystoreError> {
         let entry = |(namespace, (key, value)): (String, Entry)| BackupEntry {
             kind: EntryKind::KeyRecord,
             name: [namespace.as_bytes(), &[0], &key].concat(),
@@ -48,7 +48,7 @@ impl StoredKeys {
     }
 
     /// Creates `keys/` from the records among these entries.
-    pub fn restore(path: &Path, entries: &[BackupEntry]) -> Result<(), KeystoreError> {
+    pub(crate) fn restore(path: &Path, entries: &[BackupEntry]) -> Result<(), KeystoreError> {
         let mut batch = Batch::new();
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::KeyRecord) {
             let mut parts = entry.name.splitn(2, |byte| *byte == 0);

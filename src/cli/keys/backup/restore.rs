@@ -1,40 +1,28 @@
 //! `restore`: recreates a home directory from a backup.
 //!
-//! A backup has no signing state, and none is ever assumed (I2). A member of a cluster gets an
-//! empty state, which it recovers from its peers. For a standalone signer, the operator must give a
-//! height for each chain, or stage its key for `cosigner begin`.
-//!
 //! The command cannot verify that the previous machine is permanently stopped, so the operator must
 //! confirm that.
-//!
-//! Invariant I2 is defined in `docs/internals/design.md`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::OsStr;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
-use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use cosigner_daemon::{BackupRecord, ask_statuses};
-use cosigner_engine::protocol::Identity;
+use cosigner_home::backup::{OpenedBackup, external_requirements, invalid_backup};
 use cosigner_home::config::{CosignerSettings, Overrides};
-use cosigner_home::keystore::{
-    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys,
-};
-use cosigner_home::{Home, known_members, open_keys, read_certificate_key};
+use cosigner_home::keystore::{BackupFileError, MAX_BACKUP_BYTES};
+use cosigner_home::provision::check_home_unused;
+use cosigner_home::rotation::current_identity;
+use cosigner_home::{Home, known_members};
 use cosigner_monitor::{Inventory, InventoryChanges};
 use zeroize::Zeroizing;
 
-use super::{Manifest, external_requirements, is_restorable};
 use crate::cli::address::chain_id;
-use crate::cli::common::values::{now, parse_height};
+use crate::cli::common::hooks::HOOKS;
+use crate::cli::common::values::parse_height;
 use crate::cli::keys::share::passphrase::PassphraseArgs;
-use crate::cli::provision::{
-    StagedOutput, check_absent, check_home_unused, give_to_service, write_empty_state, write_file,
-    write_standalone_state,
-};
+use crate::cli::provision::give_to_service;
 use crate::cli::run::supervisor::start_command;
 use crate::cli::state::confirm;
 use crate::cli::{Failure, Outcome, note};
@@ -98,29 +86,17 @@ fn chain_height(text: &str) -> Result<(Option<ChainId>, Height), String> {
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     check_home_unused(home)?;
     let is_piped = args.file == Path::new("-");
-    let (manifest, entries) = if is_piped { read_piped(args)? } else { read_file(args)? };
-    let watermarks = match &manifest.standalone_keys {
-        Some(keys) => initial_watermarks(keys, args)?,
-        None if args.state_later || !args.state_heights.is_empty() => {
-            return Err(Failure::usage(
-                "this backup is from a cosigner in a cluster, which recovers its state from its \
-                 peers. Omit --state-height and --state-later",
-            ));
-        }
-        None => Vec::new(),
-    };
+    let backup = if is_piped { read_piped(args)? } else { read_file(args)? };
+    let restore = backup.plan(&args.state_heights, args.state_later)?;
 
-    let question = match manifest.standalone_keys {
-        Some(_) => {
-            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
-             machine is permanently stopped.\n  - Every other signer of a chain that you gave a \
-             --state-height is permanently stopped."
-        }
-        None => {
-            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
-             machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back, \
-             or you will run `cosigner state recover-cluster` next."
-        }
+    let question = if restore.is_standalone() {
+        "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+         machine is permanently stopped.\n  - Every other signer of a chain that you gave a \
+         --state-height is permanently stopped."
+    } else {
+        "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+         machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back, \
+         or you will run `cosigner state recover-cluster` next."
     };
     if is_piped {
         note(format_args!("{question}\nYou confirmed both on standard input."));
@@ -130,7 +106,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
             CONFIRMATION_WORD,
         )?;
     }
-    write_home(home, &manifest.record, &entries, &watermarks)?;
+    restore.write(home, (BackupRecord::FILE_NAME, BackupRecord::write), HOOKS)?;
 
     let settings = home.settings(&Overrides::default())?;
     for requirement in external_requirements(home, &settings) {
@@ -138,26 +114,22 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     }
 
     let next_step = match &settings.node {
-        Some(node) => next_step_of_member(home, node, &manifest.record.inventory),
-        None => next_step_of_standalone(&watermarks),
+        Some(node) => next_step_of_member(home, node, &restore.record().inventory),
+        None => next_step_of_standalone(restore.watermarks()),
     };
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
     Outcome::Changed.report(&next_step)
 }
 
-fn invalid(source: &str, error: impl std::fmt::Display) -> Failure {
-    Failure::usage(format!("{source}: {error}. Nothing was written"))
-}
-
-fn read_file(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+fn read_file(args: &Args) -> Result<OpenedBackup<BackupRecord>, Failure> {
     let source = args.file.display().to_string();
     let backup = read_all(&source, File::open(&args.file), MAX_BACKUP_BYTES)?;
-    decrypt(&source, &backup, || args.passphrase.read_existing())
+    OpenedBackup::decrypt(&source, &backup, || args.passphrase.read_existing())
 }
 
 /// Reads the confirmation, the passphrase and the backup from standard input, which is the only
 /// stream that `kubectl exec` passes in. The backup's checksum detects truncated input.
-fn read_piped(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
+fn read_piped(args: &Args) -> Result<OpenedBackup<BackupRecord>, Failure> {
     const SOURCE: &str = "standard input";
     // `Stdin` would keep a copy of the passphrase in its buffer.
     let stdin = io::stdin().as_fd().try_clone_to_owned().map(File::from);
@@ -170,12 +142,12 @@ fn read_piped(args: &Args) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
         )));
     };
     if args.passphrase.has_file() {
-        return decrypt(SOURCE, rest, || args.passphrase.read_existing());
+        return OpenedBackup::decrypt(SOURCE, rest, || args.passphrase.read_existing());
     }
 
     let (passphrase, backup) = split_line(rest)
-        .ok_or_else(|| invalid(SOURCE, "the second line must be the passphrase"))?;
-    decrypt(SOURCE, backup, || Ok(Zeroizing::new(passphrase.to_owned())))
+        .ok_or_else(|| invalid_backup(SOURCE, "the second line must be the passphrase"))?;
+    OpenedBackup::decrypt(SOURCE, backup, || Ok(Zeroizing::new(passphrase.to_owned())))
 }
 
 /// Returns the first line as text, and the bytes that follow it.
@@ -190,114 +162,8 @@ fn read_all(
     limit: usize,
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     file.and_then(|file| read_up_to(file, limit))
-        .map_err(|error| invalid(source, error))?
-        .ok_or_else(|| invalid(source, BackupFileError::NotABackup))
-}
-
-fn decrypt(
-    source: &str,
-    backup: &[u8],
-    passphrase: impl FnOnce() -> Result<Zeroizing<String>, Failure>,
-) -> Result<(Manifest, Vec<BackupEntry>), Failure> {
-    let sealed = SealedBackup::parse(backup).map_err(|error| invalid(source, error))?;
-    let entries = sealed.open(&passphrase()?).map_err(|error| invalid(source, error))?;
-
-    let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);
-    let manifest = manifest.and_then(|entry| serde_json::from_slice(&entry.value).ok());
-    match manifest {
-        Some(manifest) if files(&entries).all(|(name, _)| is_restorable(name)) => {
-            Ok((manifest, entries))
-        }
-        _ => Err(invalid(source, BackupFileError::Damaged)),
-    }
-}
-
-fn files(entries: &[BackupEntry]) -> impl Iterator<Item = (&Path, &[u8])> {
-    let files = entries.iter().filter(|entry| entry.kind == EntryKind::File);
-    files.map(|entry| (Path::new(OsStr::from_bytes(&entry.name)), entry.value.as_slice()))
-}
-
-/// Builds the initial watermarks of a standalone signer. Every chain needs an explicit height or
-/// `--state-later` from the operator (I2).
-fn initial_watermarks(
-    keys: &BTreeMap<ChainId, [u8; 32]>,
-    args: &Args,
-) -> Result<Vec<(ChainId, KeyId, Record)>, Failure> {
-    let names = || keys.keys().map(ChainId::as_str).collect::<Vec<_>>().join(", ");
-    let only_chain = if keys.len() == 1 { keys.keys().next() } else { None };
-
-    let mut heights = BTreeMap::new();
-    for (chain, height) in &args.state_heights {
-        let chain = chain.as_ref().or(only_chain).filter(|chain| keys.contains_key(*chain));
-        let chain = chain.ok_or_else(|| {
-            Failure::usage(format!(
-                "use --state-height CHAIN=H, where CHAIN is one of the chains in the backup: {}",
-                names()
-            ))
-        })?;
-        if heights.insert(chain, *height).is_some() {
-            return Err(Failure::usage(format!("--state-height is given twice for chain {chain}")));
-        }
-    }
-
-    let watermark = |(chain, key): (&ChainId, &[u8; 32])| {
-        let record = match heights.get(chain) {
-            Some(height) => Record::floor(*height, now()),
-            None if args.state_later => Record::staged(now()),
-            None => {
-                return Err(Failure::usage(format!(
-                    "a backup contains no signing state. Add --state-height {chain}=H with a \
-                     height that the chain has not reached, or add --state-later. Nothing was \
-                     written",
-                    chain = shell_quote(&chain)
-                )));
-            }
-        };
-        Ok((chain.clone(), KeyId::from_bytes(*key), record))
-    };
-    keys.iter().map(watermark).collect()
-}
-
-/// Writes the complete home directory, or nothing.
-fn write_home(
-    home: &Home,
-    record: &BackupRecord,
-    entries: &[BackupEntry],
-    watermarks: &[(ChainId, KeyId, Record)],
-) -> Result<(), Failure> {
-    let out = StagedOutput::create(home.root())?;
-    let unfinished = Home::new(&out.unfinished);
-    let mut names = BTreeSet::from(["state".to_owned(), BackupRecord::FILE_NAME.to_owned()]);
-
-    for (name, content) in files(entries) {
-        let path = unfinished.root().join(name);
-        path.parent()
-            .map_or(Ok(()), fs::create_dir_all)
-            .map_err(Failure::could_not("create the directory for", &path))?;
-        write_file(&path, content)?;
-        names.extend(name.iter().next().map(|first| first.to_string_lossy().into_owned()));
-    }
-    record.write(&unfinished).map_err(Failure::could_not("write to", unfinished.root()))?;
-
-    match unfinished.settings(&Overrides::default())?.node {
-        Some(node) => {
-            let listed_certificate =
-                unfinished.cluster()?.members().get(&node.id).map(|member| member.certificate);
-            let certificate = listed_certificate.ok_or_else(|| {
-                Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
-            })?;
-            StoredKeys::restore(&unfinished.keys(), entries).map_err(Failure::failed)?;
-            write_empty_state(&unfinished, node.id, certificate, now())?;
-            names.insert("keys".to_owned());
-        }
-        None => write_standalone_state(&unfinished, watermarks)?,
-    }
-
-    check_absent(names.iter().map(|name| home.root().join(name)), "--home")?;
-    // `cosigner.toml` comes last, because it marks the home directory as complete.
-    let mut names = Vec::from_iter(names);
-    names.sort_by_key(|name| name == "cosigner.toml");
-    out.finish(&names)
+        .map_err(|error| invalid_backup(source, error))?
+        .ok_or_else(|| invalid_backup(source, BackupFileError::NotABackup))
 }
 
 fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
@@ -368,13 +234,7 @@ fn compare_with_peers(
 ) -> Result<BackupAge, Failure> {
     let known = known_members(home)?
         .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
-    let identity = match read_certificate_key(&home.certificate_key()).map_err(Failure::failed)? {
-        Some(rotated) => rotated,
-        None => {
-            let saved = open_keys(home, node)?.identity().map_err(Failure::failed)?;
-            Identity::from_bytes(&saved).map_err(Failure::failed)?
-        }
-    };
+    let identity = current_identity(home, node)?;
 
     let answers = ask_statuses(&known, &identity).map_err(Failure::failed)?;
 

@@ -1,24 +1,16 @@
 //! `share combine`: reconstructs the whole key from a threshold of shares.
 
-use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner_home::backend::ExpandedKey;
 use cosigner_home::config::KeysSecret;
-use cosigner_home::keystore::{Keystore, KeystoreError, StoredKeys};
-use cosigner_home::read_keys_secret;
-use zeroize::Zeroizing;
+use cosigner_home::share::{CombinedKey, combine_shares};
 
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::state::confirm;
 use crate::cli::{Failure, Outcome};
 use crate::fs::shell_quote;
-use crate::key_share;
-use crate::types::{Algorithm, ChainId, MemberId, PublicKey};
+use crate::types::{Algorithm, ChainId, MemberId};
 
 /// Reconstruct the whole key from its shares, on an offline machine
 ///
@@ -55,67 +47,24 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(args: &Args) -> Result<Outcome, Failure> {
     let chain = &args.chain_id;
     let out = Output::for_secret(&args.out)?;
-    out.is_written(0, |_| false)?;
 
-    // Read the shares, which must all have the same key, threshold and generation.
-    let mut shares = BTreeMap::new();
-    let mut first_parameters = None;
-    for path in &args.keys {
-        let with_path = |reason: &dyn Display| format!("{}: {reason}", path.display());
-        let keystore = open_keystore(path, &args.keys_secret)?;
-        let member = keystore.me();
-        let held_share = keystore.current_share(chain)?;
-        let held_share = held_share.ok_or_else(|| {
-            Failure::usage(with_path(&format_args!("no share for chain {chain}")))
-        })?;
-
-        let parameters = (held_share.public_key, held_share.threshold, held_share.generation);
-        if *first_parameters.get_or_insert_with(|| parameters.clone()) != parameters {
-            return Err(Failure::refused(with_path(
-                &"this share belongs to a different key or share generation than the first share",
-            )));
-        }
-        if shares.insert(member, held_share.share).is_some() {
-            return Err(Failure::usage(with_path(&format_args!("duplicate of cosigner {member}"))));
-        }
-    }
-
-    let Some((public_key, threshold, _)) = first_parameters else { return Ok(Outcome::Unchanged) };
-    let needed = usize::from(threshold.t());
-    if shares.len() < needed {
-        return Err(Failure::usage(format!(
-            "the key is split {}-of-{}, so it needs the keys/ directories of {needed} cosigners, \
-             but got {}",
-            threshold.t(),
-            threshold.n(),
-            shares.len()
-        )));
-    }
-
-    let scalar = key_share::combine(&shares, &public_key).ok_or_else(|| {
-        Failure::refused("the shares do not reconstruct the key. One of the directories is damaged")
-    })?;
-
-    // Write the key only after the operator has confirmed.
-    confirm(
-        format_args!(
-            "{}Type the chain ID to continue: ",
-            warning(chain, &args.out, &shares.keys().copied().collect::<Vec<_>>())
-        ),
-        chain.as_str(),
-    )?;
-    write_key(args, &out, &scalar, &public_key).map(|()| Outcome::Changed)
+    let ask = |members: &[MemberId]| {
+        confirm(
+            format_args!("{}Type the chain ID to continue: ", warning(chain, &args.out, members)),
+            chain.as_str(),
+        )
+    };
+    let Some(key) = combine_shares(chain, &args.keys, &args.keys_secret, &out.destination(), ask)?
+    else {
+        return Ok(Outcome::Unchanged);
+    };
+    report(args, &out, &key).map(|()| Outcome::Changed)
 }
 
-fn write_key(
-    args: &Args,
-    output: &Output<'_>,
-    scalar: &[u8; 32],
-    public_key: &PublicKey,
-) -> Result<(), Failure> {
+fn report(args: &Args, output: &Output<'_>, key: &CombinedKey) -> Result<(), Failure> {
+    let public_key = &key.public_key;
     let chain = &args.chain_id;
     if public_key.algorithm() == Algorithm::Bls12381 {
-        output.write(bls_key_file(scalar, public_key).as_bytes())?;
         return output.print(&format!(
             "Wrote the key of chain {chain} to {}, as a CometBFT priv_validator_key.json.\n\
              Any signer that uses it must start from the highest state that `cosigner state \
@@ -123,12 +72,6 @@ fn write_key(
             args.out.display()
         ));
     }
-
-    let mut prefix = Zeroizing::new([0; 32]);
-    getrandom::fill(&mut *prefix)
-        .map_err(|error| Failure::failed(format!("the system's random source failed: {error}")))?;
-    let key = ExpandedKey::new(scalar, &prefix);
-    output.write(key.text.as_bytes())?;
 
     let out = shell_quote(&args.out.display().to_string());
     let tmkms = if key.is_tmkms_compatible {
@@ -147,42 +90,6 @@ fn write_key(
         public_key.base64(),
         quoted_chain = shell_quote(&chain)
     ))
-}
-
-fn bls_key_file(private: &[u8; 32], key: &PublicKey) -> Zeroizing<String> {
-    let address = hex::encode_upper(key.address());
-    let public = key.comet_json(false);
-    let head = format!(
-        r#"{{"address":"{address}","pub_key":{public},"priv_key":{{"type":"cometbft/PrivKeyBls12_381","value":""#
-    );
-    Zeroizing::new([head.as_str(), &Zeroizing::new(BASE64.encode(private)), "\"}}\n"].concat())
-}
-
-/// Opens one cosigner's keystore. Each keystore may have its own secret, so all secrets are tried.
-fn open_keystore(path: &Path, secrets: &[KeysSecret]) -> Result<Keystore, Failure> {
-    let stored = StoredKeys::open(path)?;
-    if !stored.is_encrypted() {
-        return Ok(stored.read(None)?);
-    }
-
-    let shown = path.display();
-    for source in secrets {
-        let secret = read_keys_secret(source, &format!("Passphrase for {shown}: "))?;
-        match stored.read(Some(&secret)) {
-            Err(KeystoreError::WrongSecret(_)) => {}
-            other => return Ok(other?),
-        }
-    }
-
-    Err(match secrets {
-        [] => Failure::usage(format!(
-            "{shown} is encrypted. Pass its secret, for example with `--keys-secret \
-             file:/media/1/secret` or `--keys-secret prompt`"
-        )),
-        _ => Failure::refused(format!(
-            "{shown} is encrypted, and none of the --keys-secret values decrypts it"
-        )),
-    })
 }
 
 fn warning(chain: &ChainId, out: &Path, members: &[MemberId]) -> String {

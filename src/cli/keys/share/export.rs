@@ -4,20 +4,16 @@
 
 use std::path::{Path, PathBuf};
 
-use cosigner_home::keystore::{
-    MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share,
-};
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::share::{export_shard, export_share};
 
+use super::PassphraseArgs;
 use super::horcrux::{self, Program};
-use super::{PassphraseArgs, share_file_failure};
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
-use crate::cli::keys::add_chain::LockedHome;
 use crate::cli::state::{hand_over, open_current};
 use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;
-use crate::watermark::{KeyState, peek};
 
 /// Export this cosigner's share of a key to a passphrase-protected file
 ///
@@ -60,51 +56,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return export_encrypted(home, args, &path, &out);
     }
 
-    // Check the share and the output path first, so that a refusal does not hand the chain over.
-    let locked = prepare(home, chain)?;
-    locked.list.keys().get(chain).map_or(Ok(()), horcrux::check_compatible)?;
-    let held_share = locked.keystore.keys(&locked.list, [chain])?;
-    let held_share = held_share.get(chain).ok_or_else(|| no_share(chain, ""))?;
-    let me = locked.me;
-    let record = peek(&home.watermarks(), chain, &held_share.public_key.id())?.record;
-    drop(locked);
+    let export = export_shard(home, chain, &out.destination(), |locked, key| {
+        let disk = open_current(home, locked, chain, args.disk_is_never_restored)?;
+        hand_over(home, disk, chain, key)
+    })?;
 
-    let shard = horcrux::shard_file(me, held_share);
-    let is_handed_over = record.state() == KeyState::HandedOver;
-    if out.is_written(shard.len(), |file| is_handed_over && file == shard.as_slice())? {
-        return Outcome::Unchanged
-            .report(&horcrux::export_report(me, chain, held_share, &record, &path));
+    let report = horcrux::export_report(chain, &export, &path);
+    if !export.is_new {
+        return Outcome::Unchanged.report(&report);
     }
-
-    // Horcrux signs with this share next, so record the handover before the shard is written.
-    let locked = lock_state(home)?;
-    if let Some(key) = locked.keys.get(chain) {
-        let disk = open_current(home, &locked, chain, args.disk_is_never_restored)?;
-        hand_over(home, disk, chain, key)?;
-    }
-
-    out.write(&shard)?;
-    out.print(&horcrux::export_report(me, chain, held_share, &record, &path))?;
+    out.print(&report)?;
     Ok(Outcome::Changed)
-}
-
-fn no_share(chain: &ChainId, detail: &str) -> Failure {
-    Failure::usage(format!("this home directory has no share to export for chain {chain}{detail}"))
-}
-
-/// Locks the home directory and checks that it has a share for the chain.
-fn prepare(home: &Home, chain: &ChainId) -> Result<LockedHome, Failure> {
-    let locked = LockedHome::lock(home.root())?;
-    let cluster_key = locked.list.keys().get(chain);
-    let cluster_key =
-        cluster_key.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
-    if cluster_key.threshold.is_none() {
-        return Err(no_share(chain, ": it uses a whole key. See cosigner.toml for its location"));
-    }
-    if !locked.keystore.has_share(chain)? {
-        return Err(no_share(chain, ""));
-    }
-    Ok(locked)
 }
 
 fn export_encrypted(
@@ -114,80 +76,18 @@ fn export_encrypted(
     output: &Output<'_>,
 ) -> Result<Outcome, Failure> {
     let chain = &args.chain_id;
-    let locked = prepare(home, chain)?;
-    let no_share = |detail| no_share(chain, detail);
-    let settings = chain_tables(&locked, chain).ok_or_else(|| {
-        no_share(
-            ": cosigner.toml has no [[chain]] table for it. Restore that table first, because it \
-             is exported with the share",
-        )
-    })?;
-    let held_share = locked.keystore.keys(&locked.list, [chain])?;
-    let held_share = held_share.get(chain).ok_or_else(|| no_share(""))?;
-
-    let passphrase = args.passphrase.read_new()?;
-    let head = ShareHead {
-        member: locked.me,
-        members: locked.list.members_hash(),
-        serial: locked.list.serial(),
-        chain: chain.clone(),
-    };
-    let content = ShareContent {
-        share: held_share.share.to_bytes(),
-        floor: Vec::new(),
-        list: locked.list_text.clone(),
-        settings,
-    };
-    let is_current = |file: &[u8]| {
-        open_share(file, &passphrase).is_ok_and(|(found, stored)| {
-            found == head
-                && stored.iter().all(|stored| {
-                    stored.share == content.share && stored.settings == content.settings
-                })
-        })
-    };
-    if output.is_written(MAX_SHARE_FILE_BYTES, is_current)? {
+    let passphrase = || args.passphrase.read_new();
+    let Some(me) = export_share(home, chain, (out, &output.destination()), &passphrase)? else {
         return Outcome::Unchanged.report(&format!("{} already has this share.\n", out.display()));
-    }
-    let file = seal_share(&head, &[content], &passphrase)
-        .map_err(|error| share_file_failure(out, &error))?;
-    output.write(&file)?;
+    };
 
     output.print(&format!(
-        "Wrote the share of cosigner {} for chain {chain} to {}.\n\
+        "Wrote the share of cosigner {me} for chain {chain} to {out}.\n\
          On the other machine, stop the cosigner and run:\n    \
-         cosigner share import {} --state-height H\n\
+         cosigner share import {out} --state-height H\n\
          H is a height that the chain has not reached. Only one machine may ever run as \
-         cosigner {}.\n",
-        locked.me,
-        out.display(),
-        out.display(),
-        locked.me
+         cosigner {me}.\n",
+        out = out.display()
     ))?;
     Ok(Outcome::Changed)
-}
-
-/// Returns the chain's `[[chain]]` and `[[validator]]` tables from `cosigner.toml`.
-fn chain_tables(home: &LockedHome, chain: &ChainId) -> Option<String> {
-    let mut file: toml::Table = home.settings_text().parse().ok()?;
-    let mut take_tables = |table: &str, key: &str| -> Vec<toml::Value> {
-        let Some(toml::Value::Array(all)) = file.remove(table) else { return Vec::new() };
-        let is_for_chain = |entry: &toml::Value| {
-            entry.get(key).and_then(toml::Value::as_str) == Some(chain.as_str())
-        };
-        all.into_iter().filter(is_for_chain).collect()
-    };
-
-    let chains = take_tables("chain", "id");
-    let validators = take_tables("validator", "chain_id");
-    if chains.is_empty() {
-        return None;
-    }
-
-    let mut tables = toml::Table::new();
-    tables.insert("chain".to_owned(), chains.into());
-    if !validators.is_empty() {
-        tables.insert("validator".to_owned(), validators.into());
-    }
-    toml::to_string(&tables).ok()
 }

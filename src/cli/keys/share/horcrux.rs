@@ -2,28 +2,23 @@
 
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner_core::added_key::KeyOrigin;
-use cosigner_engine::custody::{Shard, SigningHistory};
 use cosigner_home::Home;
-use cosigner_home::keystore::{HeldShare, MAX_SHARES_PER_FILE};
-use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
+use cosigner_home::keystore::MAX_SHARES_PER_FILE;
+use cosigner_home::share::{HorcruxExport, HorcruxShard, RunningMember};
 
 use crate::cli::address::{chain_id, describe};
-use crate::cli::common::files::{files_in, read_text};
+use crate::cli::common::files::files_in;
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::network;
-use crate::cli::common::values::now;
 use crate::cli::keys::keygen::add_node_step;
-use crate::cli::keys::live_import::{NewChainKey, RunningMember, report_import};
+use crate::cli::keys::live_import::{report_import, submit};
 use crate::cli::provision::{COMPARE_ADDRESS_STEP, ChainOptions, next_steps};
 use crate::cli::state::{read_state_file, stale_export_warning};
 use crate::cli::{Failure, Outcome};
 use crate::fs::shell_quote;
-use crate::key_share::KeyShare;
-use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
-use crate::watermark::{Dialect, Mark, Record, highest};
+use crate::types::{ChainId, PublicKey};
+use crate::watermark::{Dialect, Mark, Record};
 
 /// A program whose shards are shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -31,23 +26,6 @@ pub(super) enum Program {
     /// A Horcrux v3 shard, `CHAIN_shard.json`.
     Horcrux,
 }
-
-/// The contents of `CHAIN_shard.json`. The fields are borrowed, so that no unwiped copy of the
-/// secret is left in memory.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct ShardFile<'t> {
-    /// Base64 of [`PROTOBUF_PREFIX`] or [`AMINO_PREFIX`], followed by the public key.
-    pub_key: &'t str,
-    /// Base64 of a little-endian scalar.
-    private_shard: &'t str,
-    id: u64,
-}
-
-/// The tag and length of the `ed25519` field of `tendermint.crypto.PublicKey`.
-const PROTOBUF_PREFIX: [u8; 2] = [0x0a, 32];
-/// Amino's type prefix and length, which older shards use.
-const AMINO_PREFIX: [u8; 5] = [0x16, 0x24, 0xde, 0x64, 32];
 
 /// The arguments of `share import --from horcrux`.
 pub(super) struct Import<'a> {
@@ -64,22 +42,21 @@ pub(super) struct Import<'a> {
 
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<Outcome, Failure> {
-        let mut keys = Vec::new();
-        let mut shards = Vec::new();
+        let mut imports = Vec::new();
         let mut text = String::new();
         for (chain, file) in self.files()? {
             network::check_supported(&chain)?;
-            let (member, public_key, share) = read_shard(&file)?;
+            let shard = HorcruxShard::read(&file, HOOKS)?;
+            let public_key = shard.public_key();
             network::warn_of_algorithm(&chain, public_key.algorithm());
 
-            let first = self.initial_record(home, &chain, &public_key)?;
-            let past = first.as_ref().map(SigningHistory::from_record);
-            shards.push(Shard::new(&chain, member, self.threshold, &public_key, &share, past));
+            let marks = self.read_state_files(home, &chain, public_key)?;
 
             let settings = self.options.settings(&chain)?;
-            text += &describe(&public_key, &settings.bech32_prefix());
+            text += &describe(public_key, &settings.bech32_prefix());
             text += &network::required_setting_lines(&chain);
-            keys.push((chain, public_key, first, settings.render()));
+            let given = self.watermark_from_flags.clone();
+            imports.push(shard.into_import(&settings, self.threshold, given, marks));
         }
 
         let running = RunningMember::from_home(home)?.ok_or_else(|| {
@@ -89,15 +66,8 @@ impl Import<'_> {
             )
         })?;
 
-        let mut new_keys = Vec::new();
-        for (chain, public_key, first, tables) in &keys {
-            new_keys.push(NewChainKey { chain, public_key, first: first.as_ref(), tables });
-        }
         text += &self.next_steps();
-        report_import(
-            running.submit(new_keys.into_iter().zip(shards).collect(), self.origin)?,
-            &text,
-        )
+        report_import(submit(&running, imports, self.origin)?, &text)
     }
 
     fn is_staged(&self) -> bool {
@@ -166,93 +136,21 @@ impl Import<'_> {
         Ok(shards)
     }
 
-    /// Returns the initial watermark, which covers everything that Horcrux may have signed. Returns
-    /// `None` if no record was given and the state files show no signature.
-    fn initial_record(
+    fn read_state_files(
         &self,
         home: &Home,
         chain: &ChainId,
         key: &PublicKey,
-    ) -> Result<Option<Record>, Failure> {
+    ) -> Result<Vec<Option<Mark>>, Failure> {
         let hint = "To continue without the files, use `--state-height H` with a height a few \
                          blocks above the chain's latest block";
         let read = |path: &PathBuf| read_state_file(home, path, Dialect::Horcrux, chain, key, hint);
-        let marks: Vec<Option<Mark>> =
-            self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(self
-            .watermark_from_flags
-            .clone()
-            .or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
+        self.state_files.iter().map(read).collect()
     }
 }
 
-fn read_shard(path: &Path) -> Result<(MemberId, PublicKey, KeyShare), Failure> {
-    let text = read_text(path).map_err(Failure::could_not("read", path))?;
-    // Discard the parser's errors, because they could quote the secret.
-    let not_a_shard = || {
-        Failure::usage(format!(
-            "{}: not a Horcrux shard. Expected a CHAIN_shard.json with pubKey, privateShard and \
-             id. If this is a share.json from Horcrux v2, run `horcrux config migrate` first",
-            path.display()
-        ))
-    };
-
-    let file: ShardFile<'_> = serde_json::from_str(&text).map_err(|_| not_a_shard())?;
-    let public_key = BASE64.decode(file.pub_key).map_err(|_| not_a_shard())?;
-    let bytes = public_key
-        .strip_prefix(&PROTOBUF_PREFIX)
-        .or_else(|| public_key.strip_prefix(&AMINO_PREFIX));
-    let bytes = bytes.and_then(|bytes| bytes.try_into().ok()).ok_or_else(not_a_shard)?;
-    let share = BASE64.decode(file.private_shard).map(Zeroizing::new).map_err(|_| not_a_shard())?;
-    let share = share.as_slice().try_into().map_err(|_| not_a_shard())?;
-
-    let refused = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
-    let share = KeyShare::from_bytes(Algorithm::Ed25519, share)
-        .map_err(|error| refused(error.to_string()))?;
-    let member = MemberId::new(file.id).map_err(|error| refused(error.to_string()))?;
-    Ok((member, PublicKey::ed25519(bytes), share))
-}
-
-/// Refuses what Horcrux cannot use: a key that is not Ed25519, or member IDs that are not 1 to n.
-pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> {
-    let algorithm = cluster_key.public_key.algorithm();
-    if algorithm != Algorithm::Ed25519 {
-        return Err(Failure::refused(format!(
-            "Horcrux supports only ed25519 keys, but this key is {algorithm}. Nothing was written"
-        )));
-    }
-
-    let holders: Vec<u16> =
-        cluster_key.verifying_shares.keys().map(|member| member.get()).collect();
-    if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "Horcrux needs consecutive IDs starting at 1, but the shares of chain {} belong to member \
-         IDs {holders:?}. Use `cosigner propose` to remove the cosigners above the gap, then to \
-         add new cosigners. They get the IDs after the highest remaining ID. Nothing was written",
-        cluster_key.chain
-    )))
-}
-
-/// This cosigner's share as a Horcrux shard.
-pub(super) fn shard_file(me: MemberId, held: &HeldShare) -> Zeroizing<Vec<u8>> {
-    let share = held.share.to_bytes();
-    let pub_key = BASE64.encode([PROTOBUF_PREFIX.as_slice(), held.public_key.as_bytes()].concat());
-    let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));
-    let id = me.get().into();
-    let file = ShardFile { pub_key: &pub_key, private_shard: &private_shard, id };
-    // Serializing strings and integers cannot fail.
-    Zeroizing::new(serde_json::to_vec(&file).unwrap_or_default())
-}
-
-pub(super) fn export_report(
-    me: MemberId,
-    chain: &ChainId,
-    held: &HeldShare,
-    record: &Record,
-    out: &Path,
-) -> String {
+pub(super) fn export_report(chain: &ChainId, export: &HorcruxExport, out: &Path) -> String {
+    let HorcruxExport { member: me, threshold, generation, record, .. } = export;
     // Horcrux signs at the height that its state is set to, so report the height above the
     // watermark.
     let next_height = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
@@ -270,8 +168,7 @@ pub(super) fn export_report(
          {warning}",
         warning = stale_export_warning(record),
         out = out.display(),
-        t = held.threshold.t(),
-        generation = held.generation,
+        t = threshold.t(),
         quoted_chain = shell_quote(&chain)
     )
 }

@@ -4,13 +4,13 @@
 use cosigner_daemon::{check_change, list_for, roster_of};
 use cosigner_engine::custody::{Change, Machine, Role};
 use cosigner_home::failure::Exit;
+use cosigner_home::rotation::next_or_new;
 use cosigner_home::{Home, KnownMembers, MemberChange, NewMember, read_approval};
 
 use super::approve::{Answers, approve, wait_until_complete};
 use super::members;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::values::member;
-use crate::cli::membership::certificate::next_or_new;
 use crate::cli::membership::member::{JoinRequest, parse_join_requests, read_arguments};
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::remove_secret;

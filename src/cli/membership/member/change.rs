@@ -2,17 +2,21 @@
 //! time.
 
 use cosigner_daemon::control::ChangeMembers;
+use cosigner_home::provision::{
+    listed_cosigner, read_pending_identity, remove_pending_identity, write_joining,
+};
 use cosigner_home::{
     Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
     without_ended_whole_keys,
 };
 
 use super::join_request::{JoinRequest, parse_join_requests};
-use super::replace::{CONNECT_NODES_STEP, listed_cosigner, read_copied_list};
-use super::{describe_list, read_arguments, read_pending_identity};
+use super::replace::{CONNECT_NODES_STEP, read_copied_list};
+use super::{describe_list, read_arguments};
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::running::request_change;
 use crate::cli::common::values::{member, now};
-use crate::cli::provision::{next_steps, write_joining};
+use crate::cli::provision::next_steps;
 use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
@@ -134,8 +138,8 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<Outcome, Failure> {
         )
     })?;
 
-    write_joining(home, &listed_cosigner(&list, me)?, &identity, &list, now())?;
-    super::remove_pending_identity(home)?;
+    write_joining(home, &listed_cosigner(&list, me)?, &identity, &list, now(), HOOKS)?;
+    remove_pending_identity(home)?;
 
     let steps = next_steps(&[
         format!("Run\n  cosigner start --home {}", home.root().display()),

@@ -1,11 +1,14 @@
 //! `member replace`: sets up this machine to replace a lost cosigner that has no backup.
 
 use cosigner_home::Home;
-use cosigner_home::config::HostPort;
+use cosigner_home::provision::{
+    check_absent, create_pending_identity, listed_cosigner, read_pending_identity,
+    remove_pending_identity, write_joining,
+};
 
-use super::{create_pending_identity, read_pending_identity};
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::values::{member, now};
-use crate::cli::provision::{Cosigner, check_absent, cosigners, next_steps, write_joining};
+use crate::cli::provision::next_steps;
 use crate::cli::state::confirm;
 use crate::cli::{Failure, Outcome};
 use crate::types::{Cluster, MemberId, name_members};
@@ -55,10 +58,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
 
     let identity = match read_pending_identity(home)? {
         Some(identity) => identity,
-        None => create_pending_identity(home)?,
+        None => create_pending_identity(home, HOOKS)?,
     };
-    write_joining(home, &lost, &identity, &cluster, now())?;
-    super::remove_pending_identity(home)?;
+    write_joining(home, &lost, &identity, &cluster, now(), HOOKS)?;
+    remove_pending_identity(home)?;
 
     let pin = identity.pin();
     let address = &lost.address;
@@ -95,22 +98,4 @@ pub(super) fn read_copied_list(home: &Home) -> Result<Cluster, Failure> {
         )));
     }
     Ok(home.cluster()?)
-}
-
-/// Returns the address of a listed member, and the ops address that its new settings get.
-pub(in crate::cli) fn listed_cosigner(
-    cluster: &Cluster,
-    member: MemberId,
-) -> Result<Cosigner, Failure> {
-    let addresses = cluster.members().values().map(|member| member.address.parse::<HostPort>());
-    let addresses: Vec<HostPort> = addresses.collect::<Result<_, _>>().map_err(Failure::usage)?;
-
-    // Discard the warnings about shared machines, which were shown when the cosigners were set up.
-    let planned = cosigners(&addresses, "", &mut Vec::new())?;
-    let cosigner = planned.into_iter().zip(cluster.members().keys()).find(|(_, id)| **id == member);
-    let (cosigner, _) = cosigner.ok_or_else(|| {
-        let known = name_members(cluster.members().keys());
-        Failure::usage(format!("cluster.toml has no cosigner {member}, only {known}"))
-    })?;
-    Ok(Cosigner { id: member, ..cosigner })
 }

@@ -2,22 +2,18 @@
 
 use cosigner_home::Home;
 use cosigner_home::backend::{Pin, Pkcs11Source, Source, Token};
+use cosigner_home::provision::{NewCluster, NewKey};
 
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
-    COMPARE_ADDRESS_STEP, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step,
-    next_steps, on_each_machine, peer_line, stop_step, trial_steps, wrapped,
+    COMPARE_ADDRESS_STEP, cluster_heading, is_trial, key_heading, listen_step, next_steps,
+    on_each_machine, peer_line, stop_step, trial_steps, wrapped,
 };
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
 
 /// The report for a standalone signer: the key, the home directory and the next steps.
-pub(super) fn standalone(
-    key: &NewKey<'_>,
-    source: &Source,
-    home: &Home,
-    signer: &PeerId,
-) -> String {
+pub(super) fn standalone(key: &NewKey, source: &Source, home: &Home, signer: &PeerId) -> String {
     let home = home.root().display();
     let steps = next_steps(&[
         COMPARE_ADDRESS_STEP.to_owned(),
@@ -148,8 +144,8 @@ fn token_name(token: &Pkcs11Source) -> String {
 }
 
 /// The step that stops the old signer. Two signers with the same key can double-sign.
-fn stop_old_signer_step(key: &NewKey<'_>, homes: &str) -> String {
-    let uncovered = match key.record.mark() {
+fn stop_old_signer_step(key: &NewKey, homes: &str) -> String {
+    let uncovered = match key.record().mark() {
         Some(_) => "anything above the state that you provided",
         None => "anything for this chain",
     };
@@ -161,15 +157,15 @@ fn stop_old_signer_step(key: &NewKey<'_>, homes: &str) -> String {
     stop_step(key, step_text)
 }
 
-fn key_file_step(key: &NewKey<'_>, source: &Source) -> String {
+fn key_file_step(key: &NewKey, source: &Source) -> String {
     match source {
-        Source::File(_) => delete_key_file_step(&[&key.args.chain_id]),
+        Source::File(_) => delete_key_file_step(&[key.chain()]),
         Source::Pkcs11(_) | Source::AwsKms(_) | Source::Vault(_) => String::new(),
     }
 }
 
-fn add_validator_step(key: &NewKey<'_>, file: &str) -> String {
-    match key.args.options.validators.as_slice() {
+fn add_validator_step(key: &NewKey, file: &str) -> String {
+    match key.validators() {
         [] => format!("Add a [[validator]] table to {file}, as the comment in that file shows."),
         _ => String::new(),
     }

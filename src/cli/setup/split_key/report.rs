@@ -1,9 +1,11 @@
 //! The report that `split-key` prints for a new cluster.
 
+use cosigner_home::provision::NewCluster;
+
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
-    COMPARE_ADDRESS_STEP, NewCluster, cluster_heading, is_trial, listen_step, next_steps,
-    on_each_machine, stop_step, trial_steps,
+    COMPARE_ADDRESS_STEP, cluster_heading, is_trial, listen_step, next_steps, on_each_machine,
+    stop_step, trial_steps,
 };
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
@@ -47,11 +49,11 @@ pub(super) fn tolerance(threshold: Threshold) -> String {
 fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String {
     let first = new.out.join("cosigner-1");
     let out = new.out.display();
-    let validators = match new.key.args.options.validators.as_slice() {
+    let validators = match new.key.validators() {
         [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };
-    let signed = match new.key.record.mark() {
+    let signed = match new.key.record().mark() {
         Some(_) => "anything above the state that you provided",
         None => "anything for this chain",
     };
@@ -77,7 +79,7 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
         ),
         on_each_machine("--home /var/lib/cosigner"),
         listen_step(&new.key, signer, "the cosigners"),
-        delete_key_file_step(&[&new.key.args.chain_id]),
+        delete_key_file_step(&[new.key.chain()]),
     ]);
 
     format!(

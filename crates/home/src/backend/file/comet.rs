@@ -217,18 +217,18 @@ fn invalid_private_key(algorithm: Algorithm) -> String {
 const GROUP_ORDER: [u8; 32] = *b"\xed\xd3\xf5\x5c\x1a\x63\x12\x58\xd6\x9c\xf7\xa2\xde\xf9\xde\x14\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x10";
 
 /// An expanded Ed25519 key as the text of a key file: the scalar and the nonce prefix in base64.
-pub struct ExpandedKey {
+pub(crate) struct ExpandedKey {
     /// The content for a [`FileSource`](crate::backend::FileSource). The settings must also give
     /// the key's `public_key`.
-    pub text: Zeroizing<String>,
+    pub(crate) text: Zeroizing<String>,
     /// Whether tmkms reads the text as the same key. tmkms clamps every scalar (RFC 8032), which
     /// changes half of the keys that were not derived from a seed.
-    pub is_tmkms_compatible: bool,
+    pub(crate) is_tmkms_compatible: bool,
 }
 
 impl ExpandedKey {
     /// Nonces are derived from `prefix`, so it must be secret and random.
-    pub fn new(scalar: &[u8; 32], prefix: &[u8; 32]) -> Self {
+    pub(crate) fn new(scalar: &[u8; 32], prefix: &[u8; 32]) -> Self {
         let clamped = clamped(scalar);
         let is_tmkms_compatible = clamped.is_some();
         let scalar = clamped.unwrap_or_else(|| Zeroizing::new(*scalar));

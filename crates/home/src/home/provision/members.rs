@@ -1,36 +1,35 @@
 //! Assigns member IDs, ports and home directories to the cosigners of a new cluster.
 
 use std::collections::BTreeSet;
-use std::fs;
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use cosigner_home::Home;
-use cosigner_home::config::HostPort;
+use cosigner_core::types::{CertificatePin, Cluster, Member, MemberId, name_members};
 
-use crate::cli::{Failure, Outcome};
-use crate::types::{CertificatePin, Cluster, Member, MemberId};
+use crate::config::HostPort;
+use crate::failure::Failure;
+use crate::home::Home;
 
 /// The first port that is tried for the health and status endpoints.
 const OPS_PORT: u16 = 2223;
 
 #[derive(Debug)]
-pub(in crate::cli) struct Cosigner {
-    pub(in crate::cli) id: MemberId,
-    pub(in crate::cli) address: HostPort,
-    pub(in crate::cli) ops_listen: SocketAddr,
+pub struct Cosigner {
+    pub id: MemberId,
+    pub address: HostPort,
+    pub ops_listen: SocketAddr,
 }
 
 impl Cosigner {
-    pub(in crate::cli) fn listed(&self, certificate: CertificatePin) -> Member {
+    pub fn listed(&self, certificate: CertificatePin) -> Member {
         Member { id: self.id, address: self.address.to_string(), certificate }
     }
 }
 
 /// Assigns member IDs in the order of `addresses`. If two cosigners share a machine, this adds a
 /// warning that ends with `consequence`.
-pub(in crate::cli) fn cosigners(
+pub fn cosigners(
     addresses: &[HostPort],
     consequence: &str,
     warnings: &mut Vec<String>,
@@ -83,26 +82,23 @@ fn same_machine(one: &HostPort, other: &HostPort) -> bool {
 }
 
 /// The address at which a standalone signer serves health and status.
-pub(in crate::cli) const fn standalone_ops_listen() -> SocketAddr {
+pub(super) const fn standalone_ops_listen() -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT)
 }
 
-pub(in crate::cli) fn home_of(parent: &Path, id: MemberId) -> PathBuf {
+pub fn home_of(parent: &Path, id: MemberId) -> PathBuf {
     parent.join(format!("cosigner-{id}"))
 }
 
 /// Refuses any existing `cosigner-N` in `out`, even one that would not be written. The home
 /// directories of two clusters could otherwise be confused.
-pub(in crate::cli) fn check_out(out: &Path) -> Result<(), Failure> {
+pub fn check_out(out: &Path) -> Result<(), Failure> {
     let ids = (1..).map_while(|number| MemberId::new(number).ok());
     check_absent(ids.map(|id| home_of(out, id)), "--out")
 }
 
 /// Refuses if any of the paths exists, even as a dangling symlink.
-pub(in crate::cli) fn check_absent(
-    paths: impl IntoIterator<Item = PathBuf>,
-    flag: &str,
-) -> Result<(), Failure> {
+pub fn check_absent(paths: impl IntoIterator<Item = PathBuf>, flag: &str) -> Result<(), Failure> {
     for path in paths {
         match fs::symlink_metadata(&path) {
             Ok(_) => {
@@ -120,11 +116,7 @@ pub(in crate::cli) fn check_absent(
 }
 
 /// Whether `out` already has the home directories of exactly these cosigners, and each `is_set_up`.
-pub(in crate::cli) fn has_homes(
-    out: &Path,
-    cosigners: &[Cosigner],
-    is_set_up: impl Fn(&Home) -> bool,
-) -> bool {
+pub fn has_homes(out: &Path, cosigners: &[Cosigner], is_set_up: impl Fn(&Home) -> bool) -> bool {
     let addresses = || cosigners.iter().map(|cosigner| cosigner.address.to_string());
     cosigners.iter().map(|cosigner| Home::new(&home_of(out, cosigner.id))).all(|home| {
         let has_members = |list: Cluster| {
@@ -134,11 +126,19 @@ pub(in crate::cli) fn has_homes(
     })
 }
 
-/// The result of a command whose home directories already exist.
-pub(in crate::cli) fn already_set_up(place: &Path) -> Result<Outcome, Failure> {
-    let place = place.display();
-    Outcome::Unchanged
-        .report(&format!("{place} is already set up in this way. Nothing was changed.\n"))
+/// Returns the address of a listed member, and the ops address that its new settings get.
+pub fn listed_cosigner(cluster: &Cluster, member: MemberId) -> Result<Cosigner, Failure> {
+    let addresses = cluster.members().values().map(|member| member.address.parse::<HostPort>());
+    let addresses: Vec<HostPort> = addresses.collect::<Result<_, _>>().map_err(Failure::usage)?;
+
+    // Discard the warnings about shared machines, which were shown when the cosigners were set up.
+    let planned = cosigners(&addresses, "", &mut Vec::new())?;
+    let cosigner = planned.into_iter().zip(cluster.members().keys()).find(|(_, id)| **id == member);
+    let (cosigner, _) = cosigner.ok_or_else(|| {
+        let known = name_members(cluster.members().keys());
+        Failure::usage(format!("cluster.toml has no cosigner {member}, only {known}"))
+    })?;
+    Ok(Cosigner { id: member, ..cosigner })
 }
 
 #[cfg(test)]

@@ -4,16 +4,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use cosigner_core::fs::shell_quote;
+use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey, members_and_verb};
+
 use super::{LockedHome, already_added};
-use crate::cli::Failure;
-use crate::fs::shell_quote;
-use crate::types::{ChainId, Cluster, ClusterKey, MemberId, PublicKey, members_and_verb};
+use crate::failure::Failure;
 
 /// Returns the next version of `list`, with `key` added or replacing the chain's current key.
 ///
 /// New shares of the same key get a later generation, because the members may have retired the
 /// earlier ones.
-pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluster, Failure> {
+pub(crate) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluster, Failure> {
     let signers = list.signers();
     let without_share: Vec<&MemberId> =
         list.members().keys().filter(|member| !signers.contains(member)).collect();
@@ -35,7 +36,7 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
 }
 
 /// Refuses a different key for a chain that this cosigner serves.
-pub(in crate::cli) fn check_same_key(
+pub(crate) fn check_same_key(
     home: &Path,
     list: &Cluster,
     chain: &ChainId,
@@ -169,8 +170,8 @@ pub(super) fn adopts_list(
             None => Ok(true),
             Some(changed_chain) => Err(Failure::refused(format!(
                 "{root}: the new member list (membership version {}) does not match the current \
-                 one for chain {changed_chain}, because it was created from an outdated cluster.toml. Split \
-                 the key again with the current cluster.toml",
+                 one for chain {changed_chain}, because it was created from an outdated \
+                 cluster.toml. Split the key again with the current cluster.toml",
                 next.serial()
             ))),
         };

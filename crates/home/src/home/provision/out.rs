@@ -5,38 +5,46 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::cli::Failure;
-use crate::fs::{sync, sync_directory_of, write_new};
+use cosigner_core::fs::{sync, sync_directory_of, write_new};
+
+use crate::failure::Failure;
+use crate::home::hooks::Note;
 
 /// An output directory whose new entries are written to a temporary subdirectory first. Dropping it
 /// before [`StagedOutput::finish`] has succeeded removes everything that it created.
-pub(in crate::cli) struct StagedOutput {
+pub(crate) struct StagedOutput {
     directory: PathBuf,
     /// Whether this value created the directory.
     is_new: bool,
     /// The temporary subdirectory. [`StagedOutput::finish`] moves its entries to their final paths.
-    pub(in crate::cli) unfinished: PathBuf,
+    pub(crate) unfinished: PathBuf,
     /// The entries that have already been moved, which are removed again if a later step fails.
     finished: Vec<PathBuf>,
+    note: Note,
 }
 
 impl StagedOutput {
-    pub(in crate::cli) fn create(directory: &Path) -> Result<Self, Failure> {
+    pub(crate) fn create(directory: &Path, note: Note) -> Result<Self, Failure> {
         let is_new = !directory.exists();
         let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         created.map_err(Failure::could_not("create", directory))?;
 
         let suffix = hex::encode(random::<8>()?);
         let unfinished = directory.join(format!(".unfinished-{suffix}"));
-        let out =
-            Self { directory: directory.to_owned(), is_new, unfinished, finished: Vec::new() };
+        let out = Self {
+            directory: directory.to_owned(),
+            is_new,
+            unfinished,
+            finished: Vec::new(),
+            note,
+        };
         make_directory(&out.unfinished)?;
         Ok(out)
     }
 
     /// Makes the staged entries private and durable, and moves them into place in the order of
     /// `names`.
-    pub(in crate::cli) fn finish(mut self, names: &[String]) -> Result<(), Failure> {
+    pub(crate) fn finish(mut self, names: &[String]) -> Result<(), Failure> {
         restrict_and_sync(&self.unfinished)?;
         for name in names {
             let to = self.directory.join(name);
@@ -77,7 +85,7 @@ impl Drop for StagedOutput {
                 if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             match removed {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                    crate::cli::note(format_args!(
+                    (self.note)(format_args!(
                         "warning: could not remove {}: {error}. Delete it manually",
                         path.display()
                     ));
@@ -105,7 +113,7 @@ pub(super) fn make_directory(path: &Path) -> Result<(), Failure> {
     DirBuilder::new().mode(0o700).create(path).map_err(Failure::could_not("create", path))
 }
 
-pub(in crate::cli) fn write_file(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub(crate) fn write_file(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failure> {
     write_new(path, content.as_ref()).map_err(Failure::could_not("write", path))
 }
 
@@ -133,7 +141,7 @@ mod tests {
     fn unfinished_output_is_removed_on_drop() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("out");
-        let mut out = StagedOutput::create(&directory).unwrap();
+        let mut out = StagedOutput::create(&directory, |_| {}).unwrap();
         fs::write(out.unfinished.join("secret"), "x").unwrap();
         fs::create_dir(directory.join("cosigner-1")).unwrap();
         fs::write(directory.join("cosigner.toml"), "x").unwrap();
@@ -147,7 +155,7 @@ mod tests {
     fn unfinished_output_leaves_existing_files_in_place() {
         let root = tempfile::tempdir().unwrap();
         fs::write(root.path().join("README.md"), "x").unwrap();
-        drop(StagedOutput::create(root.path()).unwrap());
+        drop(StagedOutput::create(root.path(), |_| {}).unwrap());
         let left: Vec<_> = fs::read_dir(root.path()).unwrap().collect();
         assert_eq!(left.len(), 1);
     }
@@ -157,7 +165,7 @@ mod tests {
     fn output_does_not_overwrite_a_file_created_concurrently() {
         for taken in ["state", "cosigner.toml"] {
             let root = tempfile::tempdir().unwrap();
-            let out = StagedOutput::create(root.path()).unwrap();
+            let out = StagedOutput::create(root.path(), |_| {}).unwrap();
             fs::create_dir(out.unfinished.join("state")).unwrap();
             fs::write(out.unfinished.join("state/ours"), "ours").unwrap();
             fs::write(out.unfinished.join("cosigner.toml"), "ours").unwrap();

@@ -9,53 +9,52 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cosigner_core::added_key::KeyOrigin;
-use cosigner_home::config::parse_cluster;
-use cosigner_home::keystore::Keystore;
-use cosigner_home::{
-    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
-    lock_state, open_keys, settings_with_chain,
-};
+use cosigner_core::key_share::KeyShare;
+use cosigner_core::types::{ChainId, Cluster, KeyId, MemberId};
+use cosigner_core::watermark::peek;
 use zeroize::Zeroizing;
 
-use super::lists::{adopts_list, check_same_key};
-use crate::cli::common::values::now;
-use crate::cli::keys::origin::note_recovery_stop;
-use crate::cli::state::{TAKEN_BACK_WARNING, open_disk};
-use crate::cli::{Failure, note};
-use crate::key_share::KeyShare;
-use crate::types::{ChainId, Cluster, KeyId, MemberId};
-use crate::watermark::peek;
+use super::check_same_key;
+use super::lists::adopts_list;
+use crate::config::parse_cluster;
+use crate::failure::Failure;
+use crate::home::hooks::Hooks;
+use crate::home::{
+    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
+    lock_state, now, open_keys, settings_with_chain,
+};
+use crate::keystore::Keystore;
 
 /// A member's home directory, which stays locked until this value is dropped.
-pub(in crate::cli) struct LockedHome {
+pub struct LockedHome {
     home: Home,
-    pub(in crate::cli) me: MemberId,
-    pub(in crate::cli) list: Cluster,
-    pub(in crate::cli) list_text: String,
+    pub(crate) me: MemberId,
+    pub(crate) list: Cluster,
+    pub(crate) list_text: String,
     /// Zeroized because it may contain a PIN.
     settings_text: Zeroizing<String>,
     locked_state: LockedState,
-    pub(in crate::cli) keystore: Keystore,
+    pub(crate) keystore: Keystore,
 }
 
 /// A chain to add to one home directory.
-pub(in crate::cli) struct Addition<'a> {
-    pub(in crate::cli) chain: &'a ChainId,
+pub(crate) struct Addition<'a> {
+    pub(crate) chain: &'a ChainId,
     /// A member list that has the new key. It replaces the home directory's own list if it is
     /// newer.
-    pub(in crate::cli) list: &'a Cluster,
-    pub(in crate::cli) list_text: &'a str,
+    pub(crate) list: &'a Cluster,
+    pub(crate) list_text: &'a str,
     /// The tables to append to `cosigner.toml`.
-    pub(in crate::cli) settings: &'a str,
+    pub(crate) settings: &'a str,
     /// This member's share. `None` for a whole key, or if the share is already stored.
-    pub(in crate::cli) share: Option<KeyShare>,
+    pub(crate) share: Option<KeyShare>,
     /// The initial watermark. An existing watermark is only ever raised to it.
-    pub(in crate::cli) floor: InitialWatermark,
-    pub(in crate::cli) origin: Option<KeyOrigin>,
+    pub(crate) floor: InitialWatermark,
+    pub(crate) origin: Option<KeyOrigin>,
 }
 
 /// The planned writes to one home directory. A part that is already in place is `None`.
-pub(in crate::cli) struct Change<'h> {
+pub(crate) struct Change<'h> {
     pub(super) home: &'h LockedHome,
     chain: ChainId,
     key: KeyId,
@@ -69,7 +68,7 @@ pub(in crate::cli) struct Change<'h> {
 
 impl LockedHome {
     /// Locks a home directory and reads it as `start` would.
-    pub(in crate::cli) fn lock(path: &Path) -> Result<Self, Failure> {
+    pub(crate) fn lock(path: &Path) -> Result<Self, Failure> {
         let home = Home::new(path);
         let locked_state = lock_state(&home).map_err(|error| match error {
             // A standalone signer cannot open its key. Report a refusal instead of a failure that
@@ -101,7 +100,7 @@ impl LockedHome {
     }
 
     /// Locks the home directories that `--join` names. Refuses duplicates.
-    pub(in crate::cli) fn lock_all(paths: &[PathBuf]) -> Result<Vec<Self>, Failure> {
+    pub fn lock_all(paths: &[PathBuf]) -> Result<Vec<Self>, Failure> {
         let mut canonical_paths = BTreeSet::new();
         for path in paths {
             // A path that does not exist is reported below.
@@ -128,17 +127,21 @@ impl LockedHome {
         paths.iter().map(lock_one).collect()
     }
 
-    pub(in crate::cli) fn root(&self) -> &Path {
+    pub const fn list(&self) -> &Cluster {
+        &self.list
+    }
+
+    pub(crate) fn root(&self) -> &Path {
         self.home.root()
     }
 
     /// The full text of `cosigner.toml`.
-    pub(in crate::cli) fn settings_text(&self) -> &str {
+    pub(crate) fn settings_text(&self) -> &str {
         &self.settings_text
     }
 
     /// The error for a member list that belongs to another cluster.
-    pub(in crate::cli) fn other_cluster(&self) -> Failure {
+    pub(crate) fn other_cluster(&self) -> Failure {
         Failure::refused(format!(
             "{}: the key was prepared for another cluster. Its members or their certificates do \
              not match this home directory",
@@ -146,12 +149,12 @@ impl LockedHome {
         ))
     }
 
-    pub(in crate::cli) fn serves(&self, chain: &ChainId) -> bool {
+    pub(crate) fn serves(&self, chain: &ChainId) -> bool {
         self.locked_state.settings.chains.iter().any(|known| known.id == *chain)
     }
 
     /// Runs every check and returns the planned writes. Writes nothing.
-    pub(in crate::cli) fn plan(&self, addition: Addition<'_>) -> Result<Change<'_>, Failure> {
+    pub(crate) fn plan(&self, addition: Addition<'_>) -> Result<Change<'_>, Failure> {
         let Addition { chain, list, list_text, settings, share, floor, origin } = addition;
         let adopts_list = adopts_list(self, list, chain)?;
         let effective_list = if adopts_list { list } else { &self.list };
@@ -197,7 +200,7 @@ impl LockedHome {
 impl Change<'_> {
     /// Writes the watermark, then the share. A cosigner ignores both until the chain is in its
     /// settings.
-    pub(super) fn write_watermark_and_share(&self) -> Result<(), Failure> {
+    pub(super) fn write_watermark_and_share(&self, hooks: &Hooks) -> Result<(), Failure> {
         let LockedHome { home, locked_state, keystore, .. } = self.home;
         let dir = home.watermarks();
         let chain = &self.chain;
@@ -207,14 +210,14 @@ impl Change<'_> {
             Some(WatermarkWrite::Create(record)) => {
                 // Writing through `open_disk` makes the next start run state recovery. The peers
                 // may know of a ceiling or a handover that this new record lacks.
-                open_disk(home, locked_state)?.create(chain, key, record)?;
+                (hooks.open_disk)(home, locked_state)?.create(chain, key, record)?;
             }
             Some(WatermarkWrite::Change(next)) => {
                 let was_inactive = !peek(&dir, chain, key)?.record.state().is_active();
-                open_disk(home, locked_state)?.commit(chain, key, next)?;
+                (hooks.open_disk)(home, locked_state)?.commit(chain, key, next)?;
                 // The given state has activated a key that another signer may still be using.
                 if was_inactive && next.record().state().is_active() {
-                    note(format_args!("{}: {TAKEN_BACK_WARNING}", home.root().display()));
+                    (hooks.warn_of_activation)(home);
                 }
             }
             None => {}
@@ -223,7 +226,7 @@ impl Change<'_> {
         if let Some((share, list)) = &self.share {
             keystore.add(list, chain, share)?;
         }
-        note_recovery_stop(home, chain, key);
+        (hooks.note_recovery_stop)(home, chain, key);
         Ok(())
     }
 
@@ -231,14 +234,16 @@ impl Change<'_> {
     pub(super) fn write_list(&self) -> Result<(), Failure> {
         let Some(text) = &self.list else { return Ok(()) };
         let path = self.home.home.cluster_toml();
-        crate::fs::replace(&path, text.as_bytes()).map_err(Failure::could_not("write", &path))
+        cosigner_core::fs::replace(&path, text.as_bytes())
+            .map_err(Failure::could_not("write", &path))
     }
 
     /// Writes `cosigner.toml`. This comes last, because it makes the cosigner serve the chain.
     pub(super) fn write_settings(&self) -> Result<(), Failure> {
         let Some(text) = &self.settings else { return Ok(()) };
         let path = self.home.home.cosigner_toml();
-        crate::fs::replace(&path, text.as_bytes()).map_err(Failure::could_not("write", &path))
+        cosigner_core::fs::replace(&path, text.as_bytes())
+            .map_err(Failure::could_not("write", &path))
     }
 
     pub(super) fn summary_line(&self) -> String {

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cosigner_core::types::Algorithm;
 use cosigner_engine::signing::{KeyFault, Signatures};
-use cosigner_home::backend::{FileSource, Permit};
 
 use super::*;
-use crate::types::Algorithm;
+use crate::backend::{FileSource, Permit};
 
 /// A key whose health check fails with `fault`, if that is set.
 struct MockKey {

@@ -6,41 +6,43 @@
 mod home;
 mod lists;
 
-pub(in crate::cli) use home::{Addition, Change, LockedHome};
-pub(in crate::cli) use lists::{check_same_key, extended};
-
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use cosigner_core::added_key::KeyOrigin;
-use cosigner_home::InitialWatermark;
-use cosigner_home::config::{render_cluster, with_first_id};
+use cosigner_core::types::{ChainId, ClusterKey, Threshold};
 
-use crate::cli::Failure;
-use crate::cli::common::shared_key::KeyUses;
-use crate::cli::provision::NewKey;
-use crate::key_share::KeyShare;
-use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
+use crate::config::{render_cluster, with_first_id};
+use crate::failure::Failure;
+use crate::home::InitialWatermark;
+use crate::home::hooks::Hooks;
+use crate::home::provision::{DealtKey, NewKey};
+pub use home::LockedHome;
+pub(crate) use home::{Addition, Change};
 use lists::{AdditionProgress, addition_progress};
+pub(crate) use lists::{check_same_key, extended};
 
 /// Adds a key's chain to the home directories of all members. Returns one output line for each.
 ///
 /// `create_shares` creates the key's entry in the member list and each member's share. It is not
 /// called if an interrupted run has already listed the key. That addition is completed instead.
-pub(in crate::cli) fn add_to_all(
+pub fn add_to_all(
     homes: &[LockedHome],
-    key: &NewKey<'_>,
+    key: &NewKey,
     threshold: Option<Threshold>,
     origin: Option<KeyOrigin>,
     warnings: &[String],
-    create_shares: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
+    create_shares: impl FnOnce() -> Result<DealtKey, Failure>,
+    hooks: &Hooks,
 ) -> Result<String, Failure> {
-    let chain = &key.args.chain_id;
+    let chain = key.chain();
     let is_same_key = |cluster_key: &ClusterKey| {
-        cluster_key.public_key == key.public_key && cluster_key.threshold == threshold
+        cluster_key.public_key == *key.public_key() && cluster_key.threshold == threshold
     };
     let progress = addition_progress(homes, chain, is_same_key)?;
-    crate::cli::warn(warnings);
+    for warning in warnings {
+        (hooks.note)(format_args!("warning: {warning}"));
+    }
 
     let (list, list_text, mut shares) = match progress {
         AdditionProgress::Interrupted(home) => {
@@ -50,15 +52,15 @@ pub(in crate::cli) fn add_to_all(
             for home in homes {
                 home.keystore.check_finished(&home.list).map_err(Failure::refused)?;
             }
-            KeyUses::from_list(&home.list).warn_of_additions([(chain, &key.public_key)]);
-            let (cluster_key, shares) = create_shares()?;
-            let list = extended(&home.list, cluster_key)?;
+            (hooks.warn_of_additions)(&home.list, &[(chain, key.public_key())]);
+            let DealtKey { listed, shares } = create_shares()?;
+            let list = extended(&home.list, listed)?;
             let text = render_cluster(&list);
             (list, text, shares)
         }
     };
 
-    let settings = with_first_id(&key.settings().render(), chain, &key.public_key, &list)?;
+    let settings = with_first_id(&key.settings().render(), chain, key.public_key(), &list)?;
     let mut changes = Vec::with_capacity(homes.len());
     for home in homes {
         changes.push(home.plan(Addition {
@@ -67,18 +69,18 @@ pub(in crate::cli) fn add_to_all(
             list_text: &list_text,
             settings: &settings,
             share: shares.remove(&home.me),
-            floor: InitialWatermark::Initial(key.record.clone()),
+            floor: InitialWatermark::Initial(key.record().clone()),
             origin,
         })?);
     }
 
-    write_all(&changes)?;
+    write_all(&changes, hooks)?;
     Ok(changes.iter().map(Change::summary_line).collect())
 }
 
 /// The error for a chain that was already added. `place` is the path of a home directory or a
 /// member list.
-pub(in crate::cli) fn already_added(place: &Path, chain: &ChainId) -> Failure {
+pub(crate) fn already_added(place: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "{} already has chain {chain} with this key. If another signer has used the key in the \
          meantime, stop that signer permanently and stop all cosigners. On each cosigner, put the \
@@ -111,8 +113,8 @@ fn run_step<'h>(
 
 /// Applies the changes one step at a time across all home directories, so that none of them lists
 /// the chain before all have their shares.
-pub(in crate::cli) fn write_all(changes: &[Change<'_>]) -> Result<(), Failure> {
-    run_step(changes, Change::write_watermark_and_share)?;
+pub(crate) fn write_all(changes: &[Change<'_>], hooks: &Hooks) -> Result<(), Failure> {
+    run_step(changes, |change| change.write_watermark_and_share(hooks))?;
     run_step(changes, Change::write_list)?;
     run_step(changes, Change::write_settings)
 }

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cosigner_engine::VERSION;
-use cosigner_home::Home;
 use cosigner_home::failure::Failure;
+use cosigner_home::{Home, hide_memory};
 use cosigner_monitor::write_exit_message;
 use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
@@ -201,15 +201,6 @@ pub fn program() -> clap::Command {
     let mut program = definition().disable_help_subcommand(true);
     program.build();
     program
-}
-
-/// Protects the keys and nonces in memory: disables core dumps, and prevents other processes of the
-/// same user from reading this process's memory.
-fn hide_memory() {
-    let zero_limit = Rlimit { current: Some(0), maximum: Some(0) };
-    // Neither call can fail on Linux. Even if one did, the cosigner should still sign.
-    let _ = setrlimit(Resource::Core, zero_limit);
-    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
 }
 
 fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {

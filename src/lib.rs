@@ -16,10 +16,15 @@
 //! The rest of this crate is the command line, with `doctor`, the relay and the demo cluster. It may
 //! use the terminal, and calls the crates in `crates/` for keys and for decisions about signing.
 
-// `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the methods.
+// `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the others.
 #![cfg_attr(
     not(test),
-    deny(clippy::print_stdout, clippy::print_stderr, clippy::disallowed_methods)
+    deny(
+        clippy::print_stdout,
+        clippy::print_stderr,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
 )]
 
 pub mod privval;

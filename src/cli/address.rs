@@ -1,6 +1,7 @@
 //! `address`, and the formatting and parsing of keys, addresses and chain IDs for other commands.
 
 use cosigner_home::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
+use cosigner_home::state::{no_chain, unknown_chain};
 use cosigner_home::{Home, consensus_keys};
 
 use crate::cli::Failure;
@@ -174,38 +175,6 @@ pub(in crate::cli) fn chain_id(text: &str) -> Result<ChainId, crate::types::Type
 /// Parses a bech32 prefix such as `cosmos` for clap, ignoring case.
 pub(in crate::cli) fn prefix(text: &str) -> Result<Bech32Prefix, ValueError> {
     text.to_ascii_lowercase().parse()
-}
-
-/// The error for an unknown chain ID. It lists the known chains.
-pub(in crate::cli) fn unknown_chain<'c>(
-    chain: &ChainId,
-    known: impl Iterator<Item = &'c ChainId>,
-) -> Failure {
-    match names(known) {
-        known if known.is_empty() => no_chain(),
-        known => Failure::usage(format!(
-            "--chain-id {chain}: unknown chain. This cosigner has: {known}",
-            chain = shell_quote(&chain)
-        )),
-    }
-}
-
-/// The error that asks the operator to choose one of several chains.
-pub(in crate::cli) fn ambiguous_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure {
-    match names(known) {
-        known if known.is_empty() => no_chain(),
-        known => {
-            Failure::usage(format!("several chains found, so pass --chain-id with one of: {known}"))
-        }
-    }
-}
-
-fn no_chain() -> Failure {
-    Failure::usage("this cosigner has no chain yet, so it has no key or watermark")
-}
-
-fn names<'c>(chains: impl Iterator<Item = &'c ChainId>) -> String {
-    chains.map(ChainId::as_str).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

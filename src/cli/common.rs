@@ -11,6 +11,5 @@ pub(super) mod rpc;
 pub(super) mod running;
 pub(super) mod script;
 pub(super) mod shared_key;
-pub(super) mod state_path;
 pub(super) mod values;
 pub(super) mod variables;

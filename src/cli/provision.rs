@@ -92,16 +92,6 @@ pub(in crate::cli) fn already_set_up(place: &Path) -> Result<Outcome, Failure> {
         .report(&format!("{place} is already set up in this way. Nothing was changed.\n"))
 }
 
-/// Writes an empty state that is marked as lost, so that the cosigner must run state recovery.
-pub(in crate::cli) fn write_empty_state(
-    home: &Home,
-    me: MemberId,
-    certificate: CertificatePin,
-    now: UnixMillis,
-) -> Result<(), Failure> {
-    cosigner_home::provision::write_empty_state(home, me, certificate, now, HOOKS)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

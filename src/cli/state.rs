@@ -29,7 +29,7 @@ use crate::types::{ChainId, Height, KeyId, PublicKey};
 use crate::watermark::{self, FileError, KeyState, Mark, Record, Stored};
 
 pub(in crate::cli) use cosigner_home::state::describe_hrs;
-pub(in crate::cli) use export::{hand_over, open_current, stale_export_warning};
+pub(in crate::cli) use export::stale_export_warning;
 pub(in crate::cli) use import::{Program, read_state_file, state_files};
 
 /// Show or change the watermark (last sign state)
@@ -248,13 +248,6 @@ const SUSPENDED_HINT: &str =
 /// Printed after a command has written a watermark of a cosigner in a cluster.
 const STATE_RECOVERY_NOTE: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \
      Enough other cosigners must be online then.\n";
-
-pub(in crate::cli) fn open_disk<'t>(
-    home: &'t Home,
-    locked: &'t LockedState,
-) -> Result<StoppedDisk<'t>, Failure> {
-    cosigner_home::state::open_disk(home, locked, note)
-}
 
 fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;

@@ -1,5 +1,6 @@
-//! Runs a [cluster recovery](cosigner_engine::custody::cluster_recovery) on a stopped cosigner: reads its
-//! offer from the home directory, exchanges it with the other participants, and writes the plan.
+//! Runs a [cluster recovery](cosigner_engine::custody::cluster_recovery) on a stopped cosigner:
+//! reads its offer from the home directory, exchanges it with the other participants, and writes
+//! the plan.
 //!
 //! Nothing is stored before all participants have agreed, and no later attempt depends on what this
 //! one has stored. After any interruption, the operators can therefore start again.

@@ -7,7 +7,8 @@ mod launch;
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::ledger::RecoveryStop;
 use cosigner_engine::protocol::SettledSignature;
-use cosigner_home::state::{Host, Note, StoppedHome};
+use cosigner_home::hooks::Note;
+use cosigner_home::state::{Host, StoppedHome};
 use cosigner_home::store::Store;
 use cosigner_home::{Home, LockedState};
 use cosigner_monitor::{RECOVERED_KEY, recovery_advice};
@@ -28,7 +29,7 @@ pub fn recovery_hint(chain: &ChainId, stop: RecoveryStop) -> String {
     format!("{RECOVERED_KEY}. Start the cosigners, and {advice}")
 }
 
-struct CommandHost;
+pub struct CommandHost;
 
 impl Host for CommandHost {
     fn read_signatures(

@@ -10,7 +10,6 @@ mod socket_path;
 
 use std::time::Duration;
 
-pub use crate::membership::join::{Candidate, join_cluster};
 pub use caller::Caller;
 pub use client::{ControlCall, REPLY_TIMEOUT, ask_cosigner};
 pub use replies::*;

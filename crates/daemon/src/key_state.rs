@@ -1,4 +1,5 @@
-//! Connects [`cosigner_engine::key_state`] to the engine, the peers, the chain check and the home directory.
+//! Connects [`cosigner_engine::key_state`] to the engine, the peers, the chain check and the home
+//! directory.
 
 mod chain_facts;
 mod home_files;

@@ -3,9 +3,9 @@
 //! or to a key's thread.
 //!
 //! A cosigner has two runtimes. The signing runtime has its own thread. It runs the node
-//! connections, the links to peers and the [`cosigner_engine::signing::Engine`]. The background runtime runs
-//! Raft, the health endpoints, the gRPC service and the signal handlers. A signature never waits
-//! for it.
+//! connections, the links to peers and the [`cosigner_engine::signing::Engine`]. The background
+//! runtime runs Raft, the health endpoints, the gRPC service and the signal handlers. A signature
+//! never waits for it.
 //!
 //! Blocking work has threads of its own: one for the state that detects a rolled-back disk, one for
 //! each watermark file, one for each whole (unsplit) key (of a chain or of the gRPC service) and
@@ -43,6 +43,6 @@ mod status;
 pub use error::DaemonError;
 pub use lifecycle::reload::{Origin, try_keys};
 pub use membership::changes::{Welcome, ask_for_welcomes, check_change, list_for, roster_of};
+pub use membership::join::{Candidate, join_cluster};
 pub use signals::survive_hangup;
-pub use start::run;
 pub use status::backups::{BackupRecord, ask_statuses, changes_since_backup, inventory_of};

@@ -93,7 +93,9 @@ impl Signals {
             never = reload_on_hangup(&mut self.hangup, reloader) => match never {},
             never = ignore_signals(&mut self.ignored) => match never {},
             ended = engine => return Err(match ended {
-                Ok(Some(StopReason::Superseded { own, begun })) => DaemonError::Superseded { own, begun },
+                Ok(Some(StopReason::Superseded { own, begun })) => {
+                    DaemonError::Superseded { own, begun }
+                }
                 Ok(Some(StopReason::NotStarted)) => DaemonError::NotStarted,
                 _ => DaemonError::Ended("the signing engine"),
             }),

@@ -71,7 +71,7 @@ const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs a cosigner until SIGTERM, SIGINT or `cosigner drain`. On a reload, the process re-executes
 /// itself, and this function does not return.
-pub fn run(loaded: Loaded, origin: &mut Origin) -> Result<(), DaemonError> {
+pub(crate) fn run(loaded: Loaded, origin: &mut Origin) -> Result<(), DaemonError> {
     let background = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("background")

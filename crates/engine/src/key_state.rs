@@ -10,7 +10,8 @@
 //! - `calls` is what the keepers ask each other.
 //!
 //! `custody` has the rules for approvals. The result of a command enters the key's
-//! [ledger](cosigner_core::watermark::ledger), through which it reaches the cosigners that took no part.
+//! [ledger](cosigner_core::watermark::ledger), through which it reaches the cosigners that took no
+//! part.
 
 pub mod calls;
 mod command;

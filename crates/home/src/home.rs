@@ -13,6 +13,7 @@ pub mod encryption;
 mod history_files;
 pub mod hooks;
 mod incarnation_store;
+pub mod key_health;
 mod keys_secret;
 mod load;
 mod member_list;

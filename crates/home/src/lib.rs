@@ -14,6 +14,7 @@ pub mod config;
 pub mod failure;
 mod home;
 pub mod keystore;
+mod memory;
 pub mod rollback;
 #[cfg(test)]
 #[path = "../../../tests/support/src/starts.rs"]
@@ -22,3 +23,4 @@ pub mod state;
 pub mod store;
 
 pub use home::*;
+pub use memory::hide_memory;

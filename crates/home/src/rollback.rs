@@ -2,9 +2,9 @@
 //! writable watermark files.
 //!
 //! Such a disk may have lost signatures, so it must not sign (invariant I8). Each watermark file
-//! counts its writes. The [boot record](cosigner_core::watermark::BootRecord), which a restore does not
-//! affect, keeps the same counts, and proves a matching disk to be current. A new write could thus
-//! hide a rollback. A start and a command therefore take the same steps in the same order:
+//! counts its writes. The [boot record](cosigner_core::watermark::BootRecord), which a restore does
+//! not affect, keeps the same counts, and proves a matching disk to be current. A new write could
+//! thus hide a rollback. A start and a command therefore take the same steps in the same order:
 //!
 //! 1. Read the evidence: the watermark files, the boot records, and what earlier verdicts recorded.
 //! 2. Let `cosigner_core::state_current` reach the [`DiskVerdict`].

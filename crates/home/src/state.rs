@@ -33,27 +33,25 @@ use cosigner_core::watermark::ledger::RecoveryStop;
 use cosigner_engine::protocol::SettledSignature;
 
 use crate::failure::Failure;
+use crate::home::hooks::Note;
 use crate::home::{Home, LockedState};
 use crate::rollback::StoppedDisk;
 use crate::store::Store;
 
 pub use begin::{Begin, BeginFrom};
 pub use ceiling::{CeilingChange, set_ceiling};
-pub use current_disk::{CurrentDisk, open_current};
+pub(crate) use current_disk::open_current;
 pub use describe::{HANDED_OVER_HINT, describe_hrs, describe_mark};
-pub use disk::open_disk;
+pub(crate) use disk::open_disk;
 pub use export::{Export, ExportOutput, Signers, export, has_state};
 pub use import::{Import, ImportEffect, import};
 pub use init::{Init, init};
 pub use raise::{Raise, raise};
 pub use rejoin::rejoin;
-pub use replicated::is_valid_signature;
+pub(crate) use replicated::is_valid_signature;
 pub use reset::{ErasedWatermark, reset};
-pub use select::{ambiguous_chain, chosen_key, unknown_chain};
+pub use select::{chosen_key, no_chain, unknown_chain};
 pub use trust_disk::trust_disk;
-
-/// Shows the operator a line while a command is running.
-pub type Note = fn(Arguments<'_>);
 
 /// What the commands need from Raft and the monitor, on which this crate does not depend.
 pub trait Host {

@@ -3,10 +3,15 @@
 //! about signing, and cannot open a key.
 
 #![allow(missing_docs, reason = "internal to the workspace")]
-// `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the methods.
+// `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the others.
 #![cfg_attr(
     not(test),
-    deny(clippy::print_stdout, clippy::print_stderr, clippy::disallowed_methods)
+    deny(
+        clippy::print_stdout,
+        clippy::print_stderr,
+        clippy::disallowed_methods,
+        clippy::disallowed_types
+    )
 )]
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Connects the operations of `cosigner-home` to the terminal and to Raft.
 
+use cosigner_daemon::commands::CommandHost;
 use cosigner_daemon::raft::{FIRST_GENERATION, create_state};
 use cosigner_home::hooks::Hooks;
 
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::{files, network};
 use crate::cli::keys::origin::note_recovery_stop;
-use crate::cli::state::{TAKEN_BACK_WARNING, describe_hrs, open_disk};
+use crate::cli::state::TAKEN_BACK_WARNING;
 use crate::cli::{Failure, note};
 
 pub(in crate::cli) const HOOKS: &Hooks = &Hooks {
@@ -19,9 +20,9 @@ pub(in crate::cli) const HOOKS: &Hooks = &Hooks {
         note(format_args!("{}: {TAKEN_BACK_WARNING}", home.root().display()))
     },
     note_recovery_stop,
-    describe_hrs,
+    warn_of_export: |home, chain, key| KeyUses::from_home(home).warn_of_export(chain, key),
     open_input: files::open,
-    open_disk,
+    host: &CommandHost,
     create_raft_state: |store, generation| create_state(store, generation).map_err(Failure::failed),
     first_raft_generation: FIRST_GENERATION,
 };

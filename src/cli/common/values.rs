@@ -10,16 +10,6 @@ pub(in crate::cli) fn member(text: &str) -> Result<MemberId, String> {
     MemberId::new(number).map_err(|error| error.to_string())
 }
 
-/// Whether `signature` is valid for `message` under `key`. An invalid key verifies nothing.
-pub(in crate::cli) fn is_valid_signature(
-    key: &PublicKey,
-    message: &[u8],
-    signature: &[u8],
-) -> bool {
-    let signature = Signature::new(key.algorithm(), signature);
-    Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
-}
-
 pub(in crate::cli) const STAGED_HINT: &str =
     "nothing is signed until you activate the key with `cosigner begin`";
 

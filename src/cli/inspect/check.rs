@@ -4,15 +4,14 @@ use std::fmt::Write as _;
 
 use cosigner_home::config::{KeySource, Settings};
 use cosigner_home::failure::Failure;
+use cosigner_home::key_health::{KeyHealth, KeyOwner, check_keys};
 use cosigner_home::rollback::check_disk_of;
 use cosigner_home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
     ServiceKeyInfo, check_without_lock, dropped_chain_warnings, load,
 };
 
-use super::preflight::{
-    KeyHealth, KeyOwner, Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry,
-};
+use super::preflight::{Port, REPLACE_CERTIFICATE, check_ports, service_expiry};
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::common::running::is_served;
 use crate::cli::common::{network, variables};

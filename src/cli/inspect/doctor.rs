@@ -11,6 +11,7 @@ use cosigner_home::config::{
     ChainCheck, ChainSettings, NetworkWarning, Overrides, Settings, network_warnings,
 };
 use cosigner_home::failure::{Exit, Failure};
+use cosigner_home::key_health::check_keys;
 use cosigner_home::rollback::{BootRecordPlaces, check_disk_of};
 use cosigner_home::{
     Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
@@ -21,7 +22,7 @@ use cosigner_net::rpc::block_on;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::preflight::{Port, REPLACE_CERTIFICATE, check_keys, check_ports, service_expiry};
+use super::preflight::{Port, REPLACE_CERTIFICATE, check_ports, service_expiry};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;

@@ -16,63 +16,6 @@ use crate::types::ChainId;
 
 pub(super) const REPLACE_CERTIFICATE: &str = "replace the tls_cert file and run `cosigner reload`";
 
-/// What a key belongs to. Chain keys sort before service keys.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum KeyOwner {
-    Chain(ChainId),
-    Service(String),
-}
-
-impl fmt::Display for KeyOwner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Chain(chain) => write!(f, "chain {chain}"),
-            Self::Service(id) => write!(f, "service key {id:?}"),
-        }
-    }
-}
-
-pub(super) struct UnusableKey {
-    backend: &'static str,
-    pub(super) fault: KeyFault,
-}
-
-impl UnusableKey {
-    pub(super) fn failure(&self, owner: &KeyOwner) -> Failure {
-        let Self { backend, fault } = self;
-        let message =
-            format!("{owner}: the key cannot be used: the key's backend {backend} {fault}");
-        Failure::new(Exit::from_key_fault(fault), message)
-    }
-}
-
-/// Every whole key, with its fault if it currently cannot sign.
-pub(super) type KeyHealth = BTreeMap<KeyOwner, Option<UnusableKey>>;
-
-pub(super) fn check_keys(loaded: &mut Loaded) -> KeyHealth {
-    let mut health = BTreeMap::new();
-    for (chain, opened) in &mut loaded.chains {
-        if let LoadedKey::Whole { key, .. } = &mut opened.key
-            && let KeySource::Whole(source) = &opened.settings.key
-        {
-            let fault =
-                key.health().err().map(|fault| UnusableKey { backend: source.name(), fault });
-            health.insert(KeyOwner::Chain(chain.clone()), fault);
-        }
-    }
-
-    for key in loaded.service.iter_mut().flat_map(|service| &mut service.keys) {
-        let fault = match (&mut key.opened.key, &key.fault) {
-            (Some(opened), _) => opened.health().err(),
-            (None, fault) => fault.clone(),
-        };
-        let fault = fault.map(|fault| UnusableKey { backend: key.facts.backend, fault });
-        health.insert(KeyOwner::Service(key.facts.id.clone()), fault);
-    }
-
-    health
-}
-
 /// Whether the cosigner could listen on an address. Each text names the setting and the address.
 pub(super) enum Port {
     Free(String),

@@ -9,13 +9,12 @@ use cosigner_home::config::{Bech32Prefix, KeySource, NewChain};
 use cosigner_home::provision::{FirstWatermark, NewKey};
 use cosigner_net::node::Address as ValidatorAddress;
 
-use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
 use crate::cli::common::files::read_text;
 use crate::cli::common::network;
 use crate::cli::common::rpc::{UrlParser, given_urls};
-use crate::cli::common::state_path::check_chain;
 use crate::cli::common::values::{now, parse_height};
+use crate::cli::{Failure, note};
 use crate::types::{ChainId, Height, PublicKey, UnixMillis};
 use crate::watermark::Mark;
 
@@ -84,9 +83,7 @@ impl ChainArgs {
             Failure::usage(format!("cannot read --state-file {shown}: {error}"))
         })?;
 
-        let chain = &self.chain_id;
-        let check = |mark: Option<&Mark>| check_chain(path, mark, chain, &[]);
-        FirstWatermark::from_state_file((path, &text), (chain, key), check, now)
+        FirstWatermark::from_state_file((path, &text), (&self.chain_id, key), note, now)
     }
 
     /// Checks the flags that need no key, and prints the limits of the chain's network.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{CurrentDisk, Export, ExportOutput, Signers, export};
+use cosigner_home::state::{Export, ExportOutput, Signers, export};
 use cosigner_home::{Home, LockedState, lock_state};
 
 use super::describe_hrs;
@@ -79,24 +79,6 @@ impl ExportOutput for Output<'_> {
     fn write(&self, content: &[u8]) -> Result<(), Failure> {
         Output::write(self, content)
     }
-}
-
-pub(in crate::cli) fn open_current<'t>(
-    home: &'t Home,
-    locked: &'t LockedState,
-    chain: &'t ChainId,
-    is_never_restored: bool,
-) -> Result<CurrentDisk<'t>, Failure> {
-    cosigner_home::state::open_current(stopped_home(home, locked, note), chain, is_never_restored)
-}
-
-pub(in crate::cli) fn hand_over(
-    home: &Home,
-    disk: CurrentDisk<'_>,
-    chain: &ChainId,
-    key: &PublicKey,
-) -> Result<(), Failure> {
-    disk.hand_over(key, || KeyUses::from_home(home).warn_of_export(chain, key.id()))
 }
 
 /// Returns a warning for the export if another signer may have signed since this record, and

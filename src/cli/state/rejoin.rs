@@ -4,7 +4,7 @@ use cosigner_home::Home;
 use cosigner_home::state::rejoin;
 
 use super::confirm;
-use crate::cli::provision::write_empty_state;
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
@@ -29,7 +29,7 @@ Example:
 pub(in crate::cli) struct Args {}
 
 pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
-    let me = rejoin(home, confirm_rejoin, write_empty_state)?;
+    let me = rejoin(home, confirm_rejoin, HOOKS)?;
     Outcome::Changed.report(&format!(
         "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
          answered.\n"

@@ -100,7 +100,7 @@ pub struct Withdraw;
 call!(Withdraw: "withdraw" => Withdrawal: "withdrawn");
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ApproveChange(pub Change);
+pub struct ApproveChange(pub(crate) Change);
 call!(ApproveChange: "change.approve" => Changed: "changed");
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,5 +1,5 @@
-//! Tracks a membership or certificate [change](cosigner_engine::custody::Change) from the local operator's
-//! approval until it is complete.
+//! Tracks a membership or certificate [change](cosigner_engine::custody::Change) from the local
+//! operator's approval until it is complete.
 //!
 //! A cosigner stores only its own operator's approval, and changes nothing until all current
 //! members whose approval is required have given it. It then performs the steps of `member add`,

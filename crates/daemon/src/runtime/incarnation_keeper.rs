@@ -1,6 +1,6 @@
 //! Makes the state behind rollback protection durable (I8): the
-//! [incarnation](cosigner_core::types::Incarnation) records in `state/db`, the watermarks of unconfigured
-//! chains, and the [boot record](cosigner_core::watermark::BootRecord).
+//! [incarnation](cosigner_core::types::Incarnation) records in `state/db`, the watermarks of
+//! unconfigured chains, and the [boot record](cosigner_core::watermark::BootRecord).
 //!
 //! One thread carries out the signing engine's tasks in order, and reports a result only after the
 //! write has finished. A peer's state recovery is therefore never answered before its new

@@ -1,8 +1,8 @@
 //! Calls to peers over Raft's connections, for creating shares and for other cluster operations.
 //!
-//! Each call names the [incarnations](cosigner_core::types::Incarnation) of the caller and the receiver.
-//! The receiver refuses the call if either knows that the other has been superseded (I8). This
-//! cannot detect a newer process that neither of them has heard of.
+//! Each call names the [incarnations](cosigner_core::types::Incarnation) of the caller and the
+//! receiver. The receiver refuses the call if either knows that the other has been superseded (I8).
+//! This cannot detect a newer process that neither of them has heard of.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -6,8 +6,8 @@
 //! record may replace it.
 //!
 //! Each writer also counts its writes in its own slot of the
-//! [boot record](cosigner_core::watermark::BootRecord), so that the next start can detect a rolled-back
-//! disk.
+//! [boot record](cosigner_core::watermark::BootRecord), so that the next start can detect a
+//! rolled-back disk.
 
 use std::io;
 use std::sync::mpsc;

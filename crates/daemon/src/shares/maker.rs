@@ -1,12 +1,12 @@
 //! Connects `custody`, which creates shares together with the peers, to this cosigner's home
 //! directory and signing engine.
 //!
-//! A change of shares is first counted in the [boot record](cosigner_core::watermark::BootRecord), then
-//! written to disk, and then passed to the engine. `custody` decides when each step may run.
+//! A change of shares is first counted in the [boot record](cosigner_core::watermark::BootRecord),
+//! then written to disk, and then passed to the engine. `custody` decides when each step may run.
 //!
-//! A new [generation](cosigner_engine::custody::Generation) of shares is first stored, and later activated.
-//! The engine knows only the chains that this process loaded at startup, so a key can be in
-//! `cluster.toml` without being served.
+//! A new [generation](cosigner_engine::custody::Generation) of shares is first stored, and later
+//! activated. The engine knows only the chains that this process loaded at startup, so a key can be
+//! in `cluster.toml` without being served.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

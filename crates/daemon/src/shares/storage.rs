@@ -1,8 +1,8 @@
 //! Changes the shares in the home directory of a running cosigner.
 //!
-//! `keys/` holds every [generation](cosigner_engine::custody::Generation) of shares, and `cluster.toml` names
-//! the active one. A single file thus decides, and it is always written after the watermark and the
-//! shares that it relies on.
+//! `keys/` holds every [generation](cosigner_engine::custody::Generation) of shares, and
+//! `cluster.toml` names the active one. A single file thus decides, and it is always written after
+//! the watermark and the shares that it relies on.
 //!
 //! The checks here keep the signing sets of all held generations overlapping (I1): any threshold of
 //! the holders of one generation must overlap any threshold of another. [`KeyAddition`] checks a

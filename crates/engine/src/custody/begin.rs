@@ -8,8 +8,8 @@
 //! 3. A cosigner stores the state that its own operator has approved, once a
 //!    threshold of cosigners have approved the same state or are already signing
 //!    ([`ApprovedStates::agreed`]).
-//! 4. That approval enters the [ledger](cosigner_core::watermark::ledger). All cosigners activate the key
-//!    once a threshold of them have stored one.
+//! 4. That approval enters the [ledger](cosigner_core::watermark::ledger). All cosigners activate
+//!    the key once a threshold of them have stored one.
 //!
 //! A state that arrives after the activation can still raise the watermark ([`LateState`]). Before
 //! the activation, [`AbortCheck`] says whether the old signer may be started again.

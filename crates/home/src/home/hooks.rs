@@ -12,6 +12,7 @@ use zeroize::Zeroizing;
 use crate::failure::Failure;
 use crate::home::{Home, LockedState};
 use crate::rollback::StoppedDisk;
+use crate::state::Host;
 use crate::store::Store;
 
 /// Shows a line to the operator. It must replace control characters, as a line may quote a peer.
@@ -31,11 +32,11 @@ pub struct Hooks {
     pub warn_of_activation: fn(&Home),
     /// Says how to activate an added key, if a cluster recovery has stopped it.
     pub note_recovery_stop: fn(&Home, &ChainId, &KeyId),
-    pub describe_hrs: fn(Option<Hrs>) -> String,
+    /// Warns of other chains that use a key which is being handed over.
+    pub warn_of_export: fn(&Home, &ChainId, KeyId),
     /// Opens a file that the operator has named, which only root may have been able to open.
     pub open_input: fn(&Path) -> io::Result<File>,
-    /// Calls [`StoppedDisk::open`], and warns of a missing boot record.
-    pub open_disk: for<'t> fn(&'t Home, &'t LockedState) -> Result<StoppedDisk<'t>, Failure>,
+    pub host: &'static dyn Host,
     /// Writes an empty Raft state of the given generation.
     pub create_raft_state: fn(&Store, u64) -> Result<(), Failure>,
     /// The Raft generation of the members of a new cluster.

@@ -6,12 +6,12 @@
 //! be written, the process continues without one, but only if the old record can no longer make a
 //! stale disk look current.
 //!
-//! A cluster member's record also has the [tag](cosigner_core::watermark::Tag) of this start, which must
-//! match the one on the disk. A standalone signer uses a fixed tag. One more slot counts the writes
-//! to the stored [incarnations](cosigner_core::types::Incarnation).
+//! A cluster member's record also has the [tag](cosigner_core::watermark::Tag) of this start, which
+//! must match the one on the disk. A standalone signer uses a fixed tag. One more slot counts the
+//! writes to the stored [incarnations](cosigner_core::types::Incarnation).
 //!
-//! A cosigner with a [waiting record](cosigner_core::state_current::WaitingRecord) also keeps a boot
-//! record during its state recovery.
+//! A cosigner with a [waiting record](cosigner_core::state_current::WaitingRecord) also keeps a
+//! boot record during its state recovery.
 
 use std::collections::BTreeMap;
 use std::io;

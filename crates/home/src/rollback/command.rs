@@ -2,9 +2,9 @@
 //! appear current (I8).
 //!
 //! The [verdict](crate::rollback::DiskVerdict) on the disk rests on the
-//! [boot record](cosigner_core::watermark::BootRecord), which keeps the write count of each watermark file.
-//! In a cluster, the record proves the disk to be current only if both also hold the same
-//! [tag](cosigner_core::watermark::Tag). Disowning a record clears its tag.
+//! [boot record](cosigner_core::watermark::BootRecord), which keeps the write count of each
+//! watermark file. In a cluster, the record proves the disk to be current only if both also hold
+//! the same [tag](cosigner_core::watermark::Tag). Disowning a record clears its tag.
 //!
 //! A command's write hides whether the disk was current. In a cluster, the write therefore makes
 //! the next start run state recovery. A standalone signer has no peers to ask, so its boot record
@@ -115,7 +115,7 @@ impl<'t> StoppedDisk<'t> {
     }
 
     /// Changes the state of a key. Refuses a standalone signer's disk if it was rolled back.
-    pub fn commit(
+    pub(crate) fn commit(
         self,
         chain: &ChainId,
         key: &KeyId,
@@ -140,7 +140,7 @@ impl<'t> StoppedDisk<'t> {
     }
 
     /// Creates a watermark from another signer's state. Refuses as [`Self::commit`] does.
-    pub fn create(
+    pub(crate) fn create(
         self,
         chain: &ChainId,
         key: &KeyId,

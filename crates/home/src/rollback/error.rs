@@ -1,8 +1,8 @@
 //! Errors of the rollback check: the disk is refused because signing from it could cause a double
 //! sign, or the result of the check cannot be stored.
 //!
-//! The check relies on the [boot record](cosigner_core::watermark::BootRecord), which shows whether the
-//! disk was rolled back since the previous start in this boot.
+//! The check relies on the [boot record](cosigner_core::watermark::BootRecord), which shows whether
+//! the disk was rolled back since the previous start in this boot.
 
 use std::collections::BTreeMap;
 use std::error::Error;

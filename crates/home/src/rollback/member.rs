@@ -2,10 +2,10 @@
 //! (`member_start`) and a command (`command`) both use it, and the core then reaches the verdict.
 //!
 //! The evidence has two sides. The disk has the watermark files and the [`StoredIncarnations`],
-//! each with its write count, as well as the [tag](cosigner_core::watermark::Tag) of the previous start and
-//! the results of earlier checks. The [`BootRecord`] in memory has the counts and the tag that the
-//! disk should have. There are two boot records if their directory has changed since the previous
-//! start.
+//! each with its write count, as well as the [tag](cosigner_core::watermark::Tag) of the previous
+//! start and the results of earlier checks. The [`BootRecord`] in memory has the counts and the tag
+//! that the disk should have. There are two boot records if their directory has changed since the
+//! previous start.
 
 use std::path::{Path, PathBuf};
 

@@ -2,10 +2,10 @@
 //! A cosigner whose disk may be stale must release nothing until state recovery ends (I8).
 //!
 //! The cosigner may sign at once only if a [`BootRecord`] from this boot proves that its disk is
-//! current: both hold the [tag](cosigner_core::watermark::Tag) of the previous start, and their write
-//! counts match. Otherwise it runs state recovery under a new [`Incarnation`], so that the peers
-//! refuse older copies of it. [`MemberStart::judge`] reads the evidence, and [`MemberStart::open`]
-//! records the verdict before it writes any watermark.
+//! current: both hold the [tag](cosigner_core::watermark::Tag) of the previous start, and their
+//! write counts match. Otherwise it runs state recovery under a new [`Incarnation`], so that the
+//! peers refuse older copies of it. [`MemberStart::judge`] reads the evidence, and
+//! [`MemberStart::open`] records the verdict before it writes any watermark.
 //!
 //! The operator can waive the peers' answers with `state trust-disk` or `disk_is_never_restored`.
 //! Safety then rests on the operator's claim that the disk is current.

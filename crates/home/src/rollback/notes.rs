@@ -1,6 +1,6 @@
 //! Notes a standalone signer's stale watermarks on its disk. A rolled-back disk must not sign (I8),
-//! but the evidence is in [boot records](cosigner_core::watermark::BootRecord), which do not survive a
-//! reboot.
+//! but the evidence is in [boot records](cosigner_core::watermark::BootRecord), which do not
+//! survive a reboot.
 //!
 //! A watermark file has lost writes if its write count is below one that it is known to have
 //! reached.

@@ -1,5 +1,5 @@
-//! Locates the [boot record](cosigner_core::watermark::BootRecord) of a home, which shows whether the disk
-//! was rolled back. A rolled-back disk must not sign (I8).
+//! Locates the [boot record](cosigner_core::watermark::BootRecord) of a home, which shows whether
+//! the disk was rolled back. A rolled-back disk must not sign (I8).
 //!
 //! Each start must find the boot record of the previous start, even if one runs as a service and
 //! the other from a shell. The directory is therefore saved in `state/`. A restored disk may name

@@ -1,10 +1,10 @@
 //! Starts a standalone signer, unless its disk is stale. A rolled-back disk must not sign (I8).
 //!
 //! A start also marks the keys of unconfigured chains as
-//! [left out](cosigner_core::watermark::KeyState::LeftOut), because another signer may use them from now
-//! on. The [boot records](cosigner_core::watermark::BootRecord) are updated before and after the marking. A
-//! restored disk snapshot thus cannot make such a key active again. Boot records last only until
-//! the next reboot.
+//! [left out](cosigner_core::watermark::KeyState::LeftOut), because another signer may use them
+//! from now on. The [boot records](cosigner_core::watermark::BootRecord) are updated before and
+//! after the marking. A restored disk snapshot thus cannot make such a key active again. Boot
+//! records last only until the next reboot.
 //!
 //! [`Standalone::judge`] runs the rollback check. Its result, `judged`, knows which files are stale
 //! and which write count each must reach.

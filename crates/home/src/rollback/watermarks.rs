@@ -6,8 +6,8 @@
 //!
 //! If a file may be a stale copy, its write count jumps to the current time. Every earlier copy
 //! then has a lower count, however often it was written. The
-//! [boot record](cosigner_core::watermark::BootRecord) thus never accepts such a copy as current. The
-//! exception is a file that is known to be stale: it keeps its low count, so that it is still
+//! [boot record](cosigner_core::watermark::BootRecord) thus never accepts such a copy as current.
+//! The exception is a file that is known to be stale: it keeps its low count, so that it is still
 //! refused.
 //!
 //! Signing requires a [`Watermarked`] receipt, which shows that a record is on disk.

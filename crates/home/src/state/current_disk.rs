@@ -13,7 +13,7 @@ use crate::keystore::StoredKeys;
 use crate::rollback::{DiskVerdict, StoppedDisk, now};
 
 /// A disk from which a chain may be exported. Only [`open_current`] creates one.
-pub struct CurrentDisk<'t> {
+pub(crate) struct CurrentDisk<'t> {
     home: &'t Home,
     chain: &'t ChainId,
     disk: StoppedDisk<'t>,
@@ -23,7 +23,7 @@ impl CurrentDisk<'_> {
     /// Marks the chain as handed over. The cosigner then signs nothing for it until the operator
     /// takes it back with the next signer's state. `warn` is called between the checks and the
     /// write.
-    pub fn hand_over(self, key: &PublicKey, warn: impl FnOnce()) -> Result<(), Failure> {
+    pub(crate) fn hand_over(self, key: &PublicKey, warn: impl FnOnce()) -> Result<(), Failure> {
         let Self { home, chain, disk } = self;
         let dir = home.watermarks();
         let file_error = |error| watermark_failure(home, chain, error);
@@ -47,7 +47,7 @@ impl CurrentDisk<'_> {
 /// Opens a disk that is proven to be current, or that is merely unverified and that the operator
 /// vouches for. An export from a stale disk, or below another signer's vote, would make the next
 /// signer start too low.
-pub fn open_current<'t>(
+pub(crate) fn open_current<'t>(
     stopped: StoppedHome<'t>,
     chain: &'t ChainId,
     is_never_restored: bool,

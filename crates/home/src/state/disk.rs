@@ -14,7 +14,7 @@ const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record
      this command is accepted as current until the machine reboots.";
 
 /// Opens the disk for writing, and warns if the boot record of the last start cannot be found.
-pub fn open_disk<'t>(
+pub(crate) fn open_disk<'t>(
     home: &'t Home,
     locked: &'t LockedState,
     note: Note,

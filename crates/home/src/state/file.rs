@@ -15,7 +15,7 @@ use super::replicated::is_valid_signature;
 use crate::failure::{Exit, Failure};
 use crate::home::Home;
 
-pub use path::check_chain;
+pub(crate) use path::check_chain;
 
 /// No supported signer writes a larger state file.
 pub const MAX_STATE_FILE_BYTES: usize = 65_536;

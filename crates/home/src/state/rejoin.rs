@@ -3,6 +3,8 @@
 use cosigner_core::types::{CertificatePin, MemberId, UnixMillis};
 
 use crate::failure::Failure;
+use crate::home::hooks::Hooks;
+use crate::home::provision::write_empty_state;
 use crate::home::{Home, identity_of};
 use crate::rollback::now;
 
@@ -10,7 +12,7 @@ use crate::rollback::now;
 pub fn rejoin(
     home: &Home,
     confirm: impl FnOnce(MemberId) -> Result<(), Failure>,
-    write_empty: impl FnOnce(&Home, MemberId, CertificatePin, UnixMillis) -> Result<(), Failure>,
+    hooks: &Hooks,
 ) -> Result<MemberId, Failure> {
     let path = home.state();
     if path.exists() {
@@ -30,6 +32,6 @@ pub fn rejoin(
     };
 
     confirm(me)?;
-    write_empty(home, me, certificate, now())?;
+    write_empty_state(home, me, certificate, now(), hooks)?;
     Ok(me)
 }

@@ -77,7 +77,7 @@ pub fn unknown_chain<'c>(chain: &ChainId, known: impl Iterator<Item = &'c ChainI
 }
 
 /// The error that asks the operator to choose one of several chains.
-pub fn ambiguous_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure {
+fn ambiguous_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure {
     match names(known) {
         known if known.is_empty() => no_chain(),
         known => {
@@ -86,7 +86,7 @@ pub fn ambiguous_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failure 
     }
 }
 
-fn no_chain() -> Failure {
+pub fn no_chain() -> Failure {
     Failure::usage("this cosigner has no chain yet, so it has no key or watermark")
 }
 

@@ -3,8 +3,8 @@
 //!
 //! Both directions apply the same limits, so an honest cosigner cannot send what its peer would
 //! refuse. Blocks, heights and rounds get no further validation here. Everything that
-//! [`cosigner_core::privval`] accepts must be transmittable, or one unusual request from a node would end a
-//! link.
+//! [`cosigner_core::privval`] accepts must be transmittable, or one unusual request from a node
+//! would end a link.
 
 mod codec;
 mod decode;

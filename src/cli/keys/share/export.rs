@@ -11,7 +11,7 @@ use super::PassphraseArgs;
 use super::horcrux::{self, Program};
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
-use crate::cli::state::{hand_over, open_current};
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;
 
@@ -56,10 +56,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         return export_encrypted(home, args, &path, &out);
     }
 
-    let export = export_shard(home, chain, &out.destination(), |locked, key| {
-        let disk = open_current(home, locked, chain, args.disk_is_never_restored)?;
-        hand_over(home, disk, chain, key)
-    })?;
+    let export = export_shard(home, chain, &out.destination(), args.disk_is_never_restored, HOOKS)?;
 
     let report = horcrux::export_report(chain, &export, &path);
     if !export.is_new {

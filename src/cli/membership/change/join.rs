@@ -1,6 +1,6 @@
 //! `join`: sets up a new machine's home directory once the members have approved it.
 
-use cosigner_daemon::control::{Candidate, join_cluster};
+use cosigner_daemon::{Candidate, join_cluster};
 use cosigner_home::Home;
 use cosigner_home::config::HostPort;
 use cosigner_home::provision::{check_absent, create_pending_identity, read_pending_identity};

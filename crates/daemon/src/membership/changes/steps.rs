@@ -1,8 +1,8 @@
 //! Advances an approved change step by step, as the progress of the peers permits.
 //!
-//! The current members approve the [change](cosigner_engine::custody::Change), and then accept the new
-//! certificates. Unless it only rotates a certificate, one cosigner then leads a reshare of every
-//! split key. Finally, the leaving members are removed from the member list.
+//! The current members approve the [change](cosigner_engine::custody::Change), and then accept the
+//! new certificates. Unless it only rotates a certificate, one cosigner then leads a reshare of
+//! every split key. Finally, the leaving members are removed from the member list.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

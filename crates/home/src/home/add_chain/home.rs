@@ -24,6 +24,7 @@ use crate::home::{
     lock_state, now, open_keys, settings_with_chain,
 };
 use crate::keystore::Keystore;
+use crate::state::open_disk;
 
 /// A member's home directory, which stays locked until this value is dropped.
 pub struct LockedHome {
@@ -210,11 +211,11 @@ impl Change<'_> {
             Some(WatermarkWrite::Create(record)) => {
                 // Writing through `open_disk` makes the next start run state recovery. The peers
                 // may know of a ceiling or a handover that this new record lacks.
-                (hooks.open_disk)(home, locked_state)?.create(chain, key, record)?;
+                open_disk(home, locked_state, hooks.note)?.create(chain, key, record)?;
             }
             Some(WatermarkWrite::Change(next)) => {
                 let was_inactive = !peek(&dir, chain, key)?.record.state().is_active();
-                (hooks.open_disk)(home, locked_state)?.commit(chain, key, next)?;
+                open_disk(home, locked_state, hooks.note)?.commit(chain, key, next)?;
                 // The given state has activated a key that another signer may still be using.
                 if was_inactive && next.record().state().is_active() {
                     (hooks.warn_of_activation)(home);

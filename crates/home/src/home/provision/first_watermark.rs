@@ -7,6 +7,9 @@ use cosigner_core::watermark::{Mark, Record};
 use cosigner_engine::sign_state::{Dialect, read_state};
 
 use crate::failure::Failure;
+use crate::home::hooks::Note;
+use crate::state::file::check_chain;
+use crate::state::is_valid_signature;
 
 pub struct FirstWatermark(pub(super) Record);
 
@@ -23,19 +26,15 @@ impl FirstWatermark {
         Self(Record::never_signed(now))
     }
 
-    /// Parses the old signer's state file, and refuses one of another key. `check_chain` refuses a
-    /// path that names another chain.
+    /// Parses the old signer's state file, and refuses one of another key or chain.
     pub fn from_state_file(
         (path, text): (&Path, &str),
         (chain, key): (&ChainId, &PublicKey),
-        check_chain: impl FnOnce(Option<&Mark>) -> Result<(), Failure>,
+        note: Note,
         now: UnixMillis,
     ) -> Result<Self, Failure> {
         let shown = path.display();
-        let verify = |message: &[u8], signature: &[u8]| {
-            let signature = Signature::new(key.algorithm(), signature);
-            Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
-        };
+        let verify = |message: &[u8], signature: &[u8]| is_valid_signature(key, message, signature);
         let read = |dialect| read_state(dialect, "", text, chain, &verify);
         // Accept a gno.land file only if its sign bytes verify. Nothing else distinguishes it from
         // the files of signers that number the steps differently.
@@ -44,7 +43,7 @@ impl FirstWatermark {
         let mark = read(Dialect::CometBft)
             .or_else(|error| read_as_gno().map(Some).ok_or(error))
             .map_err(|error| Failure::usage(format!("--state-file {shown}: {error}")))?;
-        check_chain(mark.as_ref())?;
+        check_chain(path, mark.as_ref(), chain, &[], note)?;
 
         // I2: the operator must state explicitly that the key has never signed. A file is not
         // enough.

@@ -10,11 +10,12 @@ use super::share_file_failure;
 use crate::failure::Failure;
 use crate::home::add_chain::LockedHome;
 use crate::home::destination::Destination;
-use crate::home::hooks::ReadPassphrase;
+use crate::home::hooks::{Hooks, ReadPassphrase};
 use crate::home::{Home, LockedState, lock_state};
 use crate::keystore::{
     HeldShare, MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share,
 };
+use crate::state::{StoppedHome, open_current};
 
 /// The public facts about an exported shard.
 pub struct HorcruxExport {
@@ -27,12 +28,13 @@ pub struct HorcruxExport {
     pub is_new: bool,
 }
 
-/// Writes the share in plaintext, after `hand_over` has durably stopped the signing with it.
+/// Writes the share in plaintext, after durably handing the chain over.
 pub fn export_shard(
     home: &Home,
     chain: &ChainId,
     out: &Destination<'_>,
-    hand_over: impl FnOnce(&LockedState, &PublicKey) -> Result<(), Failure>,
+    is_never_restored: bool,
+    hooks: &Hooks,
 ) -> Result<HorcruxExport, Failure> {
     // Check the share and the output path first, so that a refusal does not hand the chain over.
     let locked = prepare(home, chain)?;
@@ -54,7 +56,9 @@ pub fn export_shard(
     // Horcrux signs with this share next, so record the handover before the shard is written.
     let locked = lock_state(home)?;
     if let Some(key) = locked.keys.get(chain) {
-        hand_over(&locked, key)?;
+        let stopped = StoppedHome::new(home, &locked, hooks.host, hooks.note);
+        let disk = open_current(stopped, chain, is_never_restored)?;
+        disk.hand_over(key, || (hooks.warn_of_export)(home, chain, key.id()))?;
     }
 
     out.write(&shard)?;

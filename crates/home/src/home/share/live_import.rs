@@ -23,6 +23,7 @@ use crate::home::provision::NewKey;
 use crate::home::{
     Home, HomeError, KnownMembers, check_key_origin, known_members, now, settings_with_chain,
 };
+use crate::state::describe_hrs;
 
 /// A member whose cosigner is running.
 pub struct RunningMember<'h> {
@@ -105,7 +106,7 @@ impl<'h> RunningMember<'h> {
 
         let (keys, shards): (Vec<_>, Vec<_>) = imports.unzip();
         self.check_settings(&keys)?;
-        keys.iter().try_for_each(|key| self.check_not_above_watermark(key, hooks))?;
+        keys.iter().try_for_each(|key| self.check_not_above_watermark(key))?;
         let added: Vec<_> = keys.iter().map(|key| (&key.chain, &key.public_key)).collect();
         (hooks.warn_of_additions)(&self.known.cluster, &added);
 
@@ -153,7 +154,7 @@ impl<'h> RunningMember<'h> {
 
     /// Refuses a state that the existing watermark does not cover. Importing a key that is already
     /// in `cluster.toml` leaves its watermark unchanged, so a higher state would be lost.
-    fn check_not_above_watermark(&self, key: &NewChainKey, hooks: &Hooks) -> Result<(), Failure> {
+    fn check_not_above_watermark(&self, key: &NewChainKey) -> Result<(), Failure> {
         let chain = &key.chain;
         let Some(cluster_key) = self.known.cluster.keys().get(chain) else { return Ok(()) };
         if cluster_key.public_key != key.public_key {
@@ -205,8 +206,8 @@ impl<'h> RunningMember<'h> {
              raise` with a height that the chain has not reached. Put the [[chain]] and \
              [[validator]] tables back into cosigner.toml if they are missing. Then start the \
              cosigners",
-            (hooks.describe_hrs)(key.first.as_ref().and_then(Record::hrs)),
-            (hooks.describe_hrs)(stored_record.hrs()),
+            describe_hrs(key.first.as_ref().and_then(Record::hrs)),
+            describe_hrs(stored_record.hrs()),
             quoted_chain = shell_quote(&chain)
         )))
     }

@@ -18,7 +18,7 @@ const FILE_NAME_SUFFIXES: [&str; 3] =
 
 /// Refuses a state file without sign bytes if its path names another chain (I2). `known` lists the
 /// chains of the home directory.
-pub fn check_chain(
+pub(crate) fn check_chain(
     path: &Path,
     mark: Option<&Mark>,
     chain: &ChainId,

@@ -1,6 +1,6 @@
 //! Resharing while the cluster is signing. This runs the real `custody` code on simulated versions
 //! of its two interfaces: `OtherMembers` calls the peers over the simulated links, and
-//! [`HomeVault`] stores shares and watermarks with the steps of `node::shares::maker`.
+//! [`HomeShareStore`] stores shares and watermarks with the steps of `node::shares::maker`.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{
-    Bytes, Call, CallReply, Generation, ImportExtras, LocalKeyState, Member, Peers, SigningHistory,
-    Vault,
+    Bytes, Call, CallReply, Generation, ImportExtras, LocalKeyState, Member, Peers, ShareStore,
+    SigningHistory,
 };
 use cosigner_engine::signing::{Input, KeyCommand, Snapshot};
 use futures_util::future::BoxFuture;
@@ -22,7 +22,7 @@ use super::peer_calls::call_peer;
 use super::tasks::{CALL_TIMEOUT, WorldHandle};
 use super::world::{Pid, Process, World};
 
-pub type ShareMaker = Member<OtherMembers, HomeVault>;
+pub type ShareMaker = Member<OtherMembers, HomeShareStore>;
 
 /// Mirrors `peer_calls::PeerCaller`.
 pub struct OtherMembers {
@@ -30,8 +30,8 @@ pub struct OtherMembers {
     handle: WorldHandle,
 }
 
-/// Mirrors `node::shares::maker::HomeVault`.
-pub struct HomeVault {
+/// Mirrors `node::shares::maker::HomeShareStore`.
+pub struct HomeShareStore {
     pid: Pid,
     /// Whether this process signs for the chain.
     has_chain_loaded: bool,
@@ -45,7 +45,11 @@ pub fn share_maker(
     handle: &WorldHandle,
 ) -> Arc<ShareMaker> {
     let peers = OtherMembers { pid, handle: handle.clone() };
-    Arc::new(Member::new(me, peers, HomeVault { pid, has_chain_loaded, handle: handle.clone() }))
+    Arc::new(Member::new(
+        me,
+        peers,
+        HomeShareStore { pid, has_chain_loaded, handle: handle.clone() },
+    ))
 }
 
 impl Peers for OtherMembers {
@@ -65,7 +69,7 @@ fn answer(process: &Process, from: MemberId, call: Call) -> BoxFuture<'static, C
     Box::pin(async move { share_manager.answer(from, call).await })
 }
 
-impl Vault for HomeVault {
+impl ShareStore for HomeShareStore {
     async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
         let is_proven = self.status().await.recovery.is_none();
         let has_chain_loaded = self.has_chain_loaded;
@@ -195,7 +199,7 @@ fn is_too_far_ahead(reported: &Record, known: Option<&Record>, now: UnixMillis) 
     both.is_some_and(|(hrs, record)| !record.allows_rise_to(hrs.height, now, JumpLimit::default()))
 }
 
-impl HomeVault {
+impl HomeShareStore {
     async fn status(&self) -> Snapshot {
         let pid = self.pid;
         self.handle.with(move |world| world.processes[&pid].engine.snapshot()).await

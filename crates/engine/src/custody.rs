@@ -50,7 +50,7 @@ pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
-pub use member::{LocalKeyState, Member, Peers, Vault};
+pub use member::{LocalKeyState, Member, Peers, ShareStore};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
 pub use rename::{Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage};
 pub use repeat::{FirstUse, Form, RepeatError, Stop, check_repeat, is_spent};

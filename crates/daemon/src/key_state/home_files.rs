@@ -6,7 +6,7 @@ use cosigner_core::types::{ChainId, Threshold};
 use cosigner_core::watermark::ledger::Binding;
 use cosigner_core::watermark::{KeyState, Record, file_name, peek};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{FirstUse, Form, Rename, Vault as _};
+use cosigner_engine::custody::{FirstUse, Form, Rename, ShareStore as _};
 use cosigner_engine::key_state::{ExportedKey, HomeFiles, RenamePlan};
 use cosigner_home::SeenVotesFile;
 use cosigner_home::config::{Overrides, Settings};
@@ -37,7 +37,7 @@ impl HomeFiles for RunningHost {
     }
 
     async fn exported_key(&self, chain: &ChainId) -> Option<ExportedKey> {
-        let local = self.shares.as_ref()?.vault().local_state(chain).await.ok()?;
+        let local = self.shares.as_ref()?.share_store().local_state(chain).await.ok()?;
         let key = local.cluster.keys().get(chain)?;
         let holders = local.cluster.signers();
         let majority = Threshold::majority(u16::try_from(holders.len()).ok()?).ok();

@@ -7,7 +7,7 @@
 use cosigner_core::types::{ChainId, ClusterKey, KeyId, Threshold};
 use cosigner_core::watermark::{Fault, Record, peek};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{Rename, Vault as _};
+use cosigner_engine::custody::{Rename, ShareStore as _};
 use cosigner_engine::key_state::{RenamePlan, not_served};
 use cosigner_home::Home;
 use cosigner_home::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::RunningHost;
 use crate::clock::wall;
-use crate::shares::maker::HomeVault;
+use crate::shares::maker::HomeShareStore;
 
 pub(super) enum NewKey {
     /// The new ID's entry in the member list.
@@ -28,7 +28,7 @@ impl RunningHost {
     pub(super) async fn plan(&self, rename: &Rename) -> Result<(RenamePlan, NewKey), CallError> {
         let is_added = self.settings_after(rename).await?.is_none();
         let (key, threshold, setup) = match &self.shares {
-            Some(shares) => key_in_cluster(shares.vault(), rename, is_added).await?,
+            Some(shares) => key_in_cluster(shares.share_store(), rename, is_added).await?,
             None => (self.standalone_key(rename, is_added)?, Threshold::STANDALONE, [0; 32]),
         };
         Ok((RenamePlan { is_added, threshold, setup }, key))
@@ -38,7 +38,7 @@ impl RunningHost {
         match key {
             NewKey::InCluster(key) => {
                 let shares = self.shares.as_ref().ok_or(CallError::NotReady)?;
-                shares.vault().copy_key(&rename.from, key).await?;
+                shares.share_store().copy_key(&rename.from, key).await?;
             }
             NewKey::Standalone(key) => self.stage_standalone(&rename.to, key).await?,
         }
@@ -128,12 +128,12 @@ fn settings_after(
 /// The new ID's entry in the member list, with its threshold and hash. An ID that had this key
 /// before keeps its own shares.
 async fn key_in_cluster(
-    vault: &HomeVault,
+    share_store: &HomeShareStore,
     rename: &Rename,
     is_added: bool,
 ) -> Result<(NewKey, Threshold, [u8; 32]), CallError> {
     let Rename { from, to } = rename;
-    let (old, new) = (vault.local_state(from).await?, vault.local_state(to).await?);
+    let (old, new) = (share_store.local_state(from).await?, share_store.local_state(to).await?);
     let list = &new.cluster;
     let old_key = list.keys().get(from).ok_or_else(|| not_served(from))?;
     let copy = || ClusterKey { chain: to.clone(), ..old_key.clone() };

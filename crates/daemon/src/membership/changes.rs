@@ -249,7 +249,7 @@ impl ChangeKeeper {
     async fn store(&self, approval: Option<Approval>) -> Result<(), CallError> {
         // I8: count this change first. An earlier copy of this disk is then detected as rolled
         // back, and cannot bring an approval back.
-        self.context.shares.vault().count_change().await?;
+        self.context.shares.share_store().count_change().await?;
         let stored = approval.clone();
         self.in_home(move |home| write_approval(home, stored.as_ref()).map_err(CallError::failed))
             .await?;

@@ -30,8 +30,8 @@ impl MemberListUpdater {
         let setup = self.setup.lock().await;
         info!(change = describe(&change).as_str(), "member list change requested");
 
-        // The vault stores the list and notifies the signing engine.
-        let next = self.shares.vault().change_members(change).await?;
+        // The share store saves the list and notifies the signing engine.
+        let next = self.shares.share_store().change_members(change).await?;
 
         let changed = setup.cluster.borrow().members() != next.members();
         if changed {

@@ -98,7 +98,7 @@ impl CallDispatcher {
 
             IsLeading::TAG => reply(call, |call| shares.is_leading(call)).await,
             AnnounceKey::TAG => {
-                reply(call, |call: AnnounceKey| call.answer(shares.maker.vault())).await
+                reply(call, |call: AnnounceKey| call.answer(shares.maker.share_store())).await
             }
             _ => {
                 // Any other call must be a step of creating shares, which `custody` defines.

@@ -15,7 +15,7 @@ use cosigner_net::node::Address;
 use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::maker::HomeVault;
+use super::maker::HomeShareStore;
 use crate::control::GenerateKey;
 use crate::runtime::peer_calls::PeerCaller;
 
@@ -43,22 +43,22 @@ impl AnnounceKey {
         })
     }
 
-    pub(crate) async fn answer(self, vault: &HomeVault) -> Result<bool, CallError> {
+    pub(crate) async fn answer(self, share_store: &HomeShareStore) -> Result<bool, CallError> {
         let wanted = self.settings()?;
         let checked = wanted.clone();
-        let is_accepted = vault.blocking(move |home, _| check(&home.home, &checked)).await?;
-        vault.expect_chain(wanted);
+        let is_accepted = share_store.blocking(move |home, _| check(&home.home, &checked)).await?;
+        share_store.expect_chain(wanted);
         Ok(is_accepted)
     }
 
     /// Announces the settings to all cosigners. Returns those that may lack them, with the reason.
     pub(super) async fn send(
         &self,
-        vault: &HomeVault,
+        share_store: &HomeShareStore,
         peers: &PeerCaller,
     ) -> Vec<(MemberId, String)> {
         let mut replies: Vec<_> = peers.ask_each(peers.others(), self).collect().await;
-        replies.push((peers.me, self.clone().answer(vault).await));
+        replies.push((peers.me, self.clone().answer(share_store).await));
         replies.sort_by_key(|(member, _)| *member);
 
         // A request without options is announced only to replace an earlier announcement.
@@ -67,7 +67,7 @@ impl AnnounceKey {
             return Vec::new();
         }
 
-        let is_repeated = vault.serves(chain);
+        let is_repeated = share_store.serves(chain);
         let problem = |(member, reply): (MemberId, Result<bool, CallError>)| match reply {
             Ok(true) => None,
             Ok(false) => Some((member, DIFFERENT_SETTINGS.to_owned())),

@@ -16,7 +16,7 @@ use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Stored};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{
-    Bytes, Generation, ImportExtras, LocalKeyState, Member, SigningHistory, Vault,
+    Bytes, Generation, ImportExtras, LocalKeyState, Member, ShareStore, SigningHistory,
 };
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::KnownSigners;
@@ -43,12 +43,12 @@ const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state
 const NO_SHARE: &str = "it has no share of this key";
 
 /// This cosigner's part in creating shares.
-pub(crate) type ShareMaker = Member<PeerCaller, HomeVault>;
+pub(crate) type ShareMaker = Member<PeerCaller, HomeShareStore>;
 
 /// The shares in `keys/`, the member list that names the active ones, and the engine that signs
 /// with them.
 #[derive(Clone)]
-pub(crate) struct HomeVault {
+pub(crate) struct HomeShareStore {
     home: RunningHome,
     me: MemberId,
     /// The chains that this process serves.
@@ -66,7 +66,7 @@ pub(crate) struct HomeVault {
 /// Caches which generations of shares are on disk, by chain.
 type SharesCache = BTreeMap<ChainId, KnownShares>;
 
-impl Vault for HomeVault {
+impl ShareStore for HomeShareStore {
     async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CallError> {
         let chain = chain.clone();
         let is_proven = self.status().await?.snapshot.recovery.is_none();
@@ -289,7 +289,7 @@ impl Vault for HomeVault {
     }
 }
 
-impl HomeVault {
+impl HomeShareStore {
     pub(crate) fn new(
         home: RunningHome,
         me: MemberId,

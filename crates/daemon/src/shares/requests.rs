@@ -7,7 +7,7 @@ use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{Algorithm, ChainId, ClusterKey, Threshold, name_members};
 use cosigner_core::watermark::Record;
 use cosigner_engine::call::{Call, CallError};
-use cosigner_engine::custody::{Adoption, CustodyError, ReshareRequest, Shard, Vault as _};
+use cosigner_engine::custody::{Adoption, CustodyError, ReshareRequest, Shard, ShareStore as _};
 use cosigner_engine::log::info;
 use cosigner_engine::peer_call;
 use cosigner_home::config::rpc_line;
@@ -114,7 +114,7 @@ fn report_key(replies: &Replies, key: &ClusterKey) {
 /// The key with which this process serves a chain. A request that would create it is then a
 /// repetition, and needs no peer.
 async fn served_key(maker: &ShareMaker, chain: &ChainId) -> Option<ClusterKey> {
-    let local = maker.vault().local_state(chain).await.ok().filter(|local| local.serves)?;
+    let local = maker.share_store().local_state(chain).await.ok().filter(|local| local.serves)?;
     local.cluster.keys().get(chain).cloned()
 }
 
@@ -128,7 +128,7 @@ impl ShareRequest for GenerateKey {
             format!("generate a new {algorithm} key for chain {chain}; threshold {threshold}");
         info!(order, "new shares requested");
 
-        let problems = announcement.send(maker.vault(), &requests.peers).await;
+        let problems = announcement.send(maker.share_store(), &requests.peers).await;
         if !problems.is_empty() {
             return Err(CustodyError::Members(problems).into());
         }
@@ -155,7 +155,7 @@ impl ShareRequest for GenerateKey {
             let holders = key.verifying_shares.keys();
             maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
         }
-        for (member, problem) in announcement.send(maker.vault(), &requests.peers).await {
+        for (member, problem) in announcement.send(maker.share_store(), &requests.peers).await {
             report_step(format!("WARNING: check the settings of cosigner {member}: {problem}"));
         }
         report_key(replies, &key);
@@ -210,7 +210,7 @@ async fn import(
         (
             Ok(Adoption::Waiting(_)) | Err(CustodyError::Members(_) | CustodyError::NotStaged(_)),
             Some(key),
-        ) if maker.vault().record(&key).await?.is_some_and(|own| is_repeat(&own)) => {
+        ) if maker.share_store().record(&key).await?.is_some_and(|own| is_repeat(&own)) => {
             Ok(Adoption::Done(key))
         }
         (adoption, _) => adoption,
@@ -235,7 +235,7 @@ impl ShareRequest for Reshare {
 
         let chains = match chain {
             Some(chain) => vec![chain],
-            None => maker.vault().split_chains().await?,
+            None => maker.share_store().split_chains().await?,
         };
 
         // Approve all chains first, because the loop below returns at the first chain that has to wait
@@ -249,7 +249,7 @@ impl ShareRequest for Reshare {
                 Ok(key) => report_key(replies, &key),
                 // Such a key no longer signs, and must not block the other keys.
                 Err(error @ CustodyError::TooFewHolders { .. })
-                    if !is_single_chain && !maker.vault().serves(&chain) =>
+                    if !is_single_chain && !maker.share_store().serves(&chain) =>
                 {
                     report_step(format!(
                         "skipped chain {chain}: {error}. If the chain has ended, run `cosigner member \

@@ -43,7 +43,7 @@ use crate::runtime::peer_calls::PeerCaller;
 use crate::server::peer_dispatch::{CallDispatcher, PeerCalls};
 use crate::server::raft_transport::IncomingCalls;
 use crate::server::signing_thread::Network;
-use crate::shares::maker::{HomeVault, ShareMaker, other_generations};
+use crate::shares::maker::{HomeShareStore, ShareMaker, other_generations};
 use crate::shares::requests::ShareRequests;
 use crate::shares::storage::RunningHome;
 use crate::shares::unserved_key::unserved_key;
@@ -129,8 +129,9 @@ impl StartupState {
                 cipher: member.shares.cipher.clone(),
                 watermarks: self.watermarks.clone(),
             };
-            let vault = HomeVault::new(running_home, me, parts.facts.clone(), events.clone());
-            Arc::new(ShareMaker::new(me, peers.clone(), vault))
+            let share_store =
+                HomeShareStore::new(running_home, me, parts.facts.clone(), events.clone());
+            Arc::new(ShareMaker::new(me, peers.clone(), share_store))
         });
 
         let host = RunningHost {

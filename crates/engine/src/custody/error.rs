@@ -31,7 +31,7 @@ pub enum CustodyError {
     #[error(transparent)]
     Frost(#[from] FrostError),
     #[error(transparent)]
-    Vault(#[from] CallError),
+    ShareStore(#[from] CallError),
     /// These cosigners refused or did not answer, for the given reasons.
     #[error("{}", .0.iter().map(|(member, reason)| format!(
         "cosigner {member} {reason}")).collect::<Vec<_>>().join("; "))]

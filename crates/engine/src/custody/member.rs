@@ -44,7 +44,7 @@ pub trait Peers: Send + Sync {
 
 /// This cosigner's storage for shares and watermarks. Errors are messages for the operator that say
 /// what is wrong and what to do.
-pub trait Vault: Send + Sync {
+pub trait ShareStore: Send + Sync {
     /// Reads the local state of a chain's key.
     fn local_state(
         &self,
@@ -154,7 +154,7 @@ pub struct LocalKeyState {
 pub struct Member<P, V> {
     me: MemberId,
     peers: P,
-    vault: V,
+    share_store: V,
     /// The latest run in which this cosigner takes part.
     ceremony: Mutex<Option<Ceremony>>,
     /// Imported shards that are waiting for those of the peers. They are kept only in memory,
@@ -177,12 +177,12 @@ const RUN_ID_BYTES: usize = 16;
 /// No cosigner plausibly lags its peers by more share generations or member list versions.
 const MAX_VERSION_LAG: u32 = 10_000;
 
-impl<P: Peers, V: Vault> Member<P, V> {
-    pub fn new(me: MemberId, peers: P, vault: V) -> Self {
+impl<P: Peers, V: ShareStore> Member<P, V> {
+    pub fn new(me: MemberId, peers: P, share_store: V) -> Self {
         Self {
             me,
             peers,
-            vault,
+            share_store,
             ceremony: Mutex::new(None),
             shards: Mutex::default(),
             approvals: Mutex::default(),
@@ -203,8 +203,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         changing.map(|(chain, _)| chain.clone()).collect()
     }
 
-    pub const fn vault(&self) -> &V {
-        &self.vault
+    pub const fn share_store(&self) -> &V {
+        &self.share_store
     }
 
     /// Handles a call from a peer or from this cosigner itself. Errors become refusals.
@@ -232,17 +232,17 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 self.forget(&chain, generation).await.map(done_reply)
             }
             Call::TellSettings { chain } => self
-                .vault
+                .share_store
                 .settings(&chain)
                 .await
                 .map(CallReply::Settings)
-                .map_err(CustodyError::Vault),
+                .map_err(CustodyError::ShareStore),
             Call::Settings { chain, lines } => self
-                .vault
+                .share_store
                 .take_settings(&chain, lines)
                 .await
                 .map(|()| CallReply::Done)
-                .map_err(CustodyError::Vault),
+                .map_err(CustodyError::ShareStore),
         };
 
         result.unwrap_or_else(|error| CallReply::Refused(error.to_string()))
@@ -265,11 +265,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
     async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CustodyError> {
         // A rolled-back disk has forgotten the signatures that the peers need to learn.
         self.check_proven(&self.local_state(chain).await?)?;
-        self.vault.marks(chain).await.map_err(CustodyError::Vault)
+        self.share_store.marks(chain).await.map_err(CustodyError::ShareStore)
     }
 
     async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CustodyError> {
-        self.vault.local_state(chain).await.map_err(CustodyError::Vault)
+        self.share_store.local_state(chain).await.map_err(CustodyError::ShareStore)
     }
 
     /// Checks a proposal and joins its run. Returns this cosigner's dealing if it is a dealer.
@@ -392,7 +392,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 let dealers = proposal.dealers.as_ref();
                 let public = dealers.and_then(|dealers| dealers.get(&self.me)).cloned();
                 let public = public.ok_or(DkgError::NotADealer(self.me))?;
-                self.vault.share(chain, public).await.map_err(CustodyError::Vault)
+                self.share_store.share(chain, public).await.map_err(CustodyError::ShareStore)
             }
         }
     }
@@ -461,10 +461,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         })?;
 
         let records = records.into_values().flatten().collect();
-        self.vault
+        self.share_store
             .merge_watermarks(chain, records, min_generation)
             .await
-            .map_err(CustodyError::Vault)
+            .map_err(CustodyError::ShareStore)
     }
 
     /// Fetches this cosigner's part from every dealer, and stores the sum as its share.
@@ -489,7 +489,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             }
             Ok((ceremony.past, ceremony.dealings.finish(&parts)?))
         })?;
-        self.vault.hold(key, share, past).await.map_err(CustodyError::Vault)
+        self.share_store.hold(key, share, past).await.map_err(CustodyError::ShareStore)
     }
 
     /// Activates a generation, but only if all its holders hold it, and never an earlier one.
@@ -525,7 +525,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::Unconfirmed(vec![self.me]));
         }
 
-        let result = self.vault.activate(key, generation, serial).await;
+        let result = self.share_store.activate(key, generation, serial).await;
         // The dealt parts are secret, and are no longer needed.
         lock(&self.ceremony).take();
 
@@ -540,7 +540,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         drop(approvals);
 
         lock(&self.shards).remove(chain);
-        result.map_err(CustodyError::Vault)
+        result.map_err(CustodyError::ShareStore)
     }
 
     /// Checks that a threshold of the current holders are among the next ones. Honest holders store
@@ -590,10 +590,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         if !holders.members.contains(&self.me) {
             // This cosigner has left. It must also stop signing with the shares that are still in
             // memory.
-            let result = self.vault.merge_watermarks(chain, Vec::new(), generation.number).await;
+            let result =
+                self.share_store.merge_watermarks(chain, Vec::new(), generation.number).await;
             result?;
         }
-        self.vault.forget(chain, generation).await.map_err(CustodyError::Vault)
+        self.share_store.forget(chain, generation).await.map_err(CustodyError::ShareStore)
     }
 
     /// While the holders change, a cosigner whose disk may be rolled back takes no step, because it
@@ -622,7 +623,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let remaining = self.check_others(chain, &local.current_holders(chain)?, has_only).await?;
 
         self.merge_watermarks(chain, &remaining, generation.number).await?;
-        self.vault.settle(chain).await.map_err(CustodyError::Vault)
+        self.share_store.settle(chain).await.map_err(CustodyError::ShareStore)
     }
 
     /// The members that are permanently lost: the local operator has approved their removal, and

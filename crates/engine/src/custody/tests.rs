@@ -22,7 +22,7 @@ use rand_core::TryRng as _;
 
 use super::{
     Bytes, Call, CallReply, CustodyError, Generation, LocalKeyState, Member, Peers, Proposal,
-    ReshareRequest, SplitKey, Vault,
+    ReshareRequest, ShareStore, SplitKey,
 };
 use crate::call::CallError;
 use crate::custody::{ImportExtras, SigningHistory};
@@ -366,7 +366,7 @@ impl Disk {
     }
 }
 
-impl Vault for Disk {
+impl ShareStore for Disk {
     async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
         self.with(|state| LocalKeyState {
             cluster: state.cluster.clone(),

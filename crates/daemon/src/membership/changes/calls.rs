@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use cosigner_core::types::{HostPort, MemberId};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{Change, Vault as _};
+use cosigner_engine::custody::{Change, ShareStore as _};
 use cosigner_engine::log::info;
 use cosigner_engine::peer_call;
 use cosigner_home::MemberChange;
@@ -83,7 +83,7 @@ impl ChangeKeeper {
         let is_proven = self
             .context
             .shares
-            .vault()
+            .share_store()
             .status()
             .await
             .is_ok_and(|status| status.snapshot.recovery.is_none());
@@ -111,7 +111,7 @@ impl ChangeKeeper {
         for key in
             list.keys().values().filter(|key| key.verifying_shares.contains_key(&self.context.me))
         {
-            let local = self.context.shares.vault().local_state(&key.chain).await?;
+            let local = self.context.shares.share_store().local_state(&key.chain).await?;
             // The reshare is complete once the previous holders' signatures are known here, and
             // only the active generation of shares remains.
             if !local.is_settled || !local.held.keys().eq(&local.active) {

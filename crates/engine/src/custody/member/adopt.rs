@@ -13,7 +13,7 @@ use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, ClusterKey, MemberId, Threshold};
 
 use super::lead::{ClusterView, ProgressFn, RESUMING_MESSAGE, report_follow_ups};
-use super::{Member, Peers, Vault, describe_unexpected, lock};
+use super::{Member, Peers, ShareStore, describe_unexpected, lock};
 use crate::custody::adopt::{check_shards, check_whole_key};
 use crate::custody::holders::Holders;
 use crate::custody::{
@@ -26,7 +26,7 @@ const EARLIER_STATE_WARNING: &str = "the shares were already created by an earli
      signer has signed since, stop all cosigners and run `cosigner state import` on each before \
      they sign";
 
-impl<P: Peers, V: Vault> Member<P, V> {
+impl<P: Peers, V: ShareStore> Member<P, V> {
     /// The chains for which this cosigner has a shard in memory.
     pub fn chains_with_shard(&self) -> Vec<ChainId> {
         lock(&self.shards).keys().cloned().collect()
@@ -58,7 +58,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
 
         if let Some(extras) = extras {
-            self.vault.keep(&chain, public_key.clone(), extras);
+            self.share_store.keep(&chain, public_key.clone(), extras);
         }
         if existing_key.is_none() || is_whole {
             lock(&self.shards).insert(chain.clone(), kept);
@@ -118,7 +118,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let chain = key.chain.clone();
         let is_covered = async |past: SigningHistory| {
             self.check_proven(&view.local)?;
-            let own = self.vault.record(key).await?;
+            let own = self.share_store.record(key).await?;
             Ok::<_, CustodyError>(own.is_some_and(|own| SigningHistory::from_record(&own) >= past))
         };
 
@@ -176,8 +176,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
 
         let (key, past) = check_whole_key(chain, &shards)?;
-        let follow_up = self.vault.list_whole(key, past).await;
-        follow_up.map_err(CustodyError::Vault)
+        let follow_up = self.share_store.list_whole(key, past).await;
+        follow_up.map_err(CustodyError::ShareStore)
     }
 
     /// The public shard data of these members, and the reason for each one that is missing.

@@ -15,7 +15,7 @@ use getrandom::SysRng;
 use rand_core::TryRng as _;
 
 use super::{
-    LocalKeyState, MAX_VERSION_LAG, Member, Peers, RUN_ID_BYTES, Vault, answers_of_all,
+    LocalKeyState, MAX_VERSION_LAG, Member, Peers, RUN_ID_BYTES, ShareStore, answers_of_all,
     describe_unexpected,
 };
 use crate::call::CallError;
@@ -35,7 +35,7 @@ pub(super) struct ClusterView {
     pub(super) holdings: BTreeMap<MemberId, Holding>,
 }
 
-impl<P: Peers, V: Vault> Member<P, V> {
+impl<P: Peers, V: ShareStore> Member<P, V> {
     /// Creates a new key by DKG, so that no machine ever holds it. An interrupted run is resumed.
     ///
     /// The error names the cosigners that are missing or refuse.

@@ -29,7 +29,6 @@ use cosigner_engine::VERSION;
 use cosigner_home::failure::Failure;
 use cosigner_home::{Home, hide_memory};
 use cosigner_monitor::write_exit_message;
-use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
 use common::script::{self, Outcome};
 #[doc(hidden)]

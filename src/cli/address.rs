@@ -5,7 +5,6 @@ use cosigner_home::state::{no_chain, unknown_chain};
 use cosigner_home::{Home, consensus_keys};
 
 use crate::cli::Failure;
-use crate::fs::shell_quote;
 use crate::privval::Version;
 use crate::types::{ChainId, PublicKey};
 

@@ -9,11 +9,7 @@ mod report;
 use std::fmt::Write as _;
 use std::path::Path;
 
-use cosigner_home::Home;
-
-use crate::cli::common::hooks::HOOKS;
 use crate::cli::{Failure, Outcome};
-use crate::types::{CertificatePin, MemberId, UnixMillis};
 pub(in crate::cli) use flags::{ChainArgs, ChainOptions};
 pub(in crate::cli) use key_list::read_key_list;
 pub(in crate::cli) use owner::give_to_service;

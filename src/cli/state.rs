@@ -16,7 +16,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use cosigner_daemon::commands::{recovery_hint, stopped_home};
 use cosigner_home::config::{ChainSettings, ConfigError, Overrides};
-use cosigner_home::rollback::{StoppedDisk, record_rollback};
+use cosigner_home::rollback::record_rollback;
 use cosigner_home::state::{HANDED_OVER_HINT, Init, describe_mark};
 use cosigner_home::{Home, LoadError, LockedState, consensus_keys, lock_state};
 use cosigner_monitor::key_state_code;

@@ -26,8 +26,6 @@ mod reset;
 mod select;
 mod trust_disk;
 
-use std::fmt::Arguments;
-
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::ledger::RecoveryStop;
 use cosigner_engine::protocol::SettledSignature;

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use crate::types::{Height, MemberId, PublicKey, Signature, UnixMillis, Verifier};
+use crate::types::{Height, MemberId, UnixMillis};
 
 /// Parses a member ID for clap.
 pub(in crate::cli) fn member(text: &str) -> Result<MemberId, String> {

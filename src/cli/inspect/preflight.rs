@@ -1,18 +1,14 @@
 //! The checks that `config check` and `doctor` share. Each command only prints the results.
 
-use std::collections::BTreeMap;
+use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::{fmt, io};
 
 use cosigner_daemon::DaemonError;
-use cosigner_engine::signing::KeyFault;
-use cosigner_home::config::{KeySource, Settings};
-use cosigner_home::failure::{Exit, Failure};
-use cosigner_home::{Loaded, LoadedKey, ServiceIdentity};
+use cosigner_home::config::Settings;
+use cosigner_home::{Loaded, ServiceIdentity};
 
 use crate::cli::common::values::now;
 use crate::cli::run::supervisor;
-use crate::types::ChainId;
 
 pub(super) const REPLACE_CERTIFICATE: &str = "replace the tls_cert file and run `cosigner reload`";
 

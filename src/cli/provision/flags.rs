@@ -16,7 +16,6 @@ use crate::cli::common::rpc::{UrlParser, given_urls};
 use crate::cli::common::values::{now, parse_height};
 use crate::cli::{Failure, note};
 use crate::types::{ChainId, Height, PublicKey, UnixMillis};
-use crate::watermark::Mark;
 
 /// What homes say about a chain, and the watermark that its key begins with: exactly one of the group.
 #[derive(Debug, clap::Args)]

@@ -4,14 +4,14 @@ use std::path::PathBuf;
 
 use cosigner_daemon::commands::stopped_home;
 use cosigner_home::state::{Export, ExportOutput, Signers, export};
-use cosigner_home::{Home, LockedState, lock_state};
+use cosigner_home::{Home, lock_state};
 
 use super::describe_hrs;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::{Failure, Outcome, note};
-use crate::types::{ChainId, PublicKey, name_members};
+use crate::types::{ChainId, name_members};
 use crate::watermark::{KeyState, Record, is_floor};
 
 /// Export the watermark as CometBFT's `priv_validator_state.json`

@@ -85,7 +85,7 @@ impl MockChain {
     pub fn new(id: &str, ip: Ipv4Addr) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key.json");
-        let mut node = MockNode::listen_as(&format!("tcp://{ip}:{}", support::ports::free()), id);
+        let mut node = MockNode::listen_as(&format!("tcp://{ip}:{}", ports::free()), id);
         let seed = key::write_with_seed(&path);
         node.verify_with(key::public_of(&path));
 

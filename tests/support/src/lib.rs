@@ -4,7 +4,7 @@
 //! These modules treat a cosigner as a black box: they use its binary, files and HTTP endpoints.
 //! The exceptions are `approved`, `driver` and `starts`, which serve in-process tests.
 
-#![allow(missing_docs, reason = "only tests use it")]
+#![allow(missing_docs, clippy::new_without_default, reason = "only tests use it")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
 pub mod approved;

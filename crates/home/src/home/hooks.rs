@@ -6,12 +6,11 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use cosigner_core::types::{ChainId, Cluster, Hrs, KeyId, PublicKey};
+use cosigner_core::types::{ChainId, Cluster, KeyId, PublicKey};
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
-use crate::home::{Home, LockedState};
-use crate::rollback::StoppedDisk;
+use crate::home::Home;
 use crate::state::Host;
 use crate::store::Store;
 

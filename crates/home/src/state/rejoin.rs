@@ -1,6 +1,6 @@
 //! `state rejoin`: replaces a lost `state/` with an empty one, which state recovery then fills.
 
-use cosigner_core::types::{CertificatePin, MemberId, UnixMillis};
+use cosigner_core::types::MemberId;
 
 use crate::failure::Failure;
 use crate::home::hooks::Hooks;

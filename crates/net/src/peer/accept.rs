@@ -25,6 +25,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub struct RefusalLog(Mutex<LineLimit>);
 
 impl RefusalLog {
+    #[allow(clippy::new_without_default, reason = "it initialises statics")]
     pub const fn new() -> Self {
         Self(Mutex::new(LineLimit::new(1, LOG_INTERVAL)))
     }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use cosigner_core::types::{ChainId, Height, PublicKey, Signature, UnixMillis, Verifier};
-use cosigner_core::watermark::{Mark, Record};
+use cosigner_core::types::{ChainId, Height, PublicKey, UnixMillis};
+use cosigner_core::watermark::Record;
 use cosigner_engine::sign_state::{Dialect, read_state};
 
 use crate::failure::Failure;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use cosigner_core::types::{ChainId, MemberId, PublicKey, Threshold};
+use cosigner_core::types::{ChainId, MemberId, Threshold};
 use cosigner_core::watermark::{KeyState, Record, peek};
 
 use super::horcrux::{check_compatible, shard_file};
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::home::add_chain::LockedHome;
 use crate::home::destination::Destination;
 use crate::home::hooks::{Hooks, ReadPassphrase};
-use crate::home::{Home, LockedState, lock_state};
+use crate::home::{Home, lock_state};
 use crate::keystore::{
     HeldShare, MAX_SHARE_FILE_BYTES, ShareContent, ShareHead, open_share, seal_share,
 };

@@ -14,6 +14,9 @@
 //! The check has limits. An RPC can hide a vote, and the other signer can cause a double sign
 //! before its vote is found. When the check knows that it may have missed votes, it reports that in
 //! its `observations`.
+//!
+//! The check reads only tokio's clock, which a test can pause. It reaches the chain through a
+//! [`ChainReader`], the peers through a [`PeerTransport`], and the engine through its events.
 
 pub(crate) mod calls;
 mod evidence;
@@ -41,12 +44,13 @@ use cosigner_engine::key_state::calls::KeyReport;
 use cosigner_engine::signing::{ChainSnapshot, Input, Snapshot};
 use cosigner_home::config::{ChainCheck, ChainSettings};
 use cosigner_home::{EncodedVote, Home, SeenVotesFile};
+use cosigner_net::peer::RaftChannels;
 use cosigner_net::rpc::{ChainReader, UnverifiedVote};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
 use crate::runtime::event::EngineEvent;
-use crate::runtime::peer_calls::{self, PeerCaller};
+use crate::runtime::peer_calls::{self, PeerCaller, PeerTransport};
 use follow::Turn;
 use gate::Gate;
 pub(crate) use gate::KeyChanges;
@@ -98,6 +102,18 @@ impl WatchedChain {
     ) -> Result<Arc<Self>, String> {
         let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &settings.id, key);
         let reader = settings.rpc.as_ref().map(reader).transpose()?;
+        Self::with_reader(reader, settings, key, record, home, history, events)
+    }
+
+    fn with_reader(
+        reader: Option<ChainReader>,
+        settings: &ChainSettings,
+        key: &PublicKey,
+        record: Option<&Record>,
+        home: &Home,
+        history: &History,
+        events: &UnboundedSender<EngineEvent>,
+    ) -> Result<Arc<Self>, String> {
         let chain = Self {
             id: settings.id.clone(),
             mode: settings.chain_check,
@@ -186,26 +202,24 @@ fn unix_millis(time: Option<SystemTime>) -> UnixMillis {
 }
 
 /// Checks all chains of this cosigner.
-pub(crate) struct ChainChecker {
+pub(crate) struct ChainChecker<T = RaftChannels> {
     me: MemberId,
     chains: BTreeMap<ChainId, Arc<WatchedChain>>,
     events: UnboundedSender<EngineEvent>,
-    peers: PeerCaller,
+    peers: PeerCaller<T>,
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
+    fn new(chains: impl Iterator<Item = Arc<WatchedChain>>, peers: &PeerCaller<T>) -> Self {
+        let chains = chains.map(|chain| (chain.id.clone(), chain)).collect();
+        Self { me: peers.me, chains, events: peers.events.clone(), peers: peers.clone() }
+    }
+
     pub(crate) fn start(
         chains: impl Iterator<Item = Arc<WatchedChain>>,
-        peers: &PeerCaller,
+        peers: &PeerCaller<T>,
     ) -> Arc<Self> {
-        let chains = chains.map(|chain| (chain.id.clone(), chain)).collect();
-        let checker = Arc::new(Self {
-            me: peers.me,
-            chains,
-            events: peers.events.clone(),
-            peers: peers.clone(),
-        });
-
+        let checker = Arc::new(Self::new(chains, peers));
         for chain in checker.chains.values() {
             let checker = Arc::clone(&checker);
             let chain = Arc::clone(chain);

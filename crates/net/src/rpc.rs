@@ -13,6 +13,7 @@ mod quiet;
 mod reader;
 mod route;
 mod standing;
+mod transport;
 
 use crate::http;
 
@@ -22,3 +23,4 @@ pub use comparison::{Comparison, ComparisonStep};
 pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, Node, most_current};
 pub use standing::{StandingError, StandingReader};
+pub use transport::Query;

@@ -15,7 +15,7 @@ use cosigner_home::config::ChainCheck;
 use serde::{Deserialize, Serialize};
 
 use super::{ChainChecker, WatchedChain};
-use crate::runtime::peer_calls::Replies;
+use crate::runtime::peer_calls::{PeerTransport, Replies};
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than [`ANSWER_TIMEOUT`], because a peer that examines a vote asks all holders itself.
@@ -60,7 +60,7 @@ pub(crate) struct Vouched {
     pub(super) held: Option<i64>,
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     /// Calls the connected peers that hold the chain's key. A call to any other could only time
     /// out.
     pub(super) async fn ask_holders<'c, C: PeerCall>(

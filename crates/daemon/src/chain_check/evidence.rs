@@ -4,16 +4,17 @@
 //! that cannot be read is reported, and requested again.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cosigner_core::privval::FieldsDiff;
 use cosigner_core::provenance::{SignedVote, is_before_reset};
 use cosigner_engine::backoff::{Backoff, BackoffPolicy};
 use cosigner_engine::log::{error, warn};
 use cosigner_net::rpc::{ChainReader, UnverifiedVote};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{ChainChecker, WatchedChain};
+use crate::runtime::peer_calls::PeerTransport;
 
 const RETRY_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_delay: Duration::from_secs(1),
@@ -63,7 +64,7 @@ impl WatchedChain {
     }
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     pub(super) async fn read_evidence(&self, chain: &WatchedChain, reader: &ChainReader) {
         let mut queue = chain.evidence_queue.subscribe();
         let mut failed = BTreeMap::<i64, FailedBlock>::new();
@@ -92,7 +93,8 @@ impl ChainChecker {
                         warn!(chain = %chain.id, height, %error, "cannot read the evidence in a block");
                         FailedBlock { since: now, backoff: Backoff::default(), retry_at: now }
                     });
-                    block.retry_at = block.backoff.record_failure(RETRY_BACKOFF, Instant::now());
+                    let failed_at = Instant::now().into_std();
+                    block.retry_at = block.backoff.record_failure(RETRY_BACKOFF, failed_at).into();
                     if block.since.elapsed() < GIVE_UP_TIMEOUT {
                         continue;
                     }

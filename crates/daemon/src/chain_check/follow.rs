@@ -20,6 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::{ChainChecker, WatchedChain, unix_millis};
+use crate::runtime::peer_calls::PeerTransport;
 
 /// The delay between two polls adapts within these bounds, and settles at about half the block
 /// time.
@@ -91,7 +92,7 @@ impl WatchedChain {
     }
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     pub(super) async fn follow(&self, chain: &WatchedChain, reader: &ChainReader) {
         let mut turns = chain.turn.subscribe();
         let mut comparison = Comparison::default();

@@ -27,6 +27,7 @@ use tokio::time::sleep;
 use super::calls::{Vouch, Vouched};
 use super::inquiry::Inquiry;
 use super::{ChainChecker, WatchedChain, unix_millis};
+use crate::runtime::peer_calls::PeerTransport;
 
 /// How long the first request waits for an RPC.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -51,7 +52,7 @@ enum CheckError {
     Undecided,
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     /// Runs a check at the start, and after each activation of the key or removal of its ceiling.
     pub(super) async fn run_initial_checks(&self, chain: &WatchedChain, reader: &ChainReader) {
         if chain.mode == ChainCheck::Off {

@@ -23,6 +23,7 @@ use super::calls::{Examine, Testify, TestifyStep};
 use super::{ChainChecker, WatchedChain};
 use crate::runtime::event::EngineEvent;
 use crate::runtime::key_commands::queue;
+use crate::runtime::peer_calls::PeerTransport;
 
 /// Longer than a round trip between continents. After it, an undecided vote is unexplained.
 const USUAL_ANSWER_TIME: Duration = Duration::from_millis(500);
@@ -87,7 +88,7 @@ impl Drop for Doubt<'_> {
     }
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     /// Determines who signed a vote, and passes it on if it is not explained. The peers then judge
     /// it themselves, so it does not matter whether this cosigner's own share or key can be used.
     pub(super) async fn examine(&self, chain: &WatchedChain, vote: &SignedVote) -> Option<Inquiry> {

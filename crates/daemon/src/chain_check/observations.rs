@@ -2,13 +2,14 @@
 //! the blocks that the check has failed to read.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cosigner_core::types::{Height, Hrs};
 use cosigner_engine::history::{Blocks, InBlock};
 use cosigner_engine::log::warn;
 use cosigner_home::config::ChainCheck;
 use cosigner_monitor::{ChainCheckStatus, RpcStatus, View};
+use tokio::time::Instant;
 
 use super::WatchedChain;
 use super::progress::{Progress, Sample};

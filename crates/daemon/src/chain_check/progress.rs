@@ -3,7 +3,9 @@
 //! times differ widely between chains.
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// The height that is being signed is normally this far above the last final commit.
 const USUAL_LEAD_BLOCKS: i64 = 2;

@@ -6,7 +6,7 @@
 //!
 //! Only votes with a valid signature are kept, so neither a peer nor an RPC can invent one.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cosigner_core::provenance::{SeenVotes, SignedVote};
 use cosigner_core::types::{Height, Hrs};
@@ -19,10 +19,11 @@ use cosigner_monitor::{ChainStatus, View};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::calls::{PeerSightings, ShowSightings};
 use super::{ChainChecker, WatchedChain};
+use crate::runtime::peer_calls::PeerTransport;
 
 /// How often the peers are asked about an unexplained vote.
 const INQUIRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -143,7 +144,8 @@ impl WatchedChain {
             if let Ok(Err(error)) = spawn_blocking(move || file.write(&stored)).await {
                 error!(chain = %self.id, why = %error,
                     "cannot store which votes of another signer were seen");
-                sleep_until(backoff.record_failure(RETRY_BACKOFF, Instant::now()).into()).await;
+                let retry_at = backoff.record_failure(RETRY_BACKOFF, Instant::now().into_std());
+                sleep_until(retry_at.into()).await;
                 continue;
             }
             saved = next;
@@ -158,7 +160,7 @@ impl WatchedChain {
     }
 }
 
-impl ChainChecker {
+impl<T: PeerTransport> ChainChecker<T> {
     pub(super) async fn keep_sightings(&self, chain: &WatchedChain) {
         if chain.mode != ChainCheck::Off {
             tokio::join!(
@@ -193,7 +195,7 @@ impl ChainChecker {
         let mut backoff = Backoff::default();
         while ahead.wait_for(|ahead| *ahead != PeersAhead::default()).await.is_ok() {
             self.fetch_sightings(chain).await;
-            let retry_at = backoff.record_failure(RETRY_BACKOFF, Instant::now());
+            let retry_at = backoff.record_failure(RETRY_BACKOFF, Instant::now().into_std());
             // Either way, the loop checks again what the peers report.
             let _ = timeout_at(retry_at.into(), ahead.changed()).await;
         }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use cosigner_core::types::{Incarnation, MemberId};
 use cosigner_engine::call;
 use cosigner_engine::call::{Call, CallError, PeerCall};
@@ -30,12 +31,44 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) type Replies<'c, C> =
     FuturesUnordered<BoxFuture<'c, (MemberId, Result<<C as Call>::Reply, CallError>)>>;
 
+/// Carries an encoded call to a peer, and its reply back.
+#[async_trait]
+pub(crate) trait PeerTransport: Clone + Send + Sync + 'static {
+    async fn exchange(
+        &self,
+        to: MemberId,
+        call: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Bytes, CallError>;
+}
+
+#[async_trait]
+impl PeerTransport for RaftChannels {
+    async fn exchange(
+        &self,
+        to: MemberId,
+        call: Vec<u8>,
+        limit: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.call_peer(to, call, limit).await.map_err(|error| {
+            CallError::no_answer(match error {
+                RaftCallError::UnknownCall { .. } => return CallError::Unsupported,
+                RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
+                RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
+                RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),
+                RaftCallError::Release(release) => format!("was not asked: {release}"),
+                other => other.to_string(),
+            })
+        })
+    }
+}
+
 /// Makes calls to the peers.
 #[derive(Clone)]
-pub(crate) struct PeerCaller {
+pub(crate) struct PeerCaller<T = RaftChannels> {
     pub(crate) me: MemberId,
     /// `None` for a standalone signer, which has no peers.
-    pub(crate) channels: Option<RaftChannels>,
+    pub(crate) channels: Option<T>,
     pub(crate) events: UnboundedSender<EngineEvent>,
 }
 
@@ -93,7 +126,9 @@ impl PeerCaller {
     pub(crate) fn others(&self) -> Vec<MemberId> {
         self.channels.iter().flat_map(RaftChannels::others).collect()
     }
+}
 
+impl<T: PeerTransport> PeerCaller<T> {
     pub(crate) async fn ask<C: PeerCall>(
         &self,
         to: MemberId,
@@ -145,16 +180,7 @@ impl PeerCaller {
             .map_err(|error| CallError::no_answer(format!("was not asked, because {error}")))?;
         let call = serde_json::to_vec(&Envelope::new(call, known)).map_err(CallError::failed)?;
 
-        let reply = channels.call_peer(to, call, limit).await.map_err(|error| {
-            CallError::no_answer(match error {
-                RaftCallError::UnknownCall { .. } => return CallError::Unsupported,
-                RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
-                RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
-                RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),
-                RaftCallError::Release(release) => format!("was not asked: {release}"),
-                other => other.to_string(),
-            })
-        })?;
+        let reply = channels.exchange(to, call, limit).await?;
         if reply.is_empty() {
             return Err(CallError::no_answer("is starting or stopping"));
         }

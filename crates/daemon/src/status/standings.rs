@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cosigner_core::types::ChainId;
 use cosigner_engine::log::debug;
@@ -15,7 +15,7 @@ use cosigner_monitor::View;
 use cosigner_net::rpc::{StandingError, StandingReader};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::chains::KeyFacts;
 

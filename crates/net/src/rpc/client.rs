@@ -1,8 +1,9 @@
 //! Calls the RPC endpoints of one chain. Handles failover, backoff and the JSON-RPC envelope.
 
+use std::io::Read;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cosigner_core::types::printable;
 use cosigner_engine::backoff::{Backoff, BackoffPolicy};
@@ -11,12 +12,13 @@ use hyper::header::{DATE, HeaderName, LOCATION, RETRY_AFTER};
 use hyper::{Response, StatusCode};
 use serde_json::Value;
 use tokio::sync::Semaphore;
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 
 use super::answers::{self, Answer};
 use super::http::{Get, HttpClient, HttpError};
 use super::projection::read_response;
 use super::route::{self, Call};
+use super::transport::{Query, Transport};
 
 const RATE_LIMIT_BACKOFF: BackoffPolicy = BackoffPolicy {
     initial_delay: Duration::from_millis(250),
@@ -52,7 +54,7 @@ struct RateLimit {
 }
 
 pub struct RpcClient {
-    http: HttpClient,
+    transport: Transport,
     endpoints: Vec<Arc<Endpoint>>,
     /// The endpoint that is tried first, which is the last one that responded.
     preferred: AtomicUsize,
@@ -62,22 +64,32 @@ pub struct RpcClient {
 
 impl RpcClient {
     pub fn new(urls: &RpcUrls, retry_timeout: Duration) -> Result<Self, String> {
+        let http = HttpClient::new(urls.iter().any(RpcUrl::is_https))?;
+        Ok(Self::with_transport(urls, retry_timeout, Transport::Http(Box::new(http))))
+    }
+
+    /// A client that gets its responses from `query`, and opens no connection.
+    pub fn with_query(urls: &RpcUrls, retry_timeout: Duration, query: Query) -> Self {
+        Self::with_transport(urls, retry_timeout, Transport::Query(query))
+    }
+
+    fn with_transport(urls: &RpcUrls, retry_timeout: Duration, transport: Transport) -> Self {
         let endpoint = |url: &RpcUrl| {
             let threads = Semaphore::new(1);
             Arc::new(Endpoint { url: url.clone(), rate_limit: Mutex::default(), threads })
         };
-        Ok(Self {
-            http: HttpClient::new(urls.iter().any(RpcUrl::is_https))?,
+        Self {
+            transport,
             endpoints: urls.iter().map(endpoint).collect(),
             preferred: AtomicUsize::new(0),
             retry_timeout,
-        })
+        }
     }
 
     /// Returns one client for each URL. They share this client's connections and rate limits.
     pub(super) fn split(&self) -> impl Iterator<Item = Self> {
         self.endpoints.iter().map(|endpoint| Self {
-            http: self.http.clone(),
+            transport: self.transport.clone(),
             endpoints: vec![Arc::clone(endpoint)],
             preferred: AtomicUsize::new(0),
             retry_timeout: self.retry_timeout,
@@ -127,7 +139,7 @@ impl RpcClient {
                 (retries <= MAX_RETRIES).then(|| Instant::now() + RETRY_INTERVAL * (1 << doublings))
             };
             match retry_at.filter(|at| *at < deadline) {
-                Some(at) => sleep_until(at.into()).await,
+                Some(at) => sleep_until(at).await,
                 None => return Err(error),
             }
         }
@@ -196,9 +208,8 @@ impl RpcClient {
             threads: (route.path != route::BLOCK.path).then_some(&endpoint.threads),
         };
         let address = call.address.to_owned();
-        let response =
-            self.http.get(request, move |body| read_response(body, route.result, &address).ok());
-        let response = response.await.map_err(|error| match error {
+        let parse = move |body: &mut dyn Read| read_response(body, route.result, &address).ok();
+        let response = self.transport.get(request, parse).await.map_err(|error| match error {
             HttpError::Connect(_) => RpcError::Unreachable(error.to_string()),
             HttpError::Timeout(_) | HttpError::TooLarge(_) | HttpError::Other(_) => {
                 RpcError::Failed(error.to_string())
@@ -227,8 +238,8 @@ impl Endpoint {
         // Concurrent requests that are all rate limited extend the backoff only once.
         if limit.until.is_none_or(|until| until <= now) {
             let requested = now + requested.unwrap_or_default().min(RATE_LIMIT_BACKOFF.max_delay);
-            limit.until =
-                Some(limit.backoff.record_failure(RATE_LIMIT_BACKOFF, now).max(requested));
+            let backed_off = limit.backoff.record_failure(RATE_LIMIT_BACKOFF, now.into_std());
+            limit.until = Some(requested.max(backed_off.into()));
         }
     }
 }

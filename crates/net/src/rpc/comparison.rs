@@ -4,11 +4,12 @@
 //! reported as unknown. It never blocks later heights, and is requested again while it is recent.
 
 use std::pin::pin;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use cosigner_engine::chain::{NodeStatus, RpcError};
 use cosigner_engine::history::{Blocks, HeightRange, InBlock};
 use futures_util::StreamExt as _;
+use tokio::time::Instant;
 
 use super::answers::Commit;
 use super::reader::ChainReader;

@@ -1,11 +1,11 @@
 //! Waits until a chain's new blocks show that no signer is using a key.
 
 use std::pin::pin;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use cosigner_engine::chain::RpcError;
 use futures_util::StreamExt as _;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{ChainReader, Node, most_current};
 

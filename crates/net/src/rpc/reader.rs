@@ -42,8 +42,11 @@ impl ChainReader {
         chain: &ChainId,
         key: &PublicKey,
     ) -> Result<Self, String> {
-        let client = RpcClient::new(urls, retry_timeout)?;
-        Ok(Self { client, chain: chain.clone(), address: hex::encode(key.address()) })
+        Ok(Self::with_client(RpcClient::new(urls, retry_timeout)?, chain, key))
+    }
+
+    pub fn with_client(client: RpcClient, chain: &ChainId, key: &PublicKey) -> Self {
+        Self { client, chain: chain.clone(), address: hex::encode(key.address()) }
     }
 
     /// The status of a node of this chain.

@@ -8,7 +8,7 @@ mod messages;
 #[cfg(test)]
 mod tests;
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -18,6 +18,7 @@ use cosigner_engine::chain::{NodeStatus, RpcError, RpcUrls};
 use cosigner_engine::standing::{Allowance, SigningRecord, StakingRecord, Standing};
 use prost::Message as _;
 use serde_json::Value;
+use tokio::time::Instant;
 
 use super::answers::{self, Answer, number};
 use super::client::RpcClient;
@@ -111,8 +112,11 @@ struct QueryResult {
 
 impl StandingReader {
     pub fn new(urls: &RpcUrls, chain: &ChainId, key: &PublicKey) -> Result<Self, String> {
-        let client = RpcClient::new(urls, Duration::ZERO)?;
-        Ok(Self { client, chain: chain.clone(), address: key.address(), rules: None })
+        Ok(Self::with_client(RpcClient::new(urls, Duration::ZERO)?, chain, key))
+    }
+
+    pub fn with_client(client: RpcClient, chain: &ChainId, key: &PublicKey) -> Self {
+        Self { client, chain: chain.clone(), address: key.address(), rules: None }
     }
 
     /// Tries the URLs in order, and takes all answers from one of them.

@@ -27,6 +27,8 @@ mod inquiry;
 mod observations;
 mod progress;
 mod seen;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

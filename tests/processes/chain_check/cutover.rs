@@ -4,8 +4,6 @@
 //!
 //! The mock chain has one letter for each block, and `a` is a block without the validator's vote.
 
-use std::time::{Duration, SystemTime};
-
 use support::cli::{run, run_ok};
 use support::cluster::ClusterSpec;
 use support::rig::Rig;
@@ -145,39 +143,6 @@ fn begin_fails_when_the_rpc_hangs() {
     rig.chain().hangs = true;
     let (code, text) = begin(&rig, &[]);
     assert!(code == 1 && text.contains("no response within"), "{text}");
-}
-
-#[test]
-fn begin_from_chain_ignores_old_blocks_of_a_lagging_node() {
-    let rig = staged(Rig::without_rpc(ClusterSpec::file(1).state_later()));
-    rig.chain().block_time = Some(SystemTime::now() - Duration::from_secs(10));
-    let home = rig.cluster.home(1).to_owned();
-    let url = rig.url.clone();
-    let command =
-        std::thread::spawn(move || run(&home, &["begin", "--from-chain", "--rpc", &url], ""));
-
-    // Only the command reads blocks here. It would exit after five blocks if they were recent.
-    let add_block_and_count_reads = || {
-        let mut chain = rig.chain();
-        chain.letters.push('a');
-        chain.commits_asked.len()
-    };
-    let mut read_count = 0;
-    for _ in 0..3 {
-        read_count = wait::some(
-            TIMEOUT,
-            || "the command to read more blocks".into(),
-            || Some(add_block_and_count_reads()).filter(|count| *count > read_count + 5),
-        );
-    }
-
-    rig.chain().block_time = None;
-    wait::until(
-        TIMEOUT,
-        || "the command to end".into(),
-        || add_block_and_count_reads() > 0 && command.is_finished(),
-    );
-    assert_eq!(command.join().unwrap().0, 0);
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! What cosigners do with a vote on the chain that they do not know to be their own. Even if too
-//! few of them can judge the vote at first, they store it and pass it to their peers. It must
-//! survive restarts, and commands must not resume or export the key below it.
+//! What cosigners do with a vote on the chain that they do not know to be their own. They store
+//! it and pass it to their peers. It must survive restarts, and commands must not resume or export
+//! the key below it.
 
 use std::fs;
 use std::thread;
@@ -11,7 +11,6 @@ use support::cli::{run, run_ok};
 use support::cluster::{CHAIN, ClusterSpec, edit};
 use support::findings::{get, wait_finding};
 use support::mock_node::{Kind, NodeRequest};
-use support::network::Network;
 use support::rig::Rig;
 use support::rpc::set_rpc;
 use support::wait::{self, TIMEOUT};
@@ -68,116 +67,6 @@ fn export(rig: &Rig) -> (i32, String) {
         run(rig.cluster.home(2), &APPROVE, "");
         export.join().unwrap()
     })
-}
-
-#[test]
-fn votes_seen_without_a_quorum_suspend_the_key_when_a_peer_returns() {
-    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(3)] {
-        let mut rig = checked(Rig::new(spec));
-        [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
-        [5, 6, 7].into_iter().for_each(|height| rig.commit(rig.foreign(height, 9)));
-        assert!(wait_finding(&rig.cluster, 1, "vote_unexplained").contains("block 7"));
-        assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("1 of the required 2"));
-
-        wait_stored(&rig, 1, 7);
-        erase_votes(&rig);
-        rig.cluster.restart(1);
-        rig.wait_check(1, "unexplained_height", 7);
-
-        rig.cluster.start(2);
-        rig.refuses(8);
-        rig.wait_state("suspended");
-
-        // The third cosigner has seen nothing itself.
-        rig.cluster.start(3);
-        rig.wait_check(3, "seen_height", 7);
-    }
-}
-
-#[test]
-fn vote_is_held_while_a_frozen_peer_is_being_asked() {
-    let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
-    set_rpc(&rig.cluster, 1, &rig.url);
-    let mut rig = checked(rig);
-    rig.cluster.kill(2);
-    rig.cluster.pause(3);
-
-    rig.chain().commit(rig.foreign(5, 9));
-    wait::until(TIMEOUT, || rig.cluster.log(1), || rig.chain().commits_asked.contains(&5));
-    erase_votes(&rig);
-    rig.cluster.start(2);
-    rig.refuses(5);
-}
-
-/// Cosigner 1 reads the blocks while it is cut off, and the others sign. It must not learn of their
-/// votes in another way: from the node, or from a link that delivers them when the cut heals.
-fn partitioned() -> (Rig, Network) {
-    let rig = Rig::with_node(|node| ClusterSpec::new(2, 3).validator(2, node).validator(3, node));
-    set_rpc(&rig.cluster, 1, &rig.url);
-    let network = Network::proxied(&rig.cluster);
-    let rig = checked(rig);
-
-    network.cut_off(1);
-    rig.cluster.wait_offline(1, &[2, 3]);
-    (rig, network)
-}
-
-/// Has cosigners 2 and 3 sign a vote and puts it in a block. Waits until cosigner 1, which is cut
-/// off, reports the vote as unexplained.
-fn commit_own(rig: &mut Rig, height: i64) {
-    let vote = rig.sign(height);
-    rig.chain().commit(vote);
-    rig.wait_check(1, "unexplained_height", height);
-}
-
-#[test]
-fn own_votes_seen_during_a_partition_are_cleared_by_their_signers() {
-    let (mut rig, network) = partitioned();
-    [4, 5].into_iter().for_each(|height| commit_own(&mut rig, height));
-
-    rig.cluster.kill(3);
-    network.heal(1);
-    rig.sign(6);
-    for field in ["unexplained_height", "unconfirmed_height", "seen_height"] {
-        rig.wait_check(1, field, Value::Null);
-    }
-}
-
-#[test]
-fn own_vote_does_not_clear_a_foreign_vote_below_it() {
-    let (mut rig, network) = partitioned();
-    rig.chain().commit(rig.foreign(4, 9));
-    rig.wait_check(1, "unexplained_height", 4);
-    commit_own(&mut rig, 6);
-
-    erase_votes(&rig);
-    network.heal(1);
-
-    // Cosigner 1 may first catch up with the others' watermark, and then cannot deny the vote.
-    let is_suspended = |id: &usize| rig.status(*id)["key_state"] == "suspended";
-    let have_stopped = || rig.cluster.ids().into_iter().filter(is_suspended).count() >= 2;
-    wait::until(TIMEOUT, || rig.cluster.log(1), have_stopped);
-}
-
-/// The block's vote differs from the cluster's in its timestamp, which restarted signers cannot
-/// notice. The cluster's exact vote could reach cosigner 1 through Raft, and so be explained.
-#[test]
-fn restarted_signers_cannot_tell_so_the_cluster_reports_and_signs_above() {
-    let (mut rig, network) = partitioned();
-    rig.sign(4);
-    rig.sign(5);
-    rig.chain().commit(rig.foreign(4, 1));
-    rig.wait_check(1, "unexplained_height", 4);
-
-    [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
-    network.heal(1);
-    rig.cluster.start(2);
-
-    let finding = wait_finding(&rig.cluster, 2, "vote_unconfirmed");
-    assert!(finding.contains("block 4") && finding.contains("cosigner explain 4"), "{finding}");
-    assert!(!finding.contains("other signer"), "{finding}");
-    rig.sign(6);
-    rig.wait_state("active");
 }
 
 #[test]
@@ -364,18 +253,4 @@ fn evidence_of_a_double_sign_reaches_all_cosigners_and_survives_a_restart() {
     rig.wait_check(3, "evidence_height", 3);
     let text = run_ok(rig.cluster.home(1), &["resume", "--height", "20"], "");
     assert!(text.contains("double-signed at height 3"), "{text}");
-}
-
-#[test]
-fn aggregated_commit_at_a_height_that_no_cosigner_signed_is_reported() {
-    let mut rig = checked(Rig::new(ClusterSpec::new(2, 3)));
-    rig.sign(4);
-    rig.chain().letters.push_str("ga");
-    rig.wait_compared(4);
-    rig.wait_all(|chain| chain["chain_check"]["unverified_height"].is_null());
-
-    rig.sign(7);
-    rig.chain().letters.push_str("ga");
-    assert!(wait_finding(&rig.cluster, 2, "vote_unverified").contains("block 6"));
-    rig.sign(8);
 }

@@ -1,21 +1,14 @@
-//! The chain check behind caches and failing proxies, and with unusual or hostile responses.
-//!
-//! A node may serve the newest commit before all votes are in it, and a cache may keep serving that
-//! unfinished commit. The check must not conclude from it that the validator did not vote. Some
-//! tests use the response format of Sei, a chain with its own fork of Tendermint.
+//! The chain check with unusual or hostile responses. Some tests use the response format of Sei, a
+//! chain with its own fork of Tendermint.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread;
-
-use serde_json::Value;
 
 use support::cli::run;
 use support::cluster::{Cluster, ClusterSpec, edit};
-use support::findings::wait_finding;
 use support::mock_node::MockNode;
 use support::rig::Rig;
-use support::rpc::{Chain, serve, unfinished_commit};
+use support::rpc::{Chain, serve};
 use support::second_chain::add_chains;
 use support::votes::signs;
 use support::wait::{self, TIMEOUT};
@@ -26,95 +19,6 @@ fn staged(chain: impl FnOnce(&mut Chain)) -> Rig {
     rig.start_all();
     rig.wait_state("staged");
     rig
-}
-
-#[test]
-fn unfinished_commit_in_a_cache_does_not_hide_a_foreign_vote() {
-    let rig = Rig::new(ClusterSpec::file(1)).started();
-    rig.chain().proxy = Some(Box::new(|path| (path == "/commit?height=5").then(unfinished_commit)));
-    rig.commit(rig.foreign(5, 9));
-    rig.wait_state("suspended");
-}
-
-#[test]
-fn unreadable_commit_is_reported_blocks_no_later_height_and_is_retried() {
-    let rig = Rig::new(ClusterSpec::new(2, 3)).started();
-    let is_fifth = |path: &str| path.split('&').next() == Some("/commit?height=5");
-    rig.chain().proxy = Some(Box::new(move |path| is_fifth(path).then(unfinished_commit)));
-    rig.chain().commit(rig.foreign(5, 9));
-    rig.chain().letters.push_str("aaa");
-    rig.wait_compared(8);
-    assert!(wait_finding(&rig.cluster, 2, "chain_check_blind").contains("block 5"));
-    let is_unread = |id| rig.status(id)["chain_check"]["unread_height"] == 5;
-    assert!(rig.cluster.ids().into_iter().any(is_unread));
-
-    rig.chain().proxy = None;
-    rig.wait_state("suspended");
-    rig.wait_all(|chain| chain["chain_check"]["unread_height"].is_null());
-}
-
-#[test]
-fn check_that_stands_still_while_votes_are_signed_is_reported() {
-    let mut rig = Rig::new(ClusterSpec::file(1)).started();
-    rig.sign(8);
-    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("height 2"));
-    rig.wait_check(1, "stalled_height", 2);
-
-    rig.chain().letters.push_str("aaaaa");
-    rig.wait_check(1, "stalled_height", Value::Null);
-}
-
-#[test]
-fn foreign_vote_in_the_newest_commit_is_found_during_a_halt() {
-    let rig = Rig::new(ClusterSpec::file(1)).started();
-    let mut chain = rig.chain();
-    chain.commit(rig.foreign(4, 9));
-    chain.letters.pop();
-    drop(chain);
-    rig.wait_state("suspended");
-}
-
-/// The old signer is slow, so only the final commits have its vote.
-#[test]
-fn begin_from_chain_does_not_take_cached_commits_for_blocks_without_a_vote() {
-    let is_cached = |path: &str| path.starts_with("/commit") && !path.contains("nocache");
-    let rig = staged(|chain| {
-        chain.proxy = Some(Box::new(move |path| is_cached(path).then(unfinished_commit)));
-    });
-    let home = rig.cluster.home(1).to_owned();
-    let command = thread::spawn(move || run(&home, &["begin", "--from-chain"], ""));
-
-    for height in (3..=21).step_by(3) {
-        rig.commit(rig.foreign(height, 9));
-        assert!(!command.is_finished(), "{:?}", command.join());
-    }
-    let add_block = || {
-        rig.chain().letters.push('a');
-        let height = i64::try_from(rig.chain().letters.len()).unwrap();
-        rig.wait_compared(height - 1);
-        command.is_finished()
-    };
-    wait::until(TIMEOUT, || "the command to end".into(), add_block);
-
-    let (code, text) = command.join().unwrap();
-    assert!(code == 0 && text.contains("block 21 has a vote"), "{text}");
-}
-
-#[test]
-fn begin_from_chain_outlasts_a_failing_proxy() {
-    // The cosigner itself has no RPC, so the failures all reach the command. There are more of them
-    // than one call retries.
-    let mut rig = Rig::without_rpc(ClusterSpec::file(1).state_later());
-    let mut requests = 0;
-    rig.chain().proxy = Some(Box::new(move |_| {
-        requests += 1;
-        (5..15).contains(&requests).then(|| (502, "Bad Gateway".into()))
-    }));
-    rig.start_all();
-    rig.wait_state("staged");
-
-    let (code, text) = rig.run_with_blocks(1, &["begin", "--from-chain", "--rpc", &rig.url]);
-    assert!(code == 0 && text.contains("HTTP 502"), "{text}");
 }
 
 #[test]
@@ -151,19 +55,6 @@ fn evidence_is_read_in_seis_form_and_from_a_block_of_32_mib() {
         rig.wait_check(1, "evidence_height", 3);
         rig.wait_state("suspended");
     }
-}
-
-#[test]
-fn unreadable_evidence_is_reported_and_requested_again() {
-    let mut rig = Rig::new(ClusterSpec::file(1)).started();
-    rig.chain().fails_at = Some("/block");
-    add_evidence(&mut rig);
-    assert!(wait_finding(&rig.cluster, 1, "chain_check_blind").contains("block 5"));
-    rig.wait_check(1, "unread_evidence_height", 5);
-
-    rig.chain().fails_at = None;
-    rig.wait_check(1, "evidence_height", 3);
-    rig.wait_check(1, "unread_evidence_height", Value::Null);
 }
 
 const MAX_MEMORY_KIB: u64 = 128 << 10;

@@ -4,7 +4,7 @@
 //! always for `block` 1, so 9 is a conflicting block.
 
 use support::cli::{output_of, run, run_ok};
-use support::cluster::{ClusterSpec, edit};
+use support::cluster::ClusterSpec;
 use support::findings::{get, wait_finding};
 use support::rig::Rig;
 use support::rpc::{SignedVote, set_rpc};
@@ -123,22 +123,6 @@ fn suspension_survives_a_disk_restore() {
     rig.sign(9);
 }
 
-/// Cosigners with the chain check on read the blocks themselves, even if a peer with the check off
-/// counts the missed votes.
-#[test]
-fn cosigners_check_blocks_even_if_a_peer_has_the_chain_check_off() {
-    let rig = Rig::new(ClusterSpec::new(2, 3));
-    edit(&rig.cluster, 1, |text| text.replace("[[chain]]", "[[chain]]\nchain_check = \"off\""));
-    let mut rig = rig.started();
-    let is_checked = |id| rig.status(id)["chain_check"]["is_checked"] == true;
-    wait::until(TIMEOUT, || rig.cluster.log(2), || is_checked(2) && is_checked(3));
-
-    rig.commit(rig.foreign(5, 9));
-    let is_suspended = |id| rig.status(id)["key_state"] == "suspended";
-    wait::until(TIMEOUT, || rig.cluster.log(2), || is_suspended(2) && is_suspended(3));
-    rig.refuses(7);
-}
-
 #[test]
 fn suspended_key_refuses_resuming_below_the_vote() {
     let rig = Rig::new(ClusterSpec::new(2, 3)).started();
@@ -205,30 +189,4 @@ fn a_suspension_stops_only_its_own_chain() {
     rig.chain().commit(rig.foreign(4, 9));
     rig.wait_state("suspended");
     signs(&mut second.mock_node, 2);
-}
-
-#[test]
-fn warn_mode_reports_foreign_votes_and_evidence_but_keeps_signing() {
-    let mut rig = Rig::new(ClusterSpec::new(2, 3).chain_setting("chain_check", "warn")).started();
-    let own = rig.sign(3);
-    let foreign = rig.foreign(3, 9);
-    rig.commit(own.clone());
-    assert!(rig.status(1)["chain_check"]["foreign_height"].is_null());
-
-    let mut chain = rig.chain();
-    chain.evidence.insert(4, [own, foreign]);
-    chain.letters.push('a');
-    drop(chain);
-    assert!(wait_finding(&rig.cluster, 2, "double_sign_evidence").contains("at height 3"));
-    wait_finding(&rig.cluster, 2, "foreign_vote");
-    rig.wait_state("active");
-    rig.sign(6);
-}
-
-#[test]
-fn off_mode_ignores_foreign_votes() {
-    let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "off")).started();
-    rig.commit(rig.foreign(4, 9));
-    rig.sign(5);
-    assert!(rig.status(1)["chain_check"]["foreign_height"].is_null());
 }

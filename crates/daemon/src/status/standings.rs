@@ -149,6 +149,63 @@ mod tests {
     use cosigner_engine::chain::RpcError;
 
     use super::*;
+    use crate::chain_check::tests::{Nodes, Slashing, chain_id, public_key};
+
+    const NO_MISSES: RecentVotes = RecentVotes { missed: 0, is_outside_set: false };
+
+    /// Starts polling a chain with this slashing module.
+    fn polling(slashing: Option<Slashing>) -> (Nodes, Standings) {
+        let nodes = Nodes::new();
+        nodes.chain().slashing = slashing;
+        let reader = StandingReader::with_client(nodes.client(), &chain_id(), &public_key());
+        let (turn, turns) = watch::channel(Some(NO_MISSES));
+        let (results, latest) = watch::channel(Readings::default());
+        tokio::spawn(async move { poll(&chain_id(), reader, turns, results).await });
+        (nodes, Standings(Arc::new([(chain_id(), PolledChain { turn, latest })].into())))
+    }
+
+    async fn standing_after(standings: &Standings, seconds: u64) -> Option<Standing> {
+        sleep(Duration::from_secs(seconds)).await;
+        standings.get(&chain_id())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn missed_vote_shortens_the_poll_interval() {
+        for (has_missed, unchanged_seconds) in [(false, 13), (true, 0)] {
+            let (nodes, standings) = polling(Some(Slashing::default()));
+            let first = standing_after(&standings, 1).await.unwrap();
+            nodes.chain().slashing = Some(Slashing { missed: 1, ..Slashing::default() });
+            if has_missed {
+                let recent = RecentVotes { missed: 1, ..NO_MISSES };
+                standings.0[&chain_id()].turn.send_replace(Some(recent));
+            }
+
+            assert_eq!(standing_after(&standings, unchanged_seconds).await, Some(first));
+            assert_ne!(standing_after(&standings, 2).await.unwrap(), first);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_tombstone_outlasts_a_failing_rpc() {
+        for is_tombstoned in [false, true] {
+            let jailed = Slashing { is_tombstoned, jailed_until: 1, ..Slashing::default() };
+            let (nodes, standings) = polling(Some(jailed));
+            assert!(standing_after(&standings, 1).await.is_some());
+
+            nodes.chain().fails_with = Some(502);
+            assert!(standing_after(&standings, 88).await.is_some());
+            assert_eq!(standing_after(&standings, 2).await.is_some(), is_tombstoned);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn chain_without_the_module_is_asked_again_after_ten_minutes() {
+        let (nodes, standings) = polling(None);
+        assert_eq!(standing_after(&standings, 1).await, None);
+        nodes.chain().slashing = Some(Slashing::default());
+        assert_eq!(standing_after(&standings, 598).await, None);
+        assert!(standing_after(&standings, 15).await.is_some());
+    }
 
     #[test]
     fn missing_module_is_an_error_only_if_the_chain_has_shown_one() {

@@ -1,0 +1,54 @@
+//! What each mode does about another signer's vote in a new block.
+
+use cosigner_home::config::ChainCheck;
+use cosigner_monitor::Code;
+
+use super::rig::{Rig, foreign};
+
+/// Cosigners with the chain check on read the blocks themselves, even if a peer with the check off
+/// counts the missed votes.
+#[test]
+fn cosigners_check_blocks_even_if_a_peer_has_the_chain_check_off() {
+    let mut rig = Rig::split().with_mode(&[1], ChainCheck::Off).started();
+    assert!([2, 3].iter().all(|id| rig.status(*id).chain_check.is_checked));
+
+    rig.commit(foreign(5, 9));
+    rig.wait(|rig| [2, 3].iter().all(|id| rig.status(*id).suspended_height == Some(5)));
+    rig.refuses(7);
+}
+
+#[test]
+fn warn_mode_reports_foreign_votes_and_evidence_but_keeps_signing() {
+    let mut rig = Rig::split().with_mode(&[1, 2, 3], ChainCheck::Warn).started();
+    let own = rig.sign(3);
+    let foreign = foreign(3, 9);
+    rig.commit(own.clone());
+    assert!(rig.status(1).chain_check.foreign_height.is_none());
+
+    let mut chain = rig.chain();
+    chain.evidence.insert(4, [own, foreign]);
+    chain.letters.push('a');
+    drop(chain);
+    assert!(rig.wait_finding(2, Code::DoubleSignEvidence).contains("at height 3"));
+    rig.wait_finding(2, Code::ForeignVote);
+    rig.wait_state("active");
+    rig.sign(6);
+}
+
+#[test]
+fn off_mode_ignores_foreign_votes() {
+    let mut rig = Rig::whole(1).with_mode(&[1], ChainCheck::Off).started();
+    rig.commit(foreign(4, 9));
+    rig.sign(5);
+    assert!(rig.status(1).chain_check.foreign_height.is_none());
+}
+
+#[test]
+fn foreign_vote_that_suspends_no_key_is_reported_for_ten_minutes() {
+    let mut rig = Rig::whole(1).with_mode(&[1], ChainCheck::Warn).started();
+    rig.commit(foreign(4, 9));
+    rig.advance(595);
+    assert_eq!(rig.status(1).chain_check.foreign_height, Some(4));
+    rig.advance(10);
+    assert_eq!(rig.status(1).chain_check.foreign_height, None);
+}

@@ -55,7 +55,7 @@ pub async fn serve(
     let config = identity.map(|identity| super::tls::server_config(&identity, callers)).transpose();
     let acceptor = config.map_err(io::Error::other)?.map(TlsAcceptor::from);
 
-    let refused = Arc::new(RefusalLog::new());
+    let refused = Arc::new(RefusalLog::default());
     let rpc = Rpc::new(directory, Arc::clone(&refused));
     let rpc = SignerServiceServer::new(rpc).max_decoding_message_size(MAX_MESSAGE_BYTES);
 

@@ -24,12 +24,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Logs refused callers, at most one line per [`LOG_INTERVAL`].
 pub struct RefusalLog(Mutex<LineLimit>);
 
-impl RefusalLog {
-    #[allow(clippy::new_without_default, reason = "it initialises statics")]
-    pub const fn new() -> Self {
+impl Default for RefusalLog {
+    fn default() -> Self {
         Self(Mutex::new(LineLimit::new(1, LOG_INTERVAL)))
     }
+}
 
+impl RefusalLog {
     pub fn log(&self, address: &dyn Display, reason: &str) {
         let mut limit = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();

@@ -72,7 +72,7 @@ pub async fn serve<H: RaftHandler>(
     };
     let on_error = "cannot accept a connection from another cosigner";
     let accepting =
-        accept(listener, on_error, Arc::new(RefusalLog::new()), accepted, start_handshake);
+        accept(listener, on_error, Arc::new(RefusalLog::default()), accepted, start_handshake);
 
     let service = PeerService { setup: setup.clone(), events, raft, registry: registry.clone() };
     let service = PeerServer::new(service)

@@ -12,16 +12,17 @@ const DESIGN: &str = "docs/internals/design.md";
 
 const BANNED: [&str; 3] = ["TODO", "FIXME", "dbg!"];
 
-/// The rows of each table on the design page that has this header and three columns.
-fn design_tables(header: &str) -> Vec<Vec<[String; 3]>> {
-    let parse_row = |line: &str| match line.split('|').map(str::trim).collect::<Vec<_>>()[..] {
-        ["", first, second, third, ""] => [first, second, third].map(str::to_owned),
-        _ => panic!("{DESIGN}: expected three cells in {line}"),
+/// The rows of the table on the design page that has this header and `N` columns.
+fn design_table<const N: usize>(header: &str) -> Vec<[String; N]> {
+    let parse_row = |line: &str| {
+        let cells: Vec<String> =
+            line.trim_matches('|').split('|').map(|cell| cell.trim().into()).collect();
+        cells.try_into().unwrap_or_else(|_| panic!("{DESIGN}: expected {N} cells in {line}"))
     };
 
     let page = read(DESIGN);
-    let tables = page.split("\n\n").filter(|paragraph| paragraph.starts_with(header));
-    tables.map(|table| table.lines().skip(2).map(parse_row).collect()).collect()
+    let table = page.split("\n\n").find(|paragraph| paragraph.starts_with(header)).unwrap();
+    table.lines().skip(2).map(parse_row).collect()
 }
 
 /// The packages that a crate needs, even transitively, and their features.
@@ -64,6 +65,16 @@ fn network_and_monitoring_cannot_open_keys() {
     }
 }
 
+#[test]
+fn every_guard_lies_in_an_audited_crate() {
+    let audited = design_table::<4>("| crate | lines |");
+    for guard in crate::guards::guards() {
+        let is_audited =
+            audited.iter().any(|[path, ..]| guard.file.starts_with(path.trim_matches('`')));
+        assert!(is_audited, "{} is in {}", guard.name, guard.file);
+    }
+}
+
 /// The engine and the core's decisions receive the time and their messages as input. Cargo cannot
 /// hide the standard library from them.
 #[test]
@@ -92,7 +103,7 @@ fn decisions_use_no_clock_or_io() {
 /// The files that the design page lists for each invariant, by its tag.
 fn invariants() -> BTreeMap<String, Vec<String>> {
     let mut invariants = BTreeMap::new();
-    for [tag, _, files] in design_tables("| | invariant | code |").into_iter().flatten() {
+    for [tag, _, files] in design_table("| | invariant | code |") {
         let earlier = invariants.insert(tag.clone(), quoted(&files).map(str::to_owned).collect());
         assert!(earlier.is_none(), "{DESIGN} has two rows of {tag}");
     }

@@ -1,4 +1,4 @@
-//! Checks the project's own files against each other: modules, guards and documentation.
+//! Checks the project's own files against each other: crates, guards and documentation.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 #![allow(clippy::string_slice)]

@@ -127,7 +127,7 @@ impl World {
         all.iter().any(|held| all.iter().filter(|other| *other == held).count() >= held.1.into())
     }
 
-    /// Mirrors `node::cluster_recovery::keys`.
+    /// Mirrors `cosigner_daemon::cluster_recovery::keys`.
     fn shares_of(&self, member: MemberId) -> OfferedShares {
         let keys = &self.home_of(member).keys;
         if self.initial_key.is_whole() {

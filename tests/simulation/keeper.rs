@@ -1,5 +1,5 @@
-//! A model of the thread that stores incarnations (`node::runtime::incarnation_keeper` and
-//! `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
+//! A model of the thread that stores incarnations (`cosigner_daemon::runtime::incarnation_keeper`
+//! and `rollback::boot_record_writer`). It writes the disk, then the boot record, and then replies.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Sends commands to a process's engine, as `node::runtime::key_commands` does.
+//! Sends commands to a process's engine, as `cosigner_daemon::runtime::key_commands` does.
 
 use cosigner_engine::signing::{CommandResult, Input, KeyCommand};
 use tokio::sync::oneshot;

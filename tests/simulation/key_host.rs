@@ -1,4 +1,5 @@
-//! Runs the real `key_state::KeyKeeper` in a simulated process. Mirrors `node::key_state`.
+//! Runs the real `key_state::KeyKeeper` in a simulated process. Mirrors
+//! `cosigner_daemon::key_state`.
 //!
 //! The simulated RPC shows only the cluster's own votes, so no safety check of the simulation can
 //! pass just because a command has seen the other signer.

@@ -1,6 +1,6 @@
-//! A model of a cosigner's `keys/` directory and member list, as `node::shares::storage` changes
-//! them. Each reshare adds a generation of shares. The member list determines which generation is
-//! active, and is written last.
+//! A model of a cosigner's `keys/` directory and member list, as `cosigner_daemon::shares::storage`
+//! changes them. Each reshare adds a generation of shares. The member list determines which
+//! generation is active, and is written last.
 //!
 //! In this file, a holder is a member that has a share. "Mirrors `KeyShares::…`" refers to the
 //! product's type of the same name.
@@ -139,7 +139,7 @@ impl KeyShares {
     }
 
     /// What peers learn about the key while the chain is unserved. Mirrors
-    /// `node::shares::unserved_key`.
+    /// `cosigner_daemon::shares::unserved_key`.
     pub fn unserved(&self) -> Option<UnservedKey> {
         let cluster_key = self.cluster.keys().get(chain())?;
         let all = self.held.values().map(|(key, _)| key).chain([cluster_key]).map(holders);
@@ -180,7 +180,7 @@ impl KeyShares {
     }
 
     /// The input that passes the shares to the engine, or `None` if this member is not a holder.
-    /// Mirrors `node::shares::maker::generations_input`.
+    /// Mirrors `cosigner_daemon::shares::maker::generations_input`.
     pub fn engine_input(&self) -> Option<Input> {
         let present = self.active_generation().filter(|_| self.is_holder())?;
         let key = |(generation, (cluster_key, share)): (&Generation, &(ClusterKey, [u8; 32]))| {

@@ -1,4 +1,5 @@
-//! Carries calls between processes over the simulated links, as `node::runtime::peer_calls` does.
+//! Carries calls between processes over the simulated links, as
+//! `cosigner_daemon::runtime::peer_calls` does.
 
 use cosigner::types::MemberId;
 use cosigner_engine::call::CallError;

@@ -1,6 +1,7 @@
 //! Resharing while the cluster is signing. This runs the real `custody` code on simulated versions
 //! of its two interfaces: `OtherMembers` calls the peers over the simulated links, and
-//! [`HomeShareStore`] stores shares and watermarks with the steps of `node::shares::maker`.
+//! [`HomeShareStore`] stores shares and watermarks with the steps of
+//! `cosigner_daemon::shares::maker`.
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ pub struct OtherMembers {
     handle: WorldHandle,
 }
 
-/// Mirrors `node::shares::maker::HomeShareStore`.
+/// Mirrors `cosigner_daemon::shares::maker::HomeShareStore`.
 pub struct HomeShareStore {
     pid: Pid,
     /// Whether this process signs for the chain.

@@ -1,5 +1,5 @@
 //! Process startup, with the real boot record and watermark files. It follows the steps of
-//! `node::start`, `rollback::member_start` and `rollback::watermarks` in order.
+//! `cosigner_daemon::start`, `rollback::member_start` and `rollback::watermarks` in order.
 //!
 //! If the boot record shows that the disk is current, the start writes a new tag to both. Otherwise
 //! the start clears the disk's tag, raises the cosigner's incarnation, and begins a state recovery.

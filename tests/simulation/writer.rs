@@ -1,5 +1,5 @@
-//! A model of the watermark writer thread (`node::runtime::writers`). Writes run in order, one at a
-//! time, and cannot be cancelled.
+//! A model of the watermark writer thread (`cosigner_daemon::runtime::writers`). Writes run in
+//! order, one at a time, and cannot be cancelled.
 
 use std::cell::Cell;
 use std::collections::VecDeque;

@@ -190,3 +190,21 @@ fn a_suspension_stops_only_its_own_chain() {
     rig.wait_state("suspended");
     signs(&mut second.mock_node, 2);
 }
+
+#[test]
+fn warn_setting_reaches_the_chain_check() {
+    let mut rig = Rig::new(ClusterSpec::new(2, 3).chain_setting("chain_check", "warn")).started();
+    let own = rig.sign(3);
+    let foreign = rig.foreign(3, 9);
+    rig.commit(own.clone());
+    assert!(rig.status(1)["chain_check"]["foreign_height"].is_null());
+
+    let mut chain = rig.chain();
+    chain.evidence.insert(4, [own, foreign]);
+    chain.letters.push('a');
+    drop(chain);
+    assert!(wait_finding(&rig.cluster, 2, "double_sign_evidence").contains("at height 3"));
+    wait_finding(&rig.cluster, 2, "foreign_vote");
+    rig.wait_state("active");
+    rig.sign(6);
+}

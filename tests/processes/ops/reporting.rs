@@ -61,3 +61,14 @@ fn config_check_needs_no_lock_and_status_needs_no_home() {
     let table = cosigner(&[["status"].as_slice(), &nowhere].concat()).assert_success();
     assert!(table.contains("watermark 1/0/2"), "{table}");
 }
+
+#[test]
+fn log_filters_and_lines_use_the_released_targets() {
+    let filter = "off,cosigner::node=info,cosigner::peer=info,cosigner::validator=info";
+    let (cluster, _node) = support::votes::started(ClusterSpec::new(2, 3).log_level(filter));
+
+    let targets = [" cosigner::node::", " cosigner::peer::", " cosigner::validator::"];
+    let logs = || cluster.logs().concat();
+    wait::until(REPORT_TIMEOUT, logs, || targets.iter().all(|target| logs().contains(target)));
+    assert!(!logs().contains(" cosigner::signing::"), "{}", logs());
+}

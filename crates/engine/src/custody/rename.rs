@@ -1,5 +1,5 @@
 //! The rules for `cosigner chain rename`, which gives a key a second chain ID. This module does no
-//! I/O: `key_state` queries the peers, and `node::key_state` writes the files.
+//! I/O: `key_state` queries the peers, and `cosigner_daemon::key_state` writes the files.
 //!
 //! Each cosigner copies its own share, so nothing secret is sent, and a cosigner that was offline or
 //! restored can catch up alone. It does so once it has itself heard from a threshold of cosigners

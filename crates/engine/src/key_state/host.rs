@@ -1,5 +1,5 @@
-//! Everything that the commands need from outside. `node::key_state` and the simulation implement
-//! it.
+//! Everything that the commands need from outside. `cosigner_daemon::key_state` and the simulation
+//! implement it.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -58,7 +58,7 @@ const NEED_COMMITMENTS: Message = Message::NeedCommitments(8);
 /// Where a request came from, and so where its answer goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
-    /// A node that is connected to this cosigner. The composition root assigns the number.
+    /// A node that is connected to this cosigner. The daemon assigns the number.
     Validator(u64),
     /// A peer that forwarded the request.
     Peer { link: LinkId, id: RequestId },

@@ -1,6 +1,6 @@
 //! Findings about the chain check, which searches a chain for votes that another signer has made
 //! with the validator's key: what it has detected, and where it could miss such a vote.
-//! `node::chain_check` describes the check.
+//! `cosigner_daemon::chain_check` describes the check.
 
 use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{MemberId, name_members};

@@ -65,7 +65,7 @@ pub struct EngineOptions {
 /// use. A signature below the given H/R/S is not needed, and may be omitted.
 pub type Replica = Box<dyn Fn(&ChainId, &KeyId, Option<Hrs>) -> Option<SettledSignature> + Send>;
 
-/// An event that the composition root passes to the engine.
+/// An event that the daemon passes to the engine.
 pub enum Input {
     /// A local node requests a signature.
     Ask {
@@ -193,7 +193,7 @@ pub enum Input {
     Timer,
 }
 
-/// An effect that the composition root must carry out.
+/// An effect that the daemon must carry out.
 pub enum Effect {
     /// Write a record durably into the watermark file of a chain. The write is never cancelled.
     Write {

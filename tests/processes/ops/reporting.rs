@@ -67,8 +67,8 @@ fn log_filters_and_lines_use_the_released_targets() {
     let filter = "off,cosigner::node=info,cosigner::peer=info,cosigner::validator=info";
     let (cluster, _node) = support::votes::started(ClusterSpec::new(2, 3).log_level(filter));
 
-    let targets = [" cosigner::node::", " cosigner::peer::", " cosigner::validator::"];
+    let targets = ["cosigner::node::", "cosigner::peer::", "cosigner::validator::"];
     let logs = || cluster.logs().concat();
     wait::until(REPORT_TIMEOUT, logs, || targets.iter().all(|target| logs().contains(target)));
-    assert!(!logs().contains(" cosigner::signing::"), "{}", logs());
+    assert!(!logs().contains("cosigner::signing::"), "{}", logs());
 }

@@ -17,7 +17,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 use cosigner_daemon::commands::{recovery_hint, stopped_home};
 use cosigner_home::config::{ChainSettings, ConfigError, Overrides};
 use cosigner_home::rollback::record_rollback;
-use cosigner_home::state::{HANDED_OVER_HINT, Init, describe_mark};
+use cosigner_home::state::{HANDED_OVER_HINT, Init, describe_hrs, describe_mark};
 use cosigner_home::{Home, LoadError, LockedState, consensus_keys, lock_state};
 use cosigner_monitor::key_state_code;
 
@@ -28,7 +28,6 @@ use crate::cli::{Failure, Outcome, note};
 use crate::types::{ChainId, Height, KeyId, PublicKey};
 use crate::watermark::{self, FileError, KeyState, Mark, Record, Stored};
 
-pub(in crate::cli) use cosigner_home::state::describe_hrs;
 pub(in crate::cli) use export::stale_export_warning;
 pub(in crate::cli) use import::{Program, read_state_file, state_files};
 

@@ -26,10 +26,6 @@ mod service_key;
 pub mod share;
 mod stored_shares;
 
-use std::time::SystemTime;
-
-use cosigner_core::types::UnixMillis;
-
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub(crate) use addition::check_key_origin;
 pub use addition::{
@@ -63,7 +59,3 @@ pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};
 pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};
-
-fn now() -> UnixMillis {
-    SystemTime::now().into()
-}

@@ -41,7 +41,7 @@ pub use ceiling::{CeilingChange, set_ceiling};
 pub(crate) use current_disk::open_current;
 pub use describe::{HANDED_OVER_HINT, describe_hrs, describe_mark};
 pub(crate) use disk::open_disk;
-pub use export::{Export, ExportOutput, Signers, export, has_state};
+pub use export::{Export, Signers, export, has_state};
 pub use import::{Import, ImportEffect, import};
 pub use init::{Init, init};
 pub use raise::{Raise, raise};

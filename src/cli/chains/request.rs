@@ -110,7 +110,8 @@ impl<'c> Client<'c> {
     fn answer(&self, prompt: Prompt, confirmed: &mut Vec<Prompt>) -> Result<bool, Failure> {
         match &prompt {
             Prompt::HasState(state) => {
-                return has_state(self.out.ok_or_else(unexpected_reply)?, state.as_ref());
+                let out = self.out.ok_or_else(unexpected_reply)?;
+                return has_state(&out.destination(), state.as_ref());
             }
             _ if confirmed.contains(&prompt) => return Ok(true),
             Prompt::Approve(action) => confirm(self.home, action, self.yes)?,

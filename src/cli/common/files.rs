@@ -176,15 +176,6 @@ impl<'p> Output<'p> {
         }
     }
 
-    /// Whether the output already exists. Fails if it does, unless `is_current` accepts its content.
-    pub(in crate::cli) fn is_written(
-        &self,
-        max_bytes: usize,
-        is_current: impl FnOnce(&[u8]) -> bool,
-    ) -> Result<bool, Failure> {
-        self.destination().is_written(max_bytes, is_current)
-    }
-
     /// Writes the content durably, with permissions 0600.
     pub(in crate::cli) fn write(&self, content: &[u8]) -> Result<(), Failure> {
         self.destination().write(content)

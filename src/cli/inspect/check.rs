@@ -7,8 +7,8 @@ use cosigner_home::failure::Failure;
 use cosigner_home::key_health::{KeyHealth, KeyOwner, check_keys};
 use cosigner_home::rollback::check_disk_of;
 use cosigner_home::{
-    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
-    ServiceKeyInfo, check_without_lock, dropped_chain_warnings, load,
+    Home, HomeError, LoadError, Loaded, LoadedService, LoadedWatermark, Membership, ServiceKeyInfo,
+    check_without_lock, dropped_chain_warnings, load,
 };
 
 use super::preflight::{Port, REPLACE_CERTIFICATE, check_ports, service_expiry};
@@ -129,17 +129,17 @@ fn summary(loaded: &Loaded, keys: &KeyHealth) -> String {
 
     for (chain, opened) in &loaded.chains {
         let watermark = describe_watermark(&opened.watermark);
-        let key = match (&opened.key, &opened.settings.key) {
-            (LoadedKey::Share(share), _) => share.threshold.to_string(),
-            (LoadedKey::Whole { approvals, .. }, KeySource::Whole(source)) => {
+        let threshold = opened.key.threshold();
+        let key = match &opened.settings.key {
+            KeySource::Threshold => threshold.to_string(),
+            KeySource::Whole(source) => {
                 let health = describe_health(keys, &KeyOwner::Chain(chain.clone()));
                 let key = format!("whole key ({}) {health}", source.name());
-                match (approvals.t(), approvals.n()) {
+                match (threshold.t(), threshold.n()) {
                     (_, 1) => key,
                     (t, n) => format!("{key}, {t} of {n} must agree"),
                 }
             }
-            (LoadedKey::Whole { approvals, .. }, KeySource::Threshold) => approvals.to_string(),
         };
         let _ = writeln!(text, "chain {chain}: {key}, {watermark}");
 
@@ -232,6 +232,6 @@ fn describe_watermark(loaded: &LoadedWatermark) -> String {
         Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),
         Some(inactive) => format!(", {inactive}"),
     };
-    let watermark = crate::cli::state::describe_hrs(record.and_then(Record::hrs));
+    let watermark = cosigner_home::state::describe_hrs(record.and_then(Record::hrs));
     format!("{watermark}{damage}{limit}")
 }

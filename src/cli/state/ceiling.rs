@@ -1,10 +1,10 @@
 //! `state ceiling`: the arguments and the report. [`set_ceiling`] decides and writes.
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{CeilingChange, set_ceiling};
+use cosigner_home::state::{CeilingChange, describe_hrs, set_ceiling};
 use cosigner_home::{Home, lock_state};
 
-use super::{STATE_RECOVERY_NOTE, describe_hrs, if_in_cluster, parse_height};
+use super::{STATE_RECOVERY_NOTE, if_in_cluster, parse_height};
 use crate::cli::address::chain_id;
 use crate::cli::{Failure, Outcome, note};
 use crate::types::{ChainId, Height};

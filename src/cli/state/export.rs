@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{Export, ExportOutput, Signers, export};
+use cosigner_home::state::{Export, Signers, describe_hrs, export};
 use cosigner_home::{Home, lock_state};
 
-use super::describe_hrs;
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
-use crate::cli::common::shared_key::KeyUses;
+use crate::cli::common::hooks::HOOKS;
 use crate::cli::{Failure, Outcome, note};
 use crate::types::{ChainId, name_members};
 use crate::watermark::{KeyState, Record, is_floor};
@@ -57,28 +56,19 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let out = Output::new(args.out.as_deref())?;
     let locked = lock_state(home)?;
     let stopped = stopped_home(home, &locked, note);
-    let warn = |chain: &ChainId, key| KeyUses::from_home(home).warn_of_export(chain, key);
-    let exported =
-        export(stopped, args.chain_id.as_ref(), args.disk_is_never_restored, &out, warn)?;
+
+    let exported = export(
+        stopped,
+        args.chain_id.as_ref(),
+        args.disk_is_never_restored,
+        &out.destination(),
+        HOOKS.warn_of_export,
+    )?;
     let was_handed_over = exported.record.state() == KeyState::HandedOver;
 
     let notes = export_notes(exported);
     note(format_args!("{}", notes.trim_end()));
     Ok(Outcome::from_changed(!was_handed_over || matches!(out, Output::New(_))))
-}
-
-impl ExportOutput for Output<'_> {
-    fn is_written(
-        &self,
-        max_bytes: usize,
-        is_current: impl FnOnce(&[u8]) -> bool,
-    ) -> Result<bool, Failure> {
-        Output::is_written(self, max_bytes, is_current)
-    }
-
-    fn write(&self, content: &[u8]) -> Result<(), Failure> {
-        Output::write(self, content)
-    }
 }
 
 /// Returns a warning for the export if another signer may have signed since this record, and

@@ -1,5 +1,5 @@
-//! What an operation on a home directory needs from the command that runs it. This crate prints
-//! nothing, and does not know Raft.
+//! What an operation on a home directory needs from the command that runs it. This crate does not
+//! know Raft, or how to show a message.
 
 use std::fmt::Arguments;
 use std::fs::File;

@@ -123,6 +123,16 @@ pub enum LoadedKey {
     },
 }
 
+impl LoadedKey {
+    /// How many cosigners must take part in a signature.
+    pub const fn threshold(&self) -> Threshold {
+        match self {
+            Self::Share(share) => share.threshold,
+            Self::Whole { approvals, .. } => *approvals,
+        }
+    }
+}
+
 /// Opens a home as `start` does, without signing anything or opening a socket.
 ///
 /// If the public key of a whole key is not known, its backend is asked for it. If it is known, a

@@ -22,8 +22,9 @@ pub(crate) use out::{StagedOutput, write_file};
 pub use share_files::{ShareFiles, share_file_name};
 pub use split::KeyToSplit;
 pub use whole_key::{public_key_in, relative_to_home};
+pub(crate) use write::write_empty_state;
 pub(crate) use write::write_standalone_state;
 pub use write::{
-    NewCluster, check_home_unused, write_cluster_without_key, write_empty_state, write_joining,
-    write_one_member, write_standalone_home,
+    NewCluster, check_home_unused, write_cluster_without_key, write_joining, write_one_member,
+    write_standalone_home,
 };

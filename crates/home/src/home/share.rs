@@ -1,4 +1,4 @@
-//! Imports, exports and combines shares. A caller gets only values that do not reveal them.
+//! Imports, exports and combines shares.
 
 mod combine;
 mod export;

@@ -27,18 +27,7 @@ use super::replicated::{replicated_signatures, valid_signatures};
 use super::select::{check_unambiguous_chain, select_key};
 use crate::failure::Failure;
 use crate::home::Home;
-
-/// Where an export writes its state.
-pub trait ExportOutput {
-    /// Whether the output exists. Fails if it does, unless `is_current` accepts its content.
-    fn is_written(
-        &self,
-        max_bytes: usize,
-        is_current: impl FnOnce(&[u8]) -> bool,
-    ) -> Result<bool, Failure>;
-
-    fn write(&self, content: &[u8]) -> Result<(), Failure>;
-}
+use crate::home::destination::Destination;
 
 /// The result of [`export`].
 pub struct Export<'t> {
@@ -57,8 +46,8 @@ pub fn export<'t>(
     stopped: StoppedHome<'t>,
     named: Option<&ChainId>,
     is_never_restored: bool,
-    out: &impl ExportOutput,
-    warn: impl FnOnce(&ChainId, KeyId),
+    out: &Destination<'_>,
+    warn: impl FnOnce(&Home, &ChainId, KeyId),
 ) -> Result<Export<'t>, Failure> {
     let StoppedHome { home, locked, .. } = stopped;
     let (chain, key) = select_key(locked, named)?;
@@ -85,7 +74,7 @@ pub fn export<'t>(
 
     // Record the handover first, before another signer can start from the file.
     if !is_written {
-        disk.hand_over(key, || warn(chain, key.id()))?;
+        disk.hand_over(key, || warn(home, chain, key.id()))?;
         out.write(text.as_bytes())?;
     }
     Ok(Export { chain, record, hrs, is_signed: signed.is_some(), cluster })
@@ -93,7 +82,7 @@ pub fn export<'t>(
 
 /// Whether the output already has the `final_state`, with or without its signature. Fails if it has
 /// anything else.
-pub fn has_state(out: &impl ExportOutput, final_state: Option<&String>) -> Result<bool, Failure> {
+pub fn has_state(out: &Destination<'_>, final_state: Option<&String>) -> Result<bool, Failure> {
     let position = |json: &[u8]| {
         let state: serde_json::Value = serde_json::from_slice(json).ok()?;
         Some(["height", "round", "step"].map(|field| state.get(field).cloned()))
@@ -169,11 +158,11 @@ fn signers_of(home: &Home, chain: &ChainId) -> Result<Option<Signers>, Failure> 
 
 #[cfg(test)]
 mod tests {
+    use cosigner_core::privval::{Fields, Vote, VoteKind};
+    use cosigner_core::types::{Algorithm, Height, Round, Signature, Timestamp, UnixMillis};
     use ed25519_dalek::{Signer as _, SigningKey};
 
     use super::*;
-    use cosigner_core::privval::{Fields, Vote, VoteKind};
-    use cosigner_core::types::{Algorithm, Height, Round, Signature, Timestamp, UnixMillis};
 
     fn chain() -> ChainId {
         ChainId::new("test-chain-1").unwrap()

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cosigner_engine::key_state::{Command, Conclusion, Request};
 use cosigner_home::Home;
-use cosigner_home::state::chosen_key;
+use cosigner_home::state::{chosen_key, describe_hrs};
 
 use super::remove::{finish, is_configured};
 use crate::cli::address::chain_id;
@@ -13,7 +13,6 @@ use crate::cli::common::files::Output;
 use crate::cli::common::rpc::chosen_rpc;
 use crate::cli::common::script::is_json;
 use crate::cli::common::shared_key::KeyUses;
-use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::shell_quote;
 use crate::types::ChainId;

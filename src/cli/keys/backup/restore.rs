@@ -98,15 +98,18 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
          machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back, \
          or you will run `cosigner state recover-cluster` next."
     };
-    if is_piped {
-        note(format_args!("{question}\nYou confirmed both on standard input."));
-    } else {
-        confirm(
-            format_args!("{question}\nAre both true? Type {CONFIRMATION_WORD} to confirm: "),
-            CONFIRMATION_WORD,
-        )?;
-    }
-    restore.write(home, (BackupRecord::FILE_NAME, BackupRecord::write), HOOKS)?;
+    let ask = || {
+        if is_piped {
+            note(format_args!("{question}\nYou confirmed both on standard input."));
+            Ok(())
+        } else {
+            confirm(
+                format_args!("{question}\nAre both true? Type {CONFIRMATION_WORD} to confirm: "),
+                CONFIRMATION_WORD,
+            )
+        }
+    };
+    restore.write(home, ask, (BackupRecord::FILE_NAME, BackupRecord::write), HOOKS)?;
 
     let settings = home.settings(&Overrides::default())?;
     for requirement in external_requirements(home, &settings) {

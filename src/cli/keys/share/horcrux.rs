@@ -151,9 +151,7 @@ impl Import<'_> {
 
 pub(super) fn export_report(chain: &ChainId, export: &HorcruxExport, out: &Path) -> String {
     let HorcruxExport { member: me, threshold, generation, record, .. } = export;
-    // Horcrux signs at the height that its state is set to, so report the height above the
-    // watermark.
-    let next_height = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
+    let next_height = export.next_height();
     format!(
         "Wrote the share of cosigner {me} for chain {chain} to {out}, in plaintext. Any {t} such \
          files from different cosigners can reconstruct the key.\n\

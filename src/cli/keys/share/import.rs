@@ -7,6 +7,7 @@ use cosigner_home::Home;
 use cosigner_home::share::{
     ImportedShare, RunningMember, ShareImport, import_while_stopped, read_for_running,
 };
+use cosigner_home::state::describe_hrs;
 
 use super::PassphraseArgs;
 use super::horcrux::{self, Program};
@@ -16,7 +17,6 @@ use crate::cli::common::values::{now, parse_height};
 use crate::cli::keys::live_import::{report_import, submit};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::ChainOptions;
-use crate::cli::state::describe_hrs;
 use crate::cli::{Failure, Outcome};
 use crate::types::{ChainId, Height};
 use crate::watermark::Record;

@@ -21,9 +21,10 @@ use crate::failure::Failure;
 use crate::home::hooks::Hooks;
 use crate::home::{
     Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
-    lock_state, now, open_keys, settings_with_chain,
+    lock_state, open_keys, settings_with_chain,
 };
 use crate::keystore::Keystore;
+use crate::rollback::now;
 use crate::state::open_disk;
 
 /// A member's home directory, which stays locked until this value is dropped.

@@ -21,12 +21,13 @@ use zeroize::Zeroizing;
 use super::{Manifest, is_restorable};
 use crate::config::Overrides;
 use crate::failure::Failure;
+use crate::home::Home;
 use crate::home::hooks::Hooks;
 use crate::home::provision::{
     StagedOutput, check_absent, write_empty_state, write_file, write_standalone_state,
 };
-use crate::home::{Home, now};
 use crate::keystore::{BackupEntry, BackupFileError, EntryKind, SealedBackup, StoredKeys};
+use crate::rollback::now;
 
 /// A decrypted backup. `R` is the record that [`super::write_backup`] has put in its manifest.
 pub struct OpenedBackup<R> {
@@ -98,9 +99,12 @@ impl<R> Restore<R> {
     pub fn write(
         &self,
         home: &Home,
+        confirm: impl FnOnce() -> Result<(), Failure>,
         (record_file, write_record): (&str, impl FnOnce(&R, &Home) -> io::Result<()>),
         hooks: &Hooks,
     ) -> Result<(), Failure> {
+        confirm()?;
+
         let Self { backup: OpenedBackup { manifest, entries }, watermarks } = self;
         let out = StagedOutput::create(home.root(), hooks.note)?;
         let unfinished = Home::new(&out.unfinished);

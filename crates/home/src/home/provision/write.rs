@@ -269,7 +269,7 @@ fn first_incarnation(
 }
 
 /// Writes an empty state that is marked as lost, so that the cosigner must run state recovery.
-pub fn write_empty_state(
+pub(crate) fn write_empty_state(
     home: &Home,
     me: MemberId,
     certificate: CertificatePin,

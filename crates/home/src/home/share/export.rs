@@ -28,6 +28,13 @@ pub struct HorcruxExport {
     pub is_new: bool,
 }
 
+impl HorcruxExport {
+    /// The height for Horcrux's state. Horcrux signs at that height, so it is above the watermark.
+    pub fn next_height(&self) -> i64 {
+        self.record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1))
+    }
+}
+
 /// Writes the share in plaintext, after durably handing the chain over.
 pub fn export_shard(
     home: &Home,

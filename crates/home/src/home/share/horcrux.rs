@@ -16,8 +16,8 @@ use super::{KeyImport, NewChainKey};
 use crate::config::NewChain;
 use crate::failure::Failure;
 use crate::home::hooks::Hooks;
-use crate::home::now;
 use crate::keystore::HeldShare;
+use crate::rollback::now;
 
 /// The contents of `CHAIN_shard.json`. The fields are borrowed, so that no unwiped copy of the
 /// secret is left in memory.

@@ -21,8 +21,9 @@ use crate::home::add_chain::check_same_key;
 use crate::home::hooks::Hooks;
 use crate::home::provision::NewKey;
 use crate::home::{
-    Home, HomeError, KnownMembers, check_key_origin, known_members, now, settings_with_chain,
+    Home, HomeError, KnownMembers, check_key_origin, known_members, settings_with_chain,
 };
+use crate::rollback::now;
 use crate::state::describe_hrs;
 
 /// A member whose cosigner is running.

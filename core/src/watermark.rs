@@ -110,6 +110,7 @@ pub fn adopt<'m>(
 
 /// Whether `hrs` is a height that an operator has set, as [`Record::floor`] writes it, rather than
 /// the position of a signature.
+#[doc(hidden)]
 pub fn is_floor(hrs: Hrs) -> bool {
     hrs.round == Round::MAX && hrs.step == Step::Precommit
 }

@@ -9,7 +9,7 @@
 //!
 //! Blocking work has threads of its own: one for the state that detects a rolled-back disk, one for
 //! each watermark file, one for each whole (unsplit) key (of a chain or of the gRPC service) and
-//! one for long computations.  Start reading at `start`, which puts the parts together.
+//! one for long computations. Start reading at `start`, which puts the parts together.
 
 #![allow(missing_docs, reason = "internal to the workspace")]
 // `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the methods.

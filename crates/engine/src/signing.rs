@@ -2,9 +2,9 @@
 //! [`Engine`] connects both roles within one cosigner.
 //!
 //! Everything in this module is a state machine without sockets, clocks or disks. Time and
-//! randomness are inputs; writes and messages are effects that the caller (the daemon)
-//! carries out. A test can therefore run a whole cluster in one thread and repeat the run
-//! exactly: collections are iterated in a fixed order, never in the order of a hash.
+//! randomness are inputs; writes and messages are effects that the daemon carries out. A test can
+//! therefore run a whole cluster in one thread and repeat the run exactly: collections are iterated
+//! in a fixed order, never in the order of a hash.
 //!
 //! - [`Participant`]: the signer's role, in `cosigner-core`. It applies the double-sign rule, and
 //!   owns the watermark, the nonces and the shares.

@@ -91,6 +91,7 @@ pub enum NoiseError {
 /// Why a signer connects. It says so in the handshake, because a starting node leaves its relay no
 /// time for a further round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
 pub enum Purpose {
     Sign,
     /// The signer only tests the path, and will answer no request.
@@ -98,6 +99,7 @@ pub enum Purpose {
 }
 
 /// A signer that has proved its identity.
+#[doc(hidden)]
 pub struct Caller {
     pub peer: PeerId,
     pub purpose: Purpose,
@@ -183,6 +185,7 @@ where
     Ok((caller.peer, reader, writer))
 }
 
+#[doc(hidden)]
 pub async fn accept_caller<R, W>(
     reader: R,
     mut writer: W,

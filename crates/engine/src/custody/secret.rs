@@ -10,13 +10,13 @@ use zeroize::Zeroizing;
 /// A secret scalar, encoded as hex in JSON. It is wiped on drop, and cannot be cloned or printed.
 ///
 /// ```
-/// # fn with(secret: cosigner::custody::Secret) {
-/// let again: cosigner::custody::Secret = secret;
+/// # fn with(secret: cosigner_engine::custody::Secret) {
+/// let again: cosigner_engine::custody::Secret = secret;
 /// # }
 /// ```
 /// ```compile_fail
-/// # fn with(secret: cosigner::custody::Secret) {
-/// let again: cosigner::custody::Secret = secret.clone();
+/// # fn with(secret: cosigner_engine::custody::Secret) {
+/// let again: cosigner_engine::custody::Secret = secret.clone();
 /// # }
 /// ```
 #[derive(PartialEq, Eq)]

@@ -25,15 +25,15 @@ pub struct ConsensusKeys(BTreeMap<KeyId, ChainId>);
 /// The receipt that no chain uses this public key.
 ///
 /// ```
-/// # use cosigner::backend::{ConsensusKeys, ServiceKey};
-/// # use cosigner::types::{PublicKey, Verifier};
+/// # use cosigner_home::backend::{ConsensusKeys, ServiceKey};
+/// # use cosigner_core::types::{PublicKey, Verifier};
 /// # fn receipt(public_key: PublicKey, verifier: Verifier, chains: &ConsensusKeys) -> ServiceKey {
 /// ServiceKey::new(public_key, chains).unwrap()
 /// # }
 /// ```
 /// ```compile_fail
-/// # use cosigner::backend::{ConsensusKeys, ServiceKey};
-/// # use cosigner::types::{PublicKey, Verifier};
+/// # use cosigner_home::backend::{ConsensusKeys, ServiceKey};
+/// # use cosigner_core::types::{PublicKey, Verifier};
 /// # fn receipt(public_key: PublicKey, verifier: Verifier, chains: &ConsensusKeys) -> ServiceKey {
 /// ServiceKey { public_key, verifier }
 /// # }
@@ -47,13 +47,13 @@ pub struct ServiceKey {
 /// The receipt that allows one [`ServiceKey`] to sign this payload.
 ///
 /// ```
-/// # use cosigner::backend::{ServiceKey, ServiceMessage};
+/// # use cosigner_home::backend::{ServiceKey, ServiceMessage};
 /// # fn receipt(key: &ServiceKey, payload: Vec<u8>) -> ServiceMessage<'_> {
 /// key.message(payload).unwrap()
 /// # }
 /// ```
 /// ```compile_fail
-/// # use cosigner::backend::{ServiceKey, ServiceMessage};
+/// # use cosigner_home::backend::{ServiceKey, ServiceMessage};
 /// # fn receipt(key: &ServiceKey, payload: Vec<u8>) -> ServiceMessage<'_> {
 /// ServiceMessage { key, payload }
 /// # }

@@ -379,7 +379,12 @@ impl StateRecovery {
         match &self.phase {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,
-            Phase::StoringIncarnation(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
+            Phase::Adopting(..) | Phase::Proving(_) => {}
+            // The peers are asked again for the new incarnation, so no answer counts yet.
+            Phase::StoringIncarnation(_) => {
+                let others = cx.members.iter().filter(|&&member| member != cx.me);
+                snapshot.missing = others.map(|&member| (member, None)).collect();
+            }
             Phase::Asking(recovery) if !recovery.awaited_confirmers().is_empty() => {
                 let with_reason = |member| (member, Some(CONFIRMER_REASON.to_owned()));
                 snapshot.missing =

@@ -192,6 +192,25 @@ fn one_offline_peer_stalls_recovery_with_three_cosigners_but_not_five() {
 }
 
 #[test]
+fn all_peers_are_reported_missing_while_a_higher_incarnation_is_stored() {
+    let mut cluster = Cluster::all_leaders(2, 3);
+    let [b, offline, x] = [1, 2, 3].map(id);
+    cluster.kill(offline);
+    cluster.reboot(b);
+    cluster.join(b, &[x]);
+    cluster.run();
+
+    cluster.at(b).slow_recovery_writes = true;
+    let later = Incarnation { number: 9, id: [0; 16] };
+    cluster.wire.push_back((x, b, Message::Superseded(SignedIncarnation::unsigned(b, later))));
+    cluster.run();
+
+    assert!(!cluster.at(b).recovery_writes.is_empty());
+    let recovery = cluster.at(b).engine.snapshot().recovery.unwrap();
+    assert_eq!(Vec::from_iter(recovery.missing.into_keys()), [offline, x]);
+}
+
+#[test]
 fn recovery_after_a_power_cut_needs_three_of_three_or_four_of_five() {
     for mut cluster in all_kinds() {
         let all: Vec<MemberId> = cluster.members.iter().copied().collect();

@@ -8,8 +8,9 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::LazyLock;
 
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
-use cosigner_daemon::service::{GetKeyRequest, Identity, Kind, SignRequest};
+use cosigner_daemon::service::{GetKeyRequest, Kind, SignRequest};
 use cosigner_engine::signing::KeyFault;
+use cosigner_home::ServiceIdentity;
 use cosigner_home::backend::{ConsensusKeys, ServiceKey, ServiceKeyError, ToSign};
 use cosigner_home::config::Callers;
 use ed25519_dalek::Signer as _;
@@ -124,7 +125,7 @@ fn pem(text: &[u8]) {
     let path = std::env::temp_dir().join(format!("cosigner-fuzz-{}.pem", std::process::id()));
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
     file.unwrap().write_all(text).unwrap();
-    let read = Identity::read(&path, &path);
+    let read = ServiceIdentity::read(&path, &path);
     fs::remove_file(&path).unwrap();
     if let Err(error) = read {
         assert!(error.to_string().len() < 1000);

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use support::code::PRODUCT;
-use support::code::{root, rust_code};
+use support::code::{PRODUCT, root, rust_code};
 
 use crate::pages::{quoted, read};
 
@@ -47,7 +46,9 @@ fn assert_independent(package: &str, forbidden: &[&str]) {
 
 #[test]
 fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
-    assert_independent("cosigner-core", &["tokio", "mio", "socket2", "sled", "rustls"]);
+    let forbidden =
+        ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws_config"];
+    assert_independent("cosigner-core", &forbidden);
     // A feature could expose the constructor of a write receipt.
     assert!(!read("core/Cargo.toml").contains("[features]"), "the core must have no features");
 }
@@ -80,22 +81,16 @@ fn every_guard_lies_in_an_audited_crate() {
 #[test]
 fn decisions_use_no_clock_or_io() {
     const WITH_FILES: [&str; 3] = ["core/src/access", "core/src/fs", "core/src/watermark"];
-    const MARKERS: [&str; 8] = [
-        "std::fs",
-        "std::net",
-        "std::thread",
-        "Instant::now",
-        "SystemTime::now",
-        "tokio::spawn",
-        "tokio::task",
-        "tokio::time",
-    ];
+    const MARKERS: [&str; 6] =
+        ["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"];
 
     for (path, text) in rust_code(&["core/src", "crates/engine/src"]) {
         if path.contains("tests") || WITH_FILES.iter().any(|module| path.starts_with(module)) {
             continue;
         }
         let product = text.split("\nmod tests {").next().unwrap();
+        // Locks and `select!` need no runtime.
+        let product = product.replace("tokio::sync::", "").replace("tokio::select!", "");
         assert_eq!(MARKERS.iter().find(|marker| product.contains(**marker)), None, "{path}");
     }
 }

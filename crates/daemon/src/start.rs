@@ -267,7 +267,7 @@ impl RunningCosigner {
 
     fn dial_config(
         &self,
-        validators: Vec<NodeSettings>,
+        nodes: Vec<NodeSettings>,
         noise_identity: Option<Arc<noise::Identity>>,
         keepers: &Keepers,
     ) -> DialConfig {
@@ -276,7 +276,7 @@ impl RunningCosigner {
             Signer { events: self.events.clone(), chains: Arc::clone(&self.chains), has_peers };
         let control = self.control.clone();
         let not_dialled = keepers.keys.not_dialled();
-        DialConfig { validators, not_dialled, noise_identity, signer, control }
+        DialConfig { nodes, not_dialled, noise_identity, signer, control }
     }
 
     /// Starts Raft as soon as the disk is known to be current (I8). With rolled-back state, Raft

@@ -38,7 +38,7 @@ pub(crate) struct EngineParts {
 
 /// What the connections to the nodes need.
 pub(crate) struct DialConfig {
-    pub(crate) validators: Vec<NodeSettings>,
+    pub(crate) nodes: Vec<NodeSettings>,
     /// The chains whose old signers are still signing. Their nodes are not dialled yet.
     pub(crate) not_dialled: watch::Receiver<BTreeSet<ChainId>>,
     pub(crate) noise_identity: Option<Arc<Identity>>,
@@ -72,7 +72,7 @@ pub(crate) fn spawn_signing(
 async fn run_engine(
     EngineParts { thread, events, network, dialling, stop }: EngineParts,
 ) -> Option<StopReason> {
-    let DialConfig { validators, not_dialled, noise_identity, signer, control } = dialling;
+    let DialConfig { nodes, not_dialled, noise_identity, signer, control } = dialling;
 
     let (peer_events, peer_queue) = unbounded_channel();
     let mut services = JoinSet::new();
@@ -83,7 +83,7 @@ async fn run_engine(
         return None;
     }
 
-    for NodeSettings { chain, address } in validators {
+    for NodeSettings { chain, address } in nodes {
         let identity = noise_identity.clone();
         let mut not_dialled = not_dialled.clone();
         let serving = node::run(chain.clone(), address, identity, signer.clone(), control.clone());

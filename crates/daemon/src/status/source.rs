@@ -164,7 +164,7 @@ impl StatusSource {
             // CometKMS's field shows the first chain.
             last_sign_state: chains.first().and_then(|chain| chain.watermark),
             chains,
-            validators: self.validators(&engine.snapshot),
+            validators: self.connections(&engine.snapshot),
             service: self.service.as_ref().map(ServiceView::status),
             raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
             raft_voter: raft.as_ref().map(|raft| raft.status().is_voter),
@@ -396,7 +396,7 @@ impl StatusSource {
         own.into_iter().chain(peers.map(|(id, _)| *id)).map(MemberId::get).collect()
     }
 
-    fn validators(&self, snapshot: &Snapshot) -> Vec<ConnectionStatus> {
+    fn connections(&self, snapshot: &Snapshot) -> Vec<ConnectionStatus> {
         let status = |connection: &cosigner_net::node::Connection| {
             let connected = connection.state == ConnectionState::Connected;
             let address = connection.address.to_string();

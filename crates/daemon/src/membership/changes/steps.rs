@@ -362,8 +362,8 @@ impl ChangeKeeper {
             self.context.members.change(MemberChange::Remove(leaving)).await?;
         }
 
-        let validators = validators.clone();
-        let has_added_nodes = self.in_home(move |home| add_validators(home, &validators)).await?;
+        let nodes = validators.clone();
+        let has_added_nodes = self.in_home(move |home| add_nodes(home, &nodes)).await?;
         self.store(None).await?;
         info!("the approved change is complete");
 
@@ -410,8 +410,8 @@ fn missing_approvals(
 }
 
 /// Adds node addresses to the settings of the chains that have none. Returns whether it added any.
-fn add_validators(home: &Home, validators: &NodeAddresses) -> Result<bool, CallError> {
-    if validators.is_empty() {
+fn add_nodes(home: &Home, nodes: &NodeAddresses) -> Result<bool, CallError> {
+    if nodes.is_empty() {
         return Ok(false);
     }
 
@@ -421,7 +421,7 @@ fn add_validators(home: &Home, validators: &NodeAddresses) -> Result<bool, CallE
         settings.chains.iter().any(|configured| configured.id == *chain)
             && settings.validators.iter().all(|node| node.chain != *chain)
     };
-    let new = validators.iter().filter(|(chain, _)| has_no_node(chain));
+    let new = nodes.iter().filter(|(chain, _)| has_no_node(chain));
     let tables: String = new.map(|(chain, address)| validator_table(chain, address)).collect();
     if tables.is_empty() {
         return Ok(false);

@@ -1,6 +1,7 @@
 //! The threads that carry out the signing engine's effects, and the channels that lead to them and
 //! to the other cosigners.
 
+pub(crate) mod blocking;
 pub(crate) mod command_channels;
 pub(crate) mod compute;
 pub(crate) mod deferred_work;

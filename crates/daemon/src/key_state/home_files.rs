@@ -13,6 +13,7 @@ use cosigner_home::config::{Overrides, Settings};
 use tokio::task::spawn_blocking;
 
 use super::{RunningHost, legacy};
+use crate::runtime::blocking::run_blocking;
 
 impl RunningHost {
     /// The settings in the file, which may not be reloaded yet.
@@ -87,9 +88,7 @@ impl HomeFiles for RunningHost {
         own: Record,
     ) -> Result<Vec<(Form, Binding)>, CallError> {
         let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
-        spawn_blocking(move || legacy::read_first_uses(&home, &chain, &key, &own))
-            .await
-            .map_err(CallError::failed)
+        run_blocking(move || Ok(legacy::read_first_uses(&home, &chain, &key, &own))).await
     }
 
     async fn store_legacy_first_use(
@@ -98,9 +97,6 @@ impl HomeFiles for RunningHost {
         first: FirstUse,
     ) -> Result<(), CallError> {
         let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
-        spawn_blocking(move || legacy::write_first_use(&home, &chain, &key, &first))
-            .await
-            .map_err(CallError::failed)??;
-        Ok(())
+        run_blocking(move || Ok(legacy::write_first_use(&home, &chain, &key, &first)?)).await
     }
 }

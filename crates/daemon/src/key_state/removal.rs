@@ -8,11 +8,11 @@ use cosigner_home::Home;
 use cosigner_home::config::{
     ConfigError, Overrides, Settings, validator_table, with_tables, without_chain,
 };
-use tokio::task::spawn_blocking;
 use zeroize::Zeroizing;
 
 use super::RunningHost;
 use crate::control::Reload;
+use crate::runtime::blocking::run_blocking;
 
 impl RunningHost {
     pub(super) async fn remove_and_reload(&self, chain: &ChainId) -> Result<(), CallError> {
@@ -26,8 +26,8 @@ impl RunningHost {
         let node_tables = self.settings().await.and_then(|own| self.nodes_for_new_id(&own, chain));
         let home = self.home.clone();
         let removed_chain = chain.clone();
-        let edit = spawn_blocking(move || settings_without(&home, &removed_chain, node_tables));
-        self.reloader.write_settings(edit.await.map_err(CallError::failed)??).await?;
+        let edit = run_blocking(move || settings_without(&home, &removed_chain, node_tables));
+        self.reloader.write_settings(edit.await?).await?;
         info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {

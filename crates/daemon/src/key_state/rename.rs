@@ -11,11 +11,11 @@ use cosigner_engine::custody::{Rename, ShareStore as _};
 use cosigner_engine::key_state::{RenamePlan, not_served};
 use cosigner_home::Home;
 use cosigner_home::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
-use tokio::task::spawn_blocking;
 use zeroize::Zeroizing;
 
 use super::RunningHost;
 use crate::clock::wall;
+use crate::runtime::blocking::run_blocking;
 use crate::shares::maker::HomeShareStore;
 
 pub(super) enum NewKey {
@@ -57,9 +57,7 @@ impl RunningHost {
     ) -> Result<Option<Zeroizing<String>>, CallError> {
         let (home, overrides, owned) =
             (self.home.clone(), self.reloader.overrides(), rename.clone());
-        let settings = spawn_blocking(move || settings_after(&home, &overrides, &owned))
-            .await
-            .map_err(CallError::failed)??;
+        let settings = run_blocking(move || settings_after(&home, &overrides, &owned)).await?;
 
         // The reload would also apply what this cosigner's operator is still editing.
         if settings.is_some() && self.reloader.has_unrequested_edits(&rename.to).await {
@@ -98,7 +96,7 @@ impl RunningHost {
             }
             existing => existing.map(drop).map_err(CallError::from),
         };
-        spawn_blocking(stage).await.map_err(CallError::failed)?
+        run_blocking(stage).await
     }
 }
 

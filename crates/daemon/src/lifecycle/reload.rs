@@ -31,6 +31,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::spawn_blocking;
 
 use crate::control::{Changed, Reload, ReloadProgress};
+use crate::runtime::blocking::run_blocking;
 use crate::runtime::turn::Turn;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
@@ -119,7 +120,7 @@ impl Reloader {
             replace(&path, own_edit.insert(text).as_bytes())
                 .map_err(|error| CallError::Failed(format!("{}: {error}", path.display())))
         };
-        spawn_blocking(write).await.map_err(CallError::failed)?
+        run_blocking(write).await
     }
 
     /// The flags and variables that the next process will also have.
@@ -240,8 +241,7 @@ impl Reloader {
         let active_config = Arc::clone(&self.active_config);
         let list = self.members.as_ref().map(ReloadPeers::list);
         let failing_keys = self.failing_keys.borrow().clone();
-        let changes = spawn_blocking(move || active_config.changes(list.as_deref(), &failing_keys));
-        changes.await.map_err(CallError::failed)?
+        run_blocking(move || active_config.changes(list.as_deref(), &failing_keys)).await
     }
 }
 

@@ -32,12 +32,12 @@ use cosigner_home::{
 use cosigner_monitor::ChangeStatus;
 use cosigner_net::node::Control;
 use tokio::sync::{Mutex, watch};
-use tokio::task::spawn_blocking;
 
 use crate::control::{ApproveChange, CertificateChange, Changed};
 use crate::lifecycle::reload::Reloader;
 use crate::membership::certificates::CertificateKeeper;
 use crate::membership::members::MemberListUpdater;
+use crate::runtime::blocking::run_blocking;
 use crate::runtime::peer_calls::PeerCaller;
 use crate::shares::maker::ShareMaker;
 pub(crate) use calls::{Leave, Moved, ShowProgress};
@@ -287,6 +287,6 @@ impl ChangeKeeper {
         action: impl FnOnce(&Home) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let home = self.context.home.clone();
-        spawn_blocking(move || action(&home)).await.map_err(CallError::failed)?
+        run_blocking(move || action(&home)).await
     }
 }

@@ -25,10 +25,10 @@ use cosigner_home::config::NewChain;
 use cosigner_home::{HeldGeneration, KnownShares, MemberChange, generation_of};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
-use tokio::task::spawn_blocking;
 
 use crate::chains::KeyFacts;
 use crate::clock::wall;
+use crate::runtime::blocking::run_blocking;
 use crate::runtime::event::{EngineEvent, EngineStatus};
 use crate::runtime::key_commands::queue;
 use crate::runtime::peer_calls::{self, PeerCaller, stopping};
@@ -454,10 +454,10 @@ impl HomeShareStore {
     ) -> Result<T, CallError> {
         let home = self.home.clone();
         let known = Arc::clone(&self.known);
-        let task = spawn_blocking(move || {
+        run_blocking(move || {
             action(&home, &mut known.lock().unwrap_or_else(PoisonError::into_inner))
-        });
-        task.await.map_err(CallError::failed)?
+        })
+        .await
     }
 }
 

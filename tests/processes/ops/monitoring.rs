@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
-use cosigner_monitor::descriptions;
 use serde_json::Value;
 use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
@@ -101,14 +100,6 @@ fn labels(expression: &Expression) -> BTreeSet<&str> {
     labels
 }
 
-/// Whether `cosigner` exports the metric of this selector.
-fn is_exported(selector: &str) -> bool {
-    let name = selector.split('{').next().unwrap();
-    let suffixes = ["", "_total", "_bucket"];
-    descriptions()
-        .any(|metric| suffixes.iter().any(|suffix| name.strip_suffix(suffix) == Some(metric.name)))
-}
-
 fn ops_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.ids().into_iter().map(|id| cluster.ops(id)).collect()
 }
@@ -154,8 +145,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
             prometheus.query(text).unwrap_or_else(|error| panic!("{place}: {error}\n{text}"));
 
         let mut known = BTreeSet::from(["job".to_owned(), "instance".to_owned()]);
-        let exported = || selectors(text).into_iter().filter(|selector| is_exported(selector));
-        for selector in exported() {
+        for selector in selectors(text) {
             // A chain has a series only for its current state.
             let current = selector.replace(r#"state="paused""#, r#"state="active""#);
             let series = prometheus.series(&current).unwrap();
@@ -166,9 +156,6 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
             seen += 1;
         }
 
-        if exported().count() < selectors(text).len() {
-            continue;
-        }
         for label in labels(&expression) {
             assert!(known.contains(label), "{place}: no series has the label {label}\n{text}");
             let is_shown = expression.legend.contains(&format!("{{{{{label}}}}}"));
@@ -290,13 +277,9 @@ fn each_alert_fires_on_its_fault() {
     fires("CosignerFinding", &[("finding", "settings_differ"), ("peer", "1")]);
     fires("CosignerRequestsDenied", &[("reason", "conflicting_data"), ("chain_id", CHAIN)]);
     fires("CosignerDiskSlow", &[("job", JOB)]);
-    if is_exported("cosigner_missed_precommits_total") {
-        fires("CosignerVotesMissed", &[("severity", "critical")]);
-        fires("CosignerVotesMissed", &[("severity", "warning")]);
-    }
-    if is_exported("cosigner_nil_votes_total") {
-        fires("CosignerVotesNil", &[("chain_id", CHAIN)]);
-    }
+    fires("CosignerVotesMissed", &[("severity", "critical")]);
+    fires("CosignerVotesMissed", &[("severity", "warning")]);
+    fires("CosignerVotesNil", &[("chain_id", CHAIN)]);
 
     for id in cluster.ids() {
         network.move_away(id, Duration::from_millis(700));
@@ -340,9 +323,7 @@ fn each_alert_fires_on_its_fault() {
     assert_pause_raises_its_alert(&rules);
     fired.insert(format!("{:?}", "CosignerPauseForgotten"));
 
-    let is_complete = |alert: &Expression| selectors(&alert.text).into_iter().all(is_exported);
-    let left =
-        alert_expressions(&prometheus).into_iter().filter(is_complete).map(|alert| alert.place);
+    let left = alert_expressions(&prometheus).into_iter().map(|alert| alert.place);
     assert_eq!(left.filter(|name| !fired.contains(name)).collect::<Vec<_>>(), [""; 0]);
 }
 

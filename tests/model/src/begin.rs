@@ -13,6 +13,7 @@
 //! of them are signing.
 
 mod cases;
+mod merge;
 mod newcomer;
 mod state;
 mod steps;

@@ -10,9 +10,10 @@ use cosigner_core::types::Threshold;
 use cosigner_core::watermark::KeyEvent;
 use stateright::{Model, Property};
 
+use super::merge::Merge;
 use super::state::{Member, State};
 use super::{Begin, CONTESTED_HEIGHT, Condition, Fault, STAGED_HEIGHT};
-use crate::key::{Height, Key, apply, peer_reports_of, reports, subsets, threshold};
+use crate::key::{Height, Key, apply, subsets, threshold};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -88,10 +89,10 @@ impl Model for Begin {
             } else {
                 // The key was activated in another way, and the watermark still rises to the
                 // approved state.
-                let approved =
-                    peer_reports_of(Vec::from_iter(member.approved.map(Key::above)).as_slice());
-                let event = KeyEvent::Recover(reports(&approved, self.threshold_in(state)));
-                steps.extend(apply(member.record, event).map(|key| Step::Activate(index, key)));
+                let approved = member.approved.map(Key::above);
+                let raised = Merge::Recover(self.threshold_in(state))
+                    .apply(member.record, approved.as_slice());
+                steps.extend(raised.map(|key| Step::Activate(index, key)));
             }
             if state.cosigner_restarts_used < self.max_restarts {
                 steps.extend([Step::Kill(index), Step::Reboot(index)]);
@@ -170,9 +171,8 @@ impl Begin {
 
     fn activation_steps(&self, state: &State, index: usize, steps: &mut Vec<Step>) {
         let begin = |height: Height, active: &[Key]| {
-            let last = Key::above(height).record();
-            let event = KeyEvent::Activate { last: last.mark()?, active: &peer_reports_of(active) };
-            apply(state.members[index].record, event).map(|key| Step::Activate(index, key))
+            let key = Merge::Activate(height).apply(state.members[index].record, active)?;
+            Some(Step::Activate(index, key))
         };
         if !self.enforces(Condition::OwnOperatorApproves) {
             steps.extend(state.others(index).filter_map(|other| begin(other.approved?, &[])));
@@ -209,10 +209,8 @@ impl Begin {
         let weight =
             if self.enforces(Condition::FollowingNeedsThreshold) { 1 } else { state.threshold };
         for keys in self.possible_reports(state.others(index).filter(|other| other.signs()), 1) {
-            let keys = peer_reports_of(&keys.repeat(weight));
-            if let Some(key) =
-                apply(record, KeyEvent::Follow(reports(&keys, self.threshold_in(state))))
-            {
+            let follow = Merge::Follow(self.threshold_in(state));
+            if let Some(key) = follow.apply(record, &keys.repeat(weight)) {
                 push_unique(steps, Step::Follow(index, key));
             }
         }
@@ -230,8 +228,7 @@ impl Begin {
     }
 
     fn recovered(&self, state: &State, own: Option<Key>, keys: &[Key]) -> Key {
-        apply(own, KeyEvent::Recover(reports(&peer_reports_of(keys), self.threshold_in(state))))
-            .unwrap()
+        Merge::Recover(self.threshold_in(state)).apply(own, keys).unwrap()
     }
 
     fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {

@@ -3,7 +3,7 @@
 //! tests that must fail without it.
 //!
 //! The copy has its own target directory, so that a binary with switchable guards can never be
-//! mistaken for the real one.
+//! mistaken for the real one. It is built with this test's profile, to reuse its dependencies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -38,6 +38,8 @@ pub(crate) fn is_guard_disabled(guard: &str) -> bool {
 pub struct Scratch {
     tree: PathBuf,
     target: PathBuf,
+    /// The name of the profile's directory in `target`.
+    profile_dir: String,
     log: PathBuf,
     /// The name and path of each test binary.
     binaries: Vec<(String, PathBuf)>,
@@ -67,9 +69,10 @@ impl Scratch {
         let place = our_target().join("guards");
         let tree = place.join("tree");
         let target = place.join("target");
+        let profile_dir = our_profile_dir();
         let log = place.join("log");
         fs::create_dir_all(&tree).unwrap();
-        let scratch = Self { tree, target, log, binaries: Vec::new() };
+        let scratch = Self { tree, target, profile_dir, log, binaries: Vec::new() };
         scratch.copy_all(&guards());
         scratch
     }
@@ -81,8 +84,8 @@ impl Scratch {
 
     /// Copies the compiled dependencies from our target directory, to avoid building them again.
     fn copy_compiled_dependencies(&self, ours: &Path) {
-        let from = ours.join("debug");
-        let to = self.target.join("debug");
+        let from = ours.join(&self.profile_dir);
+        let to = self.target.join(&self.profile_dir);
         if to.exists() || !from.join("deps").exists() {
             return;
         }
@@ -159,6 +162,10 @@ impl Scratch {
     fn build_test_binaries(&mut self, files: &BTreeSet<&str>) {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["test", "--locked", "--no-run", "--target-dir"]).arg(&self.target);
+        if self.profile_dir != "debug" {
+            cargo.args(["--profile", &self.profile_dir]);
+            cargo.env("RUSTC_WORKSPACE_WRAPPER", self.tree.join("scripts/rustc-for-tests"));
+        }
         for binary in files.iter().map(|file| binary_of(file)).collect::<BTreeSet<_>>() {
             match binary {
                 "lib" => cargo.arg("--lib"),
@@ -249,12 +256,18 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        let _ = fs::remove_file(self.target.join("debug/cosigner"));
+        let _ = fs::remove_file(self.target.join(&self.profile_dir).join("cosigner"));
     }
 }
 
 fn our_target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from)
+}
+
+/// This test's binary is in `PROFILE_DIR/deps/`.
+fn our_profile_dir() -> String {
+    let binary = std::env::current_exe().unwrap();
+    binary.iter().nth_back(2).unwrap().to_str().unwrap().to_owned()
 }
 
 /// The test binary that contains the tests of `file`.

@@ -184,18 +184,15 @@ impl Reloader {
             Err(error) => refused(&error),
         };
 
-        self.state.send_replace(state);
-        self.outcome()
+        // The restart task may overwrite the published state at once, so do not read it back.
+        self.state.send_replace(state.clone());
+        state.into_outcome()
     }
 
     /// The result of the last request, even if the previous process received it. This does not
     /// remember whether the request changed anything, so `changed` is always true.
     pub(crate) fn outcome(&self) -> Result<ReloadProgress, CallError> {
-        match self.state.borrow().clone() {
-            State::Applied => Ok(ReloadProgress::Applied(Changed { changed: true })),
-            State::Refused(reason) => Err(CallError::Rejected(reason)),
-            State::Pending { what, .. } => Ok(ReloadProgress::Pending { what }),
-        }
+        self.state.borrow().clone().into_outcome()
     }
 
     /// Waits until this process should restart, and returns the settings for the next one.
@@ -252,6 +249,14 @@ fn refused(error: &CallError) -> State {
 }
 
 impl State {
+    fn into_outcome(self) -> Result<ReloadProgress, CallError> {
+        match self {
+            Self::Applied => Ok(ReloadProgress::Applied(Changed { changed: true })),
+            Self::Refused(reason) => Err(CallError::Rejected(reason)),
+            Self::Pending { what, .. } => Ok(ReloadProgress::Pending { what }),
+        }
+    }
+
     /// Records what a pending reload is waiting for. Returns whether that has changed.
     fn set_waiting(&mut self, reason: String) -> bool {
         let Self::Pending { what, is_waiting, .. } = self else { return false };

@@ -40,6 +40,7 @@ use crate::membership::members::MemberListUpdater;
 use crate::runtime::blocking::run_blocking;
 use crate::runtime::peer_calls::PeerCaller;
 use crate::shares::maker::ShareMaker;
+use crate::shares::requests::ShareRequests;
 pub(crate) use calls::{Leave, Moved, ShowProgress};
 pub(crate) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
@@ -52,6 +53,7 @@ pub(crate) struct ChangeContext {
     pub(crate) certificates: CertificateKeeper,
     pub(crate) members: MemberListUpdater,
     pub(crate) shares: Arc<ShareMaker>,
+    pub(crate) share_requests: Arc<ShareRequests>,
     pub(crate) reloader: Reloader,
     pub(crate) control: Control,
 }

@@ -56,7 +56,11 @@ impl ShareRequests {
     }
 
     pub(crate) async fn is_leading(&self, _: IsLeading) -> Result<bool, CallError> {
-        Ok(self.turn.is_wanted())
+        Ok(self.is_running())
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.turn.is_wanted()
     }
 
     pub(crate) async fn run(

@@ -189,6 +189,7 @@ impl StartupState {
             certificates: certificates.clone(),
             members: members.clone(),
             shares: Arc::clone(&maker),
+            share_requests: Arc::clone(&shares),
             reloader: reloader.clone(),
             control: control.clone(),
         };

@@ -122,7 +122,7 @@ impl ChangeKeeper {
         let has_removed_leavers =
             change.leaving.iter().all(|member| !list.members().contains_key(member));
         let will_remove_leavers = has_removed_leavers || self.change().as_ref() == Some(change);
-        // A new member restarts once all are done, which would interrupt a run that is led here.
+        // A new member restarts once all cosigners are done, which would interrupt our reshare.
         let is_leading =
             self.is_leading.load(Ordering::SeqCst) || self.context.share_requests.is_running();
         Ok(will_remove_leavers && change.has_its_holders(&list) && !is_leading)

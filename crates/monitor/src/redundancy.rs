@@ -3,6 +3,7 @@
 use cosigner_core::types::{MemberId, name_members};
 
 use super::status::{ChainStatus, Code, Status};
+use super::view::View;
 
 /// Something that a chain needs for each vote.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,6 +104,12 @@ impl Status {
         })
     }
 
+    /// The members that are disconnected or in state recovery, as they are during a restart.
+    pub fn unavailable_members(&self) -> impl Iterator<Item = u16> {
+        let all = self.members.iter();
+        all.filter(|it| !it.connected || it.proven == Some(false)).map(|it| it.id)
+    }
+
     /// Explains why a chain would lose its votes without this cosigner.
     pub fn drain_obstacle(&self) -> Option<String> {
         // A cosigner whose own key is inactive may still pass a node's requests to its peers.
@@ -129,6 +136,26 @@ impl Status {
         let chains = chains.iter().filter_map(|id| self.chain(id)).filter(is_needed);
         let mut all = chains.flat_map(requirements).filter(|it| it.resource != Resource::Node);
         all.find_map(|requirement| requirement.obstacle(self, stopping))
+    }
+}
+
+impl View {
+    /// Whether this cosigner and a peer each lack one of `chains` that the other signs for. Each may
+    /// then be waiting for the other's reload, so one must restart despite its obstacle.
+    ///
+    /// It is false while a member is unavailable. That member's return may end the wait, and a
+    /// restarted cosigner may need its answer for state recovery.
+    pub fn is_reload_deadlocked(&self, chains: &[&str]) -> bool {
+        let lacks = |one: &Status, other: &Status| {
+            let unserved = chains.iter().filter(|id| one.chain(id).is_none());
+            unserved
+                .filter_map(|id| other.chain(id))
+                .any(|chain| chain.state().is_active() && chain.holders.contains(&one.node_id))
+        };
+        self.own().is_some_and(|own| {
+            own.unavailable_members().next().is_none()
+                && self.statuses().any(|peer| lacks(own, peer) && lacks(peer, own))
+        })
     }
 }
 
@@ -203,6 +230,27 @@ mod tests {
         assert!(waits(ALL, &[2, 3], |_| {}), "they may only be slow, and still sign");
         assert!(!waits(&[1], &[], |_| {}), "there is no quorum anyway");
         assert!(!waits(ALL, &[], |status| status.chains[0].threshold = 3), "all are required");
+    }
+
+    #[test]
+    fn reload_is_deadlocked_only_if_all_are_up_and_two_lack_each_others_chain() {
+        // Cosigner 1 serves only chain c, and cosigner 3 only chain d.
+        let is_deadlocked = |chains: &[&str], change: fn(&mut Status, &mut Status)| {
+            let [mut own, mut peer] = [1, 3].map(|id| status(id, ALL, &json!({})));
+            peer.chains[0].id = "d".into();
+            change(&mut own, &mut peer);
+            view(vec![own, peer], vec![]).is_reload_deadlocked(chains)
+        };
+        let both = &["c", "d"];
+
+        assert!(is_deadlocked(both, |_, _| {}));
+        assert!(!is_deadlocked(&["c"], |_, _| {}), "the reload does not add d");
+        assert!(!is_deadlocked(&["d"], |_, _| {}), "c is being renamed to d");
+        assert!(!is_deadlocked(both, |own, peer| peer.chains.push(own.chains[0].clone())));
+        assert!(!is_deadlocked(both, |own, _| own.chains[0].holders = vec![1, 2]));
+        assert!(!is_deadlocked(both, |_, it| it.chains[0].key_state = Some("handed_over".into())));
+        assert!(!is_deadlocked(both, |own, _| own.members[1].connected = false));
+        assert!(!is_deadlocked(both, |own, _| own.members[1].proven = Some(false)));
     }
 
     #[test]

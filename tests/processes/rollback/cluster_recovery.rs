@@ -431,7 +431,11 @@ fn one_reshare_restores_redundancy_after_backups_of_mixed_ages() {
     begin_on(&cluster, [1, 2], "newer-1", id);
     nodes.iter_mut().for_each(|node| signs(node, 21));
 
-    run_ok(cluster.home(2), &["reshare"], "");
+    // Cosigners 1 and 3 must both restart, and each is part of the only quorum of a chain.
+    let output = run_ok(cluster.home(2), &["reshare"], "");
+    for id in [1, 3] {
+        assert!(output.contains(&format!("cosigner {id} has restarted")), "{output}");
+    }
     cluster.kill(2);
     nodes.iter_mut().for_each(|node| signs(node, 22));
 }

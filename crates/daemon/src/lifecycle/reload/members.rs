@@ -147,16 +147,22 @@ impl Reloader {
     ) -> Option<String> {
         // A standalone signer has no peers to wait for.
         let members = self.members.as_ref()?;
+        let chains: Vec<&str> = chains.iter().map(ChainId::as_str).collect();
+
+        // A stopped engine has no status. It signs nothing, so a restart then costs nothing.
+        let status = source.status().await?;
 
         // Do not compete for a turn that cannot be used, because a peer may have to restart first.
-        if let Some(obstacle) = quorum_obstacle(source, chains, &BTreeSet::new()).await {
+        if let Some(obstacle) = status.reload_obstacle(&chains, &[])
+            && !source.view().await.is_reload_deadlocked(&chains)
+        {
             self.turn.give_up();
             silent_peers.clear();
             return Some(obstacle);
         }
 
-        let stopping = match self.turn.take(&members.peers, &WantsTurn).await {
-            Ok(silent) => silent_peers.update(silent, Instant::now()),
+        let silent = match self.turn.take(&members.peers, &WantsTurn).await {
+            Ok(silent) => silent,
             Err(other) => {
                 silent_peers.clear();
                 return Some(format!("cosigner {other} is restarting first"));
@@ -165,20 +171,14 @@ impl Reloader {
 
         // Check the quorum again, because a peer that had the turn may just have gone offline.
         // Keep the turn meanwhile. The first check releases it if the obstacle lasts.
-        quorum_obstacle(source, chains, &stopping).await
+        let status = source.status().await?;
+        let stopping = silent_peers.update(silent, Instant::now());
+        let stopping: Vec<u16> = stopping.into_iter().map(MemberId::get).collect();
+        let obstacle = status.reload_obstacle(&chains, &stopping)?;
+        let must_go_first =
+            stopping.is_empty() && source.view().await.is_reload_deadlocked(&chains);
+        (!must_go_first).then_some(obstacle)
     }
-}
-
-/// Explains why `chains` could not be signed without this cosigner and the `stopping` peers.
-async fn quorum_obstacle(
-    source: &impl Source,
-    chains: &BTreeSet<ChainId>,
-    stopping: &BTreeSet<MemberId>,
-) -> Option<String> {
-    let chains: Vec<&str> = chains.iter().map(ChainId::as_str).collect();
-    let stopping: Vec<u16> = stopping.iter().map(|member| member.get()).collect();
-    // A stopped engine signs nothing, so a restart then costs nothing.
-    source.status().await?.reload_obstacle(&chains, &stopping)
 }
 
 #[cfg(test)]

@@ -125,13 +125,15 @@ impl Status {
     /// does not rely on the peers that may be `stopping`.
     ///
     /// It ignores what waiting would not help: all holders must sign, this cosigner cannot sign
-    /// anyway, too few can sign even with it, or no peer reaches the node, which retries meanwhile.
+    /// anyway, too few can sign even with it and the `stopping` peers, or no peer reaches the node,
+    /// which retries meanwhile.
     pub fn reload_obstacle(&self, chains: &[&str], stopping: &[u16]) -> Option<String> {
         let is_needed = |chain: &&ChainStatus| {
+            let returning = stopping.iter().filter(|id| !chain.able.contains(id)).count();
             chain.state().is_active()
                 && chain.threshold < chain.members
                 && chain.able.contains(&self.node_id)
-                && chain.able.len() >= chain.threshold.into()
+                && chain.able.len() + returning >= chain.threshold.into()
         };
         let chains = chains.iter().filter_map(|id| self.chain(id)).filter(is_needed);
         let mut all = chains.flat_map(requirements).filter(|it| it.resource != Resource::Node);
@@ -229,6 +231,7 @@ mod tests {
         assert!(waits(ALL, &[2], |_| {}));
         assert!(waits(ALL, &[2, 3], |_| {}), "they may only be slow, and still sign");
         assert!(!waits(&[1], &[], |_| {}), "there is no quorum anyway");
+        assert!(waits(&[1], &[3], |_| {}), "cosigner 3 may only be restarting");
         assert!(!waits(ALL, &[], |status| status.chains[0].threshold = 3), "all are required");
     }
 

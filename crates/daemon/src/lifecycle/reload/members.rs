@@ -29,13 +29,13 @@ const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(20);
 /// is only unreachable from here, for example at a wrong address that this reload corrects.
 const MAX_STOPPING_TIME: Duration = Duration::from_secs(5);
 
-/// When each peer stopped answering. Only measured while this cosigner has the turn.
+/// When each peer stopped answering or signing. Only measured while this cosigner has the turn.
 #[derive(Default)]
-pub(super) struct SilentPeers(BTreeMap<MemberId, Instant>);
+pub(super) struct SilentPeers(BTreeMap<u16, Instant>);
 
 impl SilentPeers {
     /// Records the peers that are `silent` now, and returns those that may be stopping.
-    fn update(&mut self, mut silent: BTreeSet<MemberId>, now: Instant) -> BTreeSet<MemberId> {
+    fn update(&mut self, mut silent: BTreeSet<u16>, now: Instant) -> BTreeSet<u16> {
         self.0.retain(|member, _| silent.contains(member));
         silent.retain(|member| now < *self.0.entry(*member).or_insert(now) + MAX_STOPPING_TIME);
         silent
@@ -172,8 +172,10 @@ impl Reloader {
         // Check the quorum again, because a peer that had the turn may just have gone offline.
         // Keep the turn meanwhile. The first check releases it if the obstacle lasts.
         let status = source.status().await?;
-        let stopping = silent_peers.update(silent, Instant::now());
-        let stopping: Vec<u16> = stopping.into_iter().map(MemberId::get).collect();
+
+        // A restarted peer answers calls before it can sign.
+        let silent = silent.into_iter().map(MemberId::get).chain(status.unavailable_members());
+        let stopping = Vec::from_iter(silent_peers.update(silent.collect(), Instant::now()));
         let obstacle = status.reload_obstacle(&chains, &stopping)?;
         let must_go_first =
             stopping.is_empty() && source.view().await.is_reload_deadlocked(&chains);
@@ -187,7 +189,7 @@ mod tests {
 
     #[test]
     fn silent_peer_counts_as_stopping_only_for_a_short_time() {
-        let peer = BTreeSet::from([MemberId::new(2).unwrap()]);
+        let peer = BTreeSet::from([2]);
         let start = Instant::now();
         let later = start + MAX_STOPPING_TIME;
         let mut peers = SilentPeers::default();

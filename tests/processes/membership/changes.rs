@@ -80,7 +80,7 @@ pub fn wait_change_complete(cluster: &Cluster, ids: &[usize]) {
 }
 
 /// A new machine restarts once more after the change, to connect to its nodes.
-fn wait_nodes_added(cluster: &Cluster, id: usize) {
+pub fn wait_nodes_added(cluster: &Cluster, id: usize) {
     let has_restarted = || {
         let log = cluster.log(id);
         let nodes_added = log.split_once(r#""changed":"[[validator]]""#);

@@ -17,7 +17,7 @@ use support::votes::{signs, started};
 use support::wait::{self, TIMEOUT};
 
 use super::backups::{assert_refuses, backup, lose_machine, restore};
-use crate::membership::changes::{JoinProcess, wait_change_complete};
+use crate::membership::changes::{JoinProcess, wait_change_complete, wait_nodes_added};
 
 const ALL: [usize; 3] = [1, 2, 3];
 
@@ -476,6 +476,7 @@ fn leader_with_stale_shares_waits_for_the_reshare_that_it_asks_for() {
     let output = run_ok(cluster.home(2), &["reshare"], "");
     assert!(output.contains("generation 3\nchain       zeta-1"), "{output}");
     wait_change_complete(&cluster, &[1, 2, 3, 4, 5]);
+    wait_nodes_added(&cluster, 5);
     begin_on(&cluster, [1, 4, 5], CHAIN, id);
     signs(&mut node, 21);
 }

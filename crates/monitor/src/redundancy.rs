@@ -142,21 +142,21 @@ impl Status {
 }
 
 impl View {
-    /// Whether this cosigner and a peer each lack one of `chains` that the other signs for. Each may
-    /// then be waiting for the other's reload, so one must restart despite its obstacle.
+    /// Whether this cosigner and a peer are each needed for one of `chains` that the other lacks.
+    /// Each then waits for the other's reload, so one must restart despite its obstacle.
     ///
     /// It is false while a member is unavailable. That member's return may end the wait, and a
     /// restarted cosigner may need its answer for state recovery.
     pub fn is_reload_deadlocked(&self, chains: &[&str]) -> bool {
-        let lacks = |one: &Status, other: &Status| {
-            let unserved = chains.iter().filter(|id| one.chain(id).is_none());
-            unserved
-                .filter_map(|id| other.chain(id))
-                .any(|chain| chain.state().is_active() && chain.holders.contains(&one.node_id))
+        let waits_for = |one: &Status, other: &Status| {
+            let served = chains.iter().filter_map(|id| one.chain(id));
+            served
+                .filter(|it| it.holders.contains(&other.node_id) && other.chain(&it.id).is_none())
+                .any(|chain| one.reload_obstacle(&[&chain.id], &[]).is_some())
         };
         self.own().is_some_and(|own| {
             own.unavailable_members().next().is_none()
-                && self.statuses().any(|peer| lacks(own, peer) && lacks(peer, own))
+                && self.statuses().any(|peer| waits_for(own, peer) && waits_for(peer, own))
         })
     }
 }
@@ -236,11 +236,13 @@ mod tests {
     }
 
     #[test]
-    fn reload_is_deadlocked_only_if_all_are_up_and_two_lack_each_others_chain() {
+    fn reload_is_deadlocked_only_if_all_are_up_and_two_wait_for_each_other() {
         // Cosigner 1 serves only chain c, and cosigner 3 only chain d.
         let is_deadlocked = |chains: &[&str], change: fn(&mut Status, &mut Status)| {
             let [mut own, mut peer] = [1, 3].map(|id| status(id, ALL, &json!({})));
             peer.chains[0].id = "d".into();
+            own.members[2].unable = [("c".into(), "it lacks the chain".into())].into();
+            peer.members[0].unable = [("d".into(), "it lacks the chain".into())].into();
             change(&mut own, &mut peer);
             view(vec![own, peer], vec![]).is_reload_deadlocked(chains)
         };
@@ -250,6 +252,14 @@ mod tests {
         assert!(!is_deadlocked(&["c"], |_, _| {}), "the reload does not add d");
         assert!(!is_deadlocked(&["d"], |_, _| {}), "c is being renamed to d");
         assert!(!is_deadlocked(both, |own, peer| peer.chains.push(own.chains[0].clone())));
+        assert!(
+            !is_deadlocked(both, |_, peer| peer.members[1].unable = peer.members[0].unable.clone()),
+            "the peer can restart, because d has no quorum"
+        );
+        assert!(
+            !is_deadlocked(both, |own, _| own.members[2].unable.clear()),
+            "the peer has restarted since its last report"
+        );
         assert!(!is_deadlocked(both, |own, _| own.chains[0].holders = vec![1, 2]));
         assert!(!is_deadlocked(both, |_, it| it.chains[0].key_state = Some("handed_over".into())));
         assert!(!is_deadlocked(both, |own, _| own.members[1].connected = false));

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use cosigner_core::types::{ChainId, Cluster, MemberId};
 use cosigner_engine::call::CallError;
+use cosigner_engine::log::warn;
 use cosigner_engine::peer_call;
 use cosigner_monitor::Source;
 use futures_util::future::join_all;
@@ -177,9 +178,11 @@ impl Reloader {
         let silent = silent.into_iter().map(MemberId::get).chain(status.unavailable_members());
         let stopping = Vec::from_iter(silent_peers.update(silent.collect(), Instant::now()));
         let obstacle = status.reload_obstacle(&chains, &stopping)?;
-        let must_go_first =
-            stopping.is_empty() && source.view().await.is_reload_deadlocked(&chains);
-        (!must_go_first).then_some(obstacle)
+        if stopping.is_empty() && source.view().await.is_reload_deadlocked(&chains) {
+            warn!(obstacle, "reload: restarting anyway, because a peer cannot restart first");
+            return None;
+        }
+        Some(obstacle)
     }
 }
 

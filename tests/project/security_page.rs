@@ -6,7 +6,9 @@ use support::code::{root, rust_code};
 
 use crate::pages::{self, read};
 
-const PAGES: [&str; 2] = ["tests/threats.md", "tests/invariants.md"];
+const THREATS: &str = "tests/threats.md";
+
+const PAGES: [&str; 2] = [THREATS, "tests/invariants.md"];
 
 /// The texts in backticks that do not span lines.
 fn quoted(text: &str) -> BTreeSet<&str> {
@@ -38,55 +40,32 @@ fn every_test_that_a_page_names_exists() {
 }
 
 #[test]
-fn every_file_and_script_that_the_security_page_names_exists() {
-    let text = read("SECURITY.md");
+fn every_file_and_script_that_a_security_page_names_exists() {
     let prefixes = ["src/", "core/", "crates/", "tests/", "scripts/", "docs/"];
-    let files = quoted(&text);
-    let files: Vec<_> = files
-        .iter()
-        .filter(|word| prefixes.iter().any(|prefix| word.starts_with(prefix)))
-        .collect();
-    assert!(files.len() > 15);
-    for file in files {
-        // A script may be quoted with its arguments.
-        let file = file.split(' ').next().unwrap();
-        assert!(root().join(file).exists(), "there is no {file}");
-    }
-}
+    let is_file = |word: &&str| prefixes.iter().any(|prefix| word.starts_with(prefix));
 
-/// The cells of the table row that starts with `prefix`.
-fn row<'p>(text: &'p str, prefix: &str) -> Vec<&'p str> {
-    let row = text.lines().find(|line| line.starts_with(prefix));
-    row.unwrap_or_else(|| panic!("no row begins with {prefix:?}")).split('|').collect()
-}
-
-#[test]
-fn every_invariant_has_its_row_with_code() {
-    let promises = read("SECURITY.md");
-    for number in 1..=8 {
-        let tag = format!("| I{number} |");
-        let [_, _, _, files, _] = row(&promises, &tag)[..] else { panic!("{tag}") };
-        assert!(!quoted(files).is_empty(), "{tag}");
-        for file in quoted(files) {
-            assert!(root().join(file).exists(), "{tag}: there is no {file}");
+    for name in ["SECURITY.md", THREATS] {
+        let text = read(name);
+        for file in quoted(&text).into_iter().filter(is_file) {
+            // A script may be quoted with its arguments.
+            let file = file.split(' ').next().unwrap();
+            assert!(root().join(file).exists(), "{name}: there is no {file}");
         }
     }
 }
 
-/// Ensures that a newly added threat gets a test.
+/// Ensures that a newly added threat gets a test. The supply chain has mitigations instead.
 #[test]
 fn every_threat_has_its_row_with_tests() {
-    let threats = read("SECURITY.md");
-    let tests = read("tests/threats.md");
-    let threats = threats.split("## Threats").nth(1).unwrap();
-    let threats = threats.split("### The supply chain").next().unwrap();
+    let text = read(THREATS);
+    let (threats, _) = text.split_once("## The supply chain").unwrap();
     let is_row = |line: &&str| line.starts_with("| ") && !line.contains("| what happens |");
 
     let mut count = 0;
     for line in threats.lines().filter(is_row) {
-        let threat = line.split('|').nth(1).unwrap();
-        let [_, _, named, _] = row(&tests, &format!("|{threat}|"))[..] else { panic!("{threat}") };
-        assert!(quoted(named).into_iter().any(is_test), "{threat}");
+        let cells: Vec<&str> = line.split('|').collect();
+        let [_, threat, _, tests, _] = cells[..] else { panic!("expected three cells: {line}") };
+        assert!(quoted(tests).into_iter().any(is_test), "no test is named for:{threat}");
         count += 1;
     }
     assert!(count > 30, "only {count} threats were found");

@@ -32,10 +32,9 @@ use cosigner_monitor::write_exit_message;
 
 use common::script::{self, Outcome};
 #[doc(hidden)]
-pub use help::GROUPS;
+pub use help::all_commands;
 
-/// A remote signer for CometBFT validators, with the key split among several machines or kept whole
-/// in a file, a PKCS#11 token, AWS KMS or Vault
+/// A remote signer for CometBFT validators, with a split or a whole key
 #[derive(Debug, Parser)]
 #[command(
     name = "cosigner",
@@ -129,8 +128,13 @@ pub fn main() -> ExitCode {
     // Make every file that this process creates private to its owner, including sled's files.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 
+    let mut program = common::variables::without_empty(definition(), &common::variables::is_empty);
+    // clap prints the same text for `help` and `--help`.
+    if std::env::args_os().skip(1).eq(["help"]) {
+        program = help::with_full_list(program);
+    }
+
     // On invalid usage, clap exits here with code 2.
-    let program = common::variables::without_empty(definition(), &common::variables::is_empty);
     let user_home = std::env::home_dir().filter(|_| !Path::new("~").exists());
     let arguments =
         std::env::args_os().map(|argument| expand_tilde(argument, user_home.as_deref()));
@@ -191,7 +195,7 @@ fn truncate_middle(message: String) -> String {
 }
 
 fn definition() -> clap::Command {
-    script::with_flags(help::with_groups(Cli::command()), "")
+    script::with_flags(help::with_short_lists(Cli::command()), "")
 }
 
 /// Builds the complete command tree, with full command names, for man pages and completions.

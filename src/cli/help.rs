@@ -1,106 +1,189 @@
-//! Lists the commands of `--help` by task. clap itself can only print one flat list.
+//! Lists the commands. `--help` shows the everyday ones on one screen. `cosigner help` and the
+//! reference show all of them, by task.
 
 use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The commands that serve one task, in the order in which an operator uses them.
-#[derive(Clone, Copy, Debug)]
+/// The commands of `--help`, in the order in which an operator meets them.
+const EVERYDAY: &[&str] = &[
+    "localnet",
+    "split-key",
+    "init",
+    "relay",
+    "start",
+    "status",
+    "doctor",
+    "explain",
+    "chain",
+    "propose",
+    "approve",
+    "reload",
+    "drain",
+    "backup",
+    "restore",
+];
+
+/// All top-level commands, under the heading of their task.
+const TASKS: &[(&str, &[&str])] = &[
+    ("Try it", &["localnet"]),
+    (
+        "Set up and migrate",
+        &["split-key", "init", "keygen", "begin", "config", "address", "peer-id"],
+    ),
+    ("Run", &["start", "reload", "drain", "relay"]),
+    ("Monitor", &["status", "doctor", "explain"]),
+    ("Manage chains", &["chain", "resume", "share"]),
+    (
+        "Change the cluster",
+        &["invite", "join", "propose", "approve", "reshare", "member", "certificate", "leader"],
+    ),
+    ("Back up and recover", &["backup", "restore", "state", "keys"]),
+    ("Other", &["conformance", "completions", "man", "version"]),
+];
+
+/// The subcommands that `propose` and `chain` have superseded. Only the full list shows them.
+const LOW_LEVEL: &[(&str, &[&str])] = &[
+    ("member", &["add", "join", "remove", "replace"]),
+    ("certificate", &["renew", "accept", "use", "cancel"]),
+    ("state", &["ceiling", "export"]),
+];
+
+/// The commands under one heading.
+#[derive(Debug)]
 pub struct Group {
     pub heading: &'static str,
-    pub commands: &'static [&'static str],
+    /// Each command's name, such as `chain pause`, and its purpose.
+    pub commands: Vec<(String, String)>,
 }
 
-/// The top-level commands.
-pub const GROUPS: &[Group] = &[
-    Group { heading: "Try it", commands: &["localnet"] },
-    Group {
-        heading: "Set up and migrate",
-        commands: &["split-key", "init", "keygen", "begin", "config", "address", "peer-id"],
-    },
-    Group { heading: "Run", commands: &["start", "reload", "drain", "relay"] },
-    Group { heading: "Monitor", commands: &["status", "doctor", "explain"] },
-    Group { heading: "Manage chains", commands: &["chain", "resume", "share"] },
-    Group {
-        heading: "Change the cluster",
-        commands: &["invite", "join", "propose", "approve", "reshare"],
-    },
-    Group { heading: "Back up and recover", commands: &["backup", "restore", "state", "keys"] },
-    Group { heading: "Advanced", commands: &["member", "certificate", "leader", "conformance"] },
-    Group { heading: "Other", commands: &["completions", "man", "version"] },
-];
+/// Every command that can be run, by task. The low-level commands come last.
+pub fn all_commands(program: &Command) -> Vec<Group> {
+    let mut low_level = Vec::new();
+    let mut groups = Vec::new();
+    for (heading, names) in TASKS {
+        let mut commands = Vec::new();
+        for command in names.iter().filter_map(|name| program.find_subcommand(name)) {
+            if !command.is_subcommand_required_set() {
+                commands.push(row(command));
+            }
+            for inner in command.get_subcommands() {
+                let (name, purpose) = row(inner);
+                let list =
+                    if is_low_level(command, inner) { &mut low_level } else { &mut commands };
+                list.push((format!("{} {name}", command.get_name()), purpose));
+            }
+        }
+        groups.push(Group { heading, commands });
+    }
 
-const SUPERSEDED: &str = "Advanced (prefer `cosigner propose`)";
-
-const MEMBER_GROUPS: &[Group] = &[
-    Group { heading: "Commands", commands: &["new", "list", "address", "drop-key"] },
-    Group { heading: SUPERSEDED, commands: &["add", "join", "remove", "replace"] },
-];
-
-const CERTIFICATE_GROUPS: &[Group] = &[
-    Group { heading: "Commands", commands: &["show"] },
-    Group { heading: SUPERSEDED, commands: &["renew", "accept", "use", "cancel"] },
-];
-
-/// Installs the grouped command lists on the program, and on the commands that have superseded
-/// subcommands.
-pub(in crate::cli) fn with_groups(program: Command) -> Command {
-    list_in_groups(program, GROUPS)
-        .mut_subcommand("member", |member| list_in_groups(member, MEMBER_GROUPS))
-        .mut_subcommand("certificate", |certificate| {
-            list_in_groups(certificate, CERTIFICATE_GROUPS)
-        })
+    groups.push(Group { heading: "Low-level (prefer `propose` and `chain`)", commands: low_level });
+    groups
 }
 
-fn list_in_groups(parent: Command, groups: &[Group]) -> Command {
-    let width = parent.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
+/// Limits each `--help` to the commands that an operator normally needs.
+pub(in crate::cli) fn with_short_lists(mut program: Command) -> Command {
+    for (name, _) in LOW_LEVEL {
+        program = program.mut_subcommand(name, |parent| {
+            let usual = parent.get_subcommands().filter(|inner| !is_low_level(&parent, inner));
+            let list = format(&[Group { heading: "Commands", commands: usual.map(row).collect() }]);
+            parent.help_template(template(&format!(
+                "{list}`cosigner help` also lists the low-level commands.\n\n{OPTIONS}"
+            )))
+        });
+    }
+
+    let everyday = EVERYDAY.iter().filter_map(|name| program.find_subcommand(name));
+    let list =
+        format(&[Group { heading: "Everyday commands", commands: everyday.map(row).collect() }]);
+    program.help_template(template(&format!(
+        "{list}  cosigner help            lists all commands and options\n  \
+         cosigner COMMAND --help  explains one command"
+    )))
+}
+
+/// Makes the program's help list every command.
+pub(in crate::cli) fn with_full_list(program: Command) -> Command {
+    let list = format(&all_commands(&program));
+    program.help_template(template(&format!("{list}{OPTIONS}")))
+}
+
+const OPTIONS: &str = "Options:\n{options}{after-help}";
+
+fn template(body: &str) -> String {
+    format!("{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{body}")
+}
+
+fn is_low_level(parent: &Command, inner: &Command) -> bool {
+    let lists = |names: &[&str]| names.contains(&inner.get_name());
+    LOW_LEVEL.iter().any(|(name, names)| *name == parent.get_name() && lists(names))
+}
+
+fn row(command: &Command) -> (String, String) {
+    let purpose = command.get_about().map(ToString::to_string).unwrap_or_default();
+    (command.get_name().to_owned(), purpose)
+}
+
+fn format(groups: &[Group]) -> String {
+    let rows = groups.iter().flat_map(|group| &group.commands);
+    let width = rows.map(|(name, _)| name.len()).max().unwrap_or(0);
 
     let mut list = String::new();
     for group in groups {
         let _ = writeln!(list, "{}:", group.heading);
-        for command in group.commands.iter().filter_map(|name| parent.find_subcommand(name)) {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(list, "  {:width$}  {about}", command.get_name());
+        for (name, purpose) in &group.commands {
+            let _ = writeln!(list, "  {name:width$}  {purpose}");
         }
         list.push('\n');
     }
-
-    parent.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}Options:\n{{options}}{{after-help}}"
-    ))
+    list
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::program;
 
-    #[test]
-    fn every_command_is_in_exactly_one_group() {
-        let program = crate::cli::program();
-        let member = program.find_subcommand("member").unwrap();
-        let certificate = program.find_subcommand("certificate").unwrap();
+    fn is_listed(help: &str, name: &str) -> bool {
+        help.contains(&format!("\n  {name}  "))
+    }
 
-        for (parent, groups) in
-            [(&program, GROUPS), (member, MEMBER_GROUPS), (certificate, CERTIFICATE_GROUPS)]
-        {
-            let visible = parent.get_subcommands().filter(|command| !command.is_hide_set());
-            let mut defined: Vec<&str> = visible.map(Command::get_name).collect();
-            let mut listed: Vec<&str> =
-                groups.iter().flat_map(|group| group.commands).copied().collect();
-            defined.sort_unstable();
-            listed.sort_unstable();
-
-            assert_eq!(listed, defined);
-        }
+    fn runnable_names(command: &Command) -> Vec<String> {
+        let own = command.get_bin_name().and_then(|name| name.strip_prefix("cosigner "));
+        let own = own.filter(|_| !command.is_subcommand_required_set()).map(str::to_owned);
+        own.into_iter().chain(command.get_subcommands().flat_map(runnable_names)).collect()
     }
 
     #[test]
-    fn superseded_commands_are_listed_under_their_own_heading() {
-        let mut program = crate::cli::program();
-        let help = program.find_subcommand_mut("member").unwrap().render_help().to_string();
-        let (routine, superseded) = help.split_once(SUPERSEDED).unwrap();
+    fn help_fits_a_terminal_of_80_by_24_with_the_prompt() {
+        let help = program().render_long_help().to_string();
 
-        assert!(routine.contains("\n  address ") && !routine.contains("\n  replace "), "{help}");
-        assert!(superseded.contains("\n  replace "), "{help}");
+        assert!(help.lines().count() < 24, "{help}");
+        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+        assert!(EVERYDAY.iter().all(|name| is_listed(&help, name)), "{help}");
+    }
+
+    #[test]
+    fn full_list_has_every_command_exactly_once() {
+        let groups = all_commands(&program());
+        let mut listed: Vec<String> =
+            groups.into_iter().flat_map(|group| group.commands).map(|(name, _)| name).collect();
+        let mut defined = runnable_names(&program());
+        listed.sort_unstable();
+        defined.sort_unstable();
+
+        assert_eq!(listed, defined);
+    }
+
+    #[test]
+    fn low_level_commands_appear_only_in_the_full_help() {
+        let full = with_full_list(program()).render_long_help().to_string();
+        for (parent, names) in LOW_LEVEL {
+            let own = program().find_subcommand_mut(parent).unwrap().render_long_help().to_string();
+            for name in *names {
+                assert!(is_listed(&full, &format!("{parent} {name}")), "{full}");
+                assert!(!is_listed(&own, name), "{own}");
+            }
+        }
     }
 }

@@ -12,7 +12,7 @@ use crate::cli::common::chain_table::ChainTable;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::{Failure, Outcome, print};
 
-/// List, pause, resume, export, rename or remove chains while the cosigners are running
+/// List, pause, resume, export, rename or remove chains
 ///
 /// Run a command on one cosigner, then run `cosigner approve` on the others within 10 minutes. The
 /// command takes effect on all cosigners once the approvals reach the threshold. A standalone

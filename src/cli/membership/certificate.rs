@@ -23,7 +23,7 @@ use crate::types::{CertificatePin, MemberId, name_members};
 /// To rotate a certificate, run `cosigner propose --certificate` on its cosigner and `cosigner
 /// approve` on the others.
 ///
-/// The advanced commands are for cases where `propose` cannot be used, because a cosigner is
+/// The low-level commands are for cases where `propose` cannot be used, because a cosigner is
 /// offline or is running an older release. Run `renew` on the cosigner, `accept` on each of the
 /// others, and then `use` on the cosigner. Each step can be repeated, and `cancel` aborts the
 /// rotation before `use`. Signing continues, and shares, watermarks and cluster.toml are not

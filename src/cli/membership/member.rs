@@ -39,7 +39,7 @@ const MAX_INPUT_BYTES: u64 = 1 << 20;
 /// a key.
 ///
 /// To add, remove or replace a cosigner later, use `cosigner propose` and `cosigner approve`. The
-/// advanced commands are for cases where `propose` cannot be used, because a remaining cosigner is
+/// low-level commands are for cases where `propose` cannot be used, because a remaining cosigner is
 /// offline or is running an older release.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\

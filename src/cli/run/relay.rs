@@ -11,7 +11,7 @@ use cosigner_home::config::{LogFormat, LogLevel};
 use crate::cli::{Failure, Outcome};
 use crate::relay::{self, Config, ConfigError, RelayError};
 
-/// Connect a node to all cosigners at once, so that a failed cosigner costs no block
+/// Connect a node to all cosigners at once
 ///
 /// A relay runs on the node's machine. It has no key share, no signing state and no home directory.
 #[derive(Debug, clap::Subcommand)]

@@ -31,7 +31,7 @@ use crate::cli::{Failure, Outcome};
 use crate::types::Threshold;
 use key::Paths;
 
-/// Set up a signer with a whole key (file, PKCS#11, AWS KMS, Vault), or a cluster without a key
+/// Set up a signer with a whole key, or a cluster without a key
 ///
 /// Without --cosigner, this creates the home directory of a standalone signer at --home. With two
 /// or more --cosigner flags, it creates one home directory per cosigner under --out. The cosigners

@@ -416,6 +416,14 @@ fn split_key_without_cosigners_lists_the_flags_that_specify_them() {
 }
 
 #[test]
+fn only_the_help_command_lists_every_command() {
+    let [short, full] = ["--help", "help"].map(|word| cosigner(&[word]).assert_success());
+
+    assert!(short.lines().count() < 24 && !short.contains("member replace"), "{short}");
+    assert!(full.contains("\n  member replace ") && full.contains("--home"), "{full}");
+}
+
+#[test]
 fn main_commands_have_an_example_in_their_help() {
     for command in [
         vec!["split-key"],

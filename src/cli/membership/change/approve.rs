@@ -27,7 +27,7 @@ use crate::cli::common::script::wait_for;
 use crate::cli::{Failure, Outcome, note, print};
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
-/// Approve a pending membership change, key activation or `chain` command
+/// Approve a pending change, key activation or `chain` command
 ///
 /// Shows what another cosigner has proposed and asks you to confirm it. A cosigner never accepts a
 /// membership change without its own operator's approval. For each new machine, type the

@@ -16,7 +16,7 @@ use crate::cli::{Failure, Outcome, note};
 use crate::fs::remove_secret;
 use crate::types::{Cluster, MemberId};
 
-/// Propose a membership change, a new threshold or a certificate rotation
+/// Propose a membership change, threshold or certificate rotation
 ///
 /// Run this on one cosigner, then run `cosigner approve` on the others. Both commands ask for the
 /// same confirmation. Signing continues throughout, and no manual restart is needed. All remaining

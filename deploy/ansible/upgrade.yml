@@ -3,7 +3,7 @@
 # cosigner would leave the cluster unable to sign, or if a cosigner is not ready after its upgrade. It needs the
 # directory roles/ beside it. See docs/ansible.md.
 #
-#   ansible-playbook --inventory hosts upgrade.yml --extra-vars package=target/package/cosigner_0.3.0-1_amd64.deb
+#   ansible-playbook --inventory hosts upgrade.yml --extra-vars package=target/package/cosigner_VERSION-1_amd64.deb
 
 - name: Upgrade cosigners
   hosts: cosigners

@@ -1,8 +1,18 @@
 # Three cosigners in containers on one host. For testnets only: anyone who compromises this host has the key.
-# To build the image and create the home directories, see docs/install.md.
+#
+# Load the image, and run this as root in this directory:
+#
+#   install -m 0644 tmpfiles.conf /etc/tmpfiles.d/cosigner-compose.conf
+#   systemd-tmpfiles --create cosigner-compose.conf
+#   cosigner split-key --key-file priv_validator_key.json --chain-id test-1 --threshold 2 --never-signed \
+#       --cosigner cosigner-1:2222 --cosigner cosigner-2:2222 --cosigner cosigner-3:2222 --validator tcp://10.0.0.1:26659
+#   chown -R 65532:65532 shares
+#   COSIGNER_IMAGE=cosigner:VERSION docker compose up --detach
+#
+# Stop a cosigner with `docker compose stop`, because Docker restarts a drained container.
 
 x-cosigner: &cosigner
-  image: ${COSIGNER_IMAGE:?set it to the image name, for example cosigner:0.3.0}
+  image: ${COSIGNER_IMAGE:?set it to the image name, for example cosigner:0.4.0}
   pull_policy: never
   restart: unless-stopped
   # Allows in-flight signing requests to finish.

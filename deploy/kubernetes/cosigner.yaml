@@ -1,4 +1,4 @@
-# Three cosigners, each on a separate host. To load the home directories, see docs/kubernetes.md.
+# Three cosigners, each on a separate host. To load the home directories, see README.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,4 @@
-# Temporary pod for copying a home directory or a single file to the volume of cosigner-1 (see docs/kubernetes.md).
+# Temporary pod for copying a home directory or a single file to the volume of cosigner-1 (see README.md).
 # Delete the pod when you are done.
 apiVersion: v1
 kind: Pod

@@ -1,4 +1,4 @@
-# A node with a relay as its sidecar. Add the relay to your node's own manifest in this way. See docs/relay.md.
+# A node with a relay as its sidecar. Add the relay to your node's own manifest in this way. See README.md.
 apiVersion: v1
 kind: Service
 metadata:

@@ -11,12 +11,12 @@ from pathlib import Path
 from cluster import BINARY, ROOT, TIMEOUT, Cluster
 
 SCRIPT = os.environ.get("COSIGNER_TEST_CUTOVER", str(ROOT / "deploy/cosigner-cutover"))
-PAGES = {
-    "node": "migrate.md",
-    "tmkms": "migrate/tmkms.md",
-    "horcrux": "migrate/horcrux.md",
-    "kms": "migrate/cosmos-kms.md",
-    "cometkms": "migrate/cometkms.md",
+PAGES = {"node": "setup.md", "tmkms": "migrate.md"}
+# The other signers take the command for tmkms, with their own machines, units and state files.
+SIGNERS = {
+    "horcrux": ((11, 12, 13), "horcrux .horcrux/state/cosmoshub-4_priv_validator_state.json"),
+    "kms": ((5,), "kms .kms/state/cosmoshub-4.json"),
+    "cometkms": ((11, 12, 13), "cmkms .cmkms/priv/priv_validator_state.json"),
 }
 NODE = "10.0.0.1"
 CONFIG = f"{NODE}/.gaia/config/config.toml"
@@ -33,15 +33,24 @@ def is_change(command: str) -> bool:
     return command.split()[1] in ("write_marker", "systemctl", "set_laddr", "begin", "move_key", "rm")
 
 
+def documented_arguments(kind: str) -> str:
+    page = (ROOT / "docs" / PAGES.get(kind, PAGES["tmkms"])).read_text()
+    [block] = re.findall(r"(?s)cutover` runs it -->\n```sh\ncosigner-cutover (.*?)\n```", page)
+    arguments: str = block.replace("\\\n", "")
+    if kind not in SIGNERS:
+        return arguments
+    hosts, unit_and_state = SIGNERS[kind]
+    signers = " ".join(f"--signer root@10.0.0.{host} {unit_and_state}" for host in hosts)
+    return re.sub(r"--signer \S+ \S+ \S+", signers, arguments.replace("--from tmkms", f"--from {kind}"))
+
+
 class World:
     def __init__(self, cluster: Cluster, chain: str, kind: str) -> None:
         self.cluster, self.chain, self.kind = cluster, chain, kind
         self.dir = Path(tempfile.mkdtemp(dir=cluster.dir))
         self.address = cluster.record(chain)["address"]
         self.units: list[str] = []
-        page = (ROOT / "docs" / PAGES[kind]).read_text()
-        [block] = re.findall(r"(?s)cutover` runs it -->\n```sh\ncosigner-cutover (.*?)\n```", page)
-        self.arguments: str = block.replace("\\\n", "").replace("cosmoshub-4", chain)
+        self.arguments = documented_arguments(kind).replace("cosmoshub-4", chain)
 
         (self.dir / "bin").mkdir()
         for name in ("ssh", "systemctl", "cosigner", "sleep", "curl", "sudo", "runuser"):

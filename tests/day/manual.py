@@ -8,8 +8,8 @@ from tools import ScenarioError
 # Read up front, because the pages may be edited during a run.
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = {str(page.relative_to(DOCS).with_suffix("")): page.read_text() for page in DOCS.rglob("*.md")}
-# A loop, a here-document, or a line with its continuation lines.
-COMMAND = re.compile(r"(?m)^for (?:.*\n)+?done$|^.*<<END\n(?:.*\n)+?END$|^(?:.*[\\|]\n)*.+")
+# A loop, or a line with its continuation lines.
+COMMAND = re.compile(r"(?m)^for (?:.*\n)+?done$|^(?:.*[\\|]\n)*.+")
 
 def quote(page, words, ours=None):
     """The page's first command containing `words`. `ours` maps its example values to replacements."""

@@ -28,6 +28,21 @@ STEADY_BLOCKS = 5
 REJOIN_BLOCKS = 2
 STANDING_FINDINGS = {"jail_near", "not_in_set", "tombstoned"}
 
+# The manual leaves the details of these commands to the chain's own documentation.
+GENTX = f'gaiad genesis gentx operator {STAKE}uatom --chain-id {CHAIN_ID} --pubkey "$(cat pubkey.json)"'
+SIGNING_INFO = 'gaiad query slashing signing-info "$(cat pubkey.json)"'
+WRITE_VALIDATOR_JSON = f"""cat >validator.json <<END
+{{
+  "pubkey": $(cat pubkey.json),
+  "amount": "{STAKE}uatom",
+  "moniker": "my-validator",
+  "commission-rate": "0.05",
+  "commission-max-rate": "0.20",
+  "commission-max-change-rate": "0.01",
+  "min-self-delegation": "1"
+}}
+END"""
+
 def status(host: Host) -> Json:
     return json.loads(get(host.ops, "/status")[1])
 
@@ -53,7 +68,8 @@ class Operator:
         return Terminal(place, line, self.transcript.write).finish(*answers)
 
     def transact(self, words: str, account: str = "operator") -> Json:
-        return self.chain.outcome(self.type(self.desk, quote("validator", words, {"operator": account}), CONFIRM))
+        command = f"gaiad {words} --from {account} --chain-id {CHAIN_ID} --fees 5000uatom"
+        return self.chain.outcome(self.type(self.desk, command, CONFIRM))
 
     def approve(self, host: Host) -> None:
         self.type(host, quote("migrate", "cosigner approve"), YES)
@@ -192,7 +208,7 @@ def genesis(day: Operator) -> None:
                    "--output-document", chain.directory / "wrong.json")
     expect(placeholder in (chain.directory / "wrong.json").read_text(), "`gentx` defaults to the placeholder")
 
-    day.type(day.desk, quote("validator", "gentx"))
+    day.type(day.desk, GENTX)
     chain.collect_gentxs()
     chain.start()
     chain.reach(STEADY_BLOCKS + 2)
@@ -204,8 +220,8 @@ def genesis(day: Operator) -> None:
 def register(day: Operator, account: str) -> int:
     """Registers the key in pubkey.json, and returns the height of the transaction."""
     day.chain.wait_for_our_node()
-    day.type(day.desk, quote("validator", "cat >validator.json"))
-    created = day.transact("tx staking create-validator", account)
+    day.type(day.desk, WRITE_VALIDATOR_JSON)
+    created = day.transact("tx staking create-validator validator.json", account)
     expect(created["code"] == 0, f"the validator is created: {created['log']}")
     return created["height"]
 
@@ -234,7 +250,7 @@ def jail(day: Operator) -> None:
     day.check_standing("active", "jail_near")
     wait_until("the validator is jailed", lambda: chain.other.query("/validators")["total"] != "1", 120)
     left = chain.height()
-    printed = day.type(day.desk, quote("validator", "signing-info"))
+    printed = day.type(day.desk, SIGNING_INFO)
     jailed_until = datetime.fromisoformat(re.findall(r'jailed_until: "(.+)"', printed)[0])
     day.check_standing("jailed", "not_in_set", jailed_until=int(jailed_until.timestamp()))
 
@@ -308,7 +324,7 @@ def tombstone(day: Operator) -> None:
     old.start()
     wait_until("the validator has left the set", lambda: chain.other.query("/validators")["total"] != "1", 180)
     old.stop()
-    expect("tombstoned: true" in day.type(day.desk, quote("validator", "signing-info")), "the validator is tombstoned")
+    expect("tombstoned: true" in day.type(day.desk, SIGNING_INFO), "the validator is tombstoned")
     day.until_all("all know of the double sign", lambda reported: "double_sign_evidence" in findings(reported))
     day.check_standing("tombstoned", "tombstoned")
     expect(day.transact("tx slashing unjail")["code"] != 0, "a tombstoned validator cannot be unjailed")

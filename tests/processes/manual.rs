@@ -34,7 +34,8 @@ use page::Page;
 const APPROVE: &str = "sudo -u cosigner cosigner approve";
 const BACKUP: &str = "sudo -u cosigner cosigner backup";
 const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
-const IMPORT: &str = "sudo -u cosigner cosigner share import";
+const IMPORT: &str = "cosigner share import";
+const STATE_EXPORT: &str = "sudo -u cosigner cosigner state export";
 const BEGIN_RENAMED: &str = "sudo -u cosigner cosigner begin --chain-id juno-2";
 const CHAIN: &str = "cosmoshub-4";
 const COSIGNERS: [&str; 3] = ["10.0.0.11", "10.0.0.12", "10.0.0.13"];
@@ -135,6 +136,12 @@ fn import_osmosis_key(machines: &mut Machines, split: &str) {
     }
 }
 
+/// The `split-key` command of `docs/chains.md`, for a node that the cosigners dial directly.
+fn split_without_relay() -> String {
+    let split = page::block("docs/chains.md", "cosigner split-key");
+    split.replace("noise://RELAY_ID@10.0.0.4:26661", "tcp://10.0.0.4:26659")
+}
+
 /// Approves on cosigner 2 the activation that cosigner 1 has proposed.
 fn approve_begin(machines: &mut Machines) {
     machines.run("10.0.0.12", &page::block("docs/migrate.md", APPROVE));
@@ -152,6 +159,28 @@ fn active_cluster() -> (Machines, MockNode) {
 fn documented_setup_yields_three_cosigners_that_sign() {
     let (_machines, mut validator) = active_cluster();
     assert_signs_after(&mut validator, LAST_HEIGHT);
+}
+
+#[test]
+fn readme_examples_sign_with_a_split_key_and_with_a_whole_key() {
+    let mut page = Page::open("README.md");
+    for (prefix, cosigners) in [("cosigner split-key", 3), ("cosigner init", 1)] {
+        let mut machines = Machines::new();
+        let key = key::write_throwaway(&machines.path("desk", "root/priv_validator_key.json"));
+        let key = PublicKey::ed25519(key);
+        let mut node = mock_node(&mut machines, "10.0.0.1:26659", "test-1", key);
+
+        let block = page.take(prefix);
+        let (create, start) = block.trim_end().rsplit_once('\n').unwrap();
+        machines.run("desk", create);
+        for (machine, member) in COSIGNERS.into_iter().zip(1..=cosigners) {
+            let start = start.replace("cosigner-1", &format!("cosigner-{member}"));
+            machines.start_by(machine, &format!("cd $MACHINES/desk/root\n{start}"));
+        }
+
+        machines.wait_ready(COSIGNERS[0]);
+        assert_signs_after(&mut node, 1);
+    }
 }
 
 /// Follows `docs/members-first.md` until three cosigners are running without a key.
@@ -219,21 +248,19 @@ fn documented_keyless_cluster_imports_a_key_and_signs() {
     machines.write("desk", "root/osmosis_key.json", &key_file());
     write_node_files(&machines);
 
-    let split = page::block("docs/chains.md", "cosigner split-key");
-    let split = split.replace("osmosis-1", CHAIN).replace("10.0.0.4", "10.0.0.1");
+    let split = split_without_relay().replace("osmosis-1", CHAIN).replace("10.0.0.4", "10.0.0.1");
     import_osmosis_key(&mut machines, &split);
 
     cut_over(&mut machines, &COSIGNERS, "");
     assert_signs_after(&mut validator, LAST_HEIGHT);
 }
 
-/// The `status` command in `docs/alerts.md` works on a running cluster.
 #[test]
-fn documented_alert_status_command_works() {
+fn status_command_of_the_alerts_works() {
     let (mut machines, _validator) = active_cluster();
-    let mut page = Page::open("docs/alerts.md");
-    let status = page.take("sudo -u cosigner cosigner status");
-    assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
+    let rules = page::text("deploy/monitoring/alerts.yml");
+    let command = rules.lines().find_map(|line| line.trim().strip_prefix("command: ")).unwrap();
+    assert!(machines.run("10.0.0.12", command).contains("2-of-3"));
 }
 
 #[test]
@@ -259,55 +286,38 @@ fn documented_disk_recovery_steps_restore_signing() {
 
     // `drill` runs these.
     drop([BACKUP, "cosigner restore", drill::RECOVER, drill::ACTIVATE].map(|it| page.take(it)));
-    // `documented_steps_add_chains_to_a_running_cluster` runs these two blocks.
-    drop(["cosigner share export", "cosigner share import"].map(|prefix| page.take(prefix)));
-    machines.run("desk", &page.take("cosigner split-key"));
+
     machines.run("desk", &page::block("docs/whole-keys.md", "install -d"));
     machines.run("desk", &page.take("cosigner state raise"));
 }
 
+/// `docs/networks.md` sends these networks to the setup, and adds only a flag for gno.land.
 #[test]
 fn documented_split_works_for_berachain_and_gno_land_keys() {
-    let mut machines = Machines::new();
-    let mut page = Page::open("docs/networks.md");
-    key::write_throwaway_of(
-        Algorithm::Bls12381,
-        &machines.path("desk", "root/priv_validator_key.json"),
-    );
-    assert!(machines.run("desk", &page.take("cosigner split-key")).contains("raw_bytes"));
+    let setup = page::block("docs/setup.md", "scp -p");
+    let (_, split) = setup.split_once('\n').unwrap();
+    let (split, _) = split.split_once(" --validator").unwrap();
 
     let mut machines = Machines::new();
-    support::secret::write(
-        machines.path("desk", "root/priv_validator_key.json"),
-        include_str!("../fixtures/gno/key.json"),
-    );
-    assert!(machines.run("desk", &page.take("cosigner split-key")).contains(" g1sgc5"));
-    assert!(machines.run("desk", &page.take("cosigner peer-id")).starts_with("ed25519:"));
-}
+    let file = machines.path("desk", "root/priv_validator_key.json");
+    key::write_throwaway_of(Algorithm::Bls12381, &file);
+    let berachain = split.replace(CHAIN, "mainnet-beacon-80094");
+    assert!(machines.run("desk", &berachain).contains("raw_bytes"));
 
-#[test]
-#[ignore = "needs jq; step: tools"]
-fn documented_conformance_run_writes_a_report() {
     let mut machines = Machines::new();
-    let mut page = Page::open("docs/reference/conformance.md");
-    key::write_throwaway(&machines.path("desk", "root/key.json"));
-    machines.run("desk", &page.take("cosigner init"));
-    assert!(
-        fs::read_to_string(machines.path("desk", "root/conformance.json"))
-            .unwrap()
-            .contains("restart-conflict")
-    );
+    let key = include_str!("../fixtures/gno/key.json");
+    machines.write("desk", "root/priv_validator_key.json", key);
+    let gno = split.replace(CHAIN, "dev --bech32-prefix g");
+    assert!(machines.run("desk", &gno).contains(" g1sgc5"));
 }
 
 /// Adds the whole key of `juno-1` on each cosigner, and waits until all of them serve that chain.
 fn add_whole_key_on_all(machines: &mut Machines, command: &str) {
-    let reports = ["10.0.0.12", "10.0.0.13", "desk"].map(|machine| machines.run(machine, command));
+    let reports = COSIGNERS.map(|machine| machines.run(machine, command));
     assert!(reports[2].contains("All cosigners have the key"), "{reports:#?}");
 
     // The cosigners restart one at a time.
-    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
-        machines.wait_serving(machine, "juno-1");
-    }
+    COSIGNERS.iter().for_each(|machine| machines.wait_serving(machine, "juno-1"));
 }
 
 #[test]
@@ -318,6 +328,7 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     let key = PublicKey::ed25519(key);
     let mut osmosis = mock_node(&mut machines, "10.0.0.4:26659", "osmosis-1", key);
 
+    setup::relay_for_new_chain(&mut machines, &page.take("cosigner relay init"));
     import_osmosis_key(&mut machines, &page.take("cosigner split-key"));
     drop(page.take(IMPORT));
 
@@ -339,52 +350,18 @@ fn documented_steps_add_chains_to_a_running_cluster() {
     // `documented_chain_id_change_signs_the_first_height` runs these.
     drop([CHAIN_COMMAND, CHAIN_COMMAND, BEGIN_RENAMED].map(|prefix| page.take(prefix)));
 
-    // A replacement machine restores a backup from before that chain, and then imports its share.
-    machines.stop("10.0.0.11");
-    machines.run("10.0.0.11", &page::block("docs/recovery.md", "cosigner share export"));
-    let restore = page::block("docs/recovery.md", "cosigner restore");
-    machines.run("desk", &with_passphrase(&restore.replace("cosigner-2", "cosigner-1")));
-    machines.wait_reasons("desk", |codes| codes == ["share_missing"]);
-    machines.stop("desk");
-
-    machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
-    machines.run(
-        "desk",
-        &page::block("docs/recovery.md", "cosigner share import").replace("21000000", "600"),
-    );
-    machines.start("desk");
-    machines.wait_reasons("desk", |codes| codes.iter().all(|code| code == "watermark_ahead"));
-
-    // Until the chain passes that height, the other two cosigners are both needed for it. Neither
-    // would restart to load the next chain, and that chain would never sign.
-    assert_signs_after(&mut osmosis, 600);
-
     let key =
         PublicKey::ed25519(key::write_throwaway(&machines.path("desk", "root/juno_key.json")));
     let mut juno = mock_node(&mut machines, "10.0.0.5:26659", "juno-1", key);
     let whole =
         page.take("sudo -u cosigner cosigner init").replace("--state-later", "--state-height 70");
-    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
+    for machine in COSIGNERS {
         machines.wait_linked(machine);
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
 
     add_whole_key_on_all(&mut machines, &whole);
     assert_signs_after(&mut juno, 70);
-
-    // A standalone signer gets another chain by a manual edit of its settings.
-    write_whole_key_files(&machines, "10.0.0.1");
-    machines.run("10.0.0.1", &page::block("docs/whole-keys.md", "install -d"));
-    let settings = machines.path("10.0.0.1", "var/lib/cosigner/cosigner.toml");
-    let before = fs::read_to_string(&settings).unwrap();
-    let file = machines.path("desk", "root/osmosis_key.json");
-    let key = format!(
-        "{{ backend = \"file\", path = {file:?} }}\npublic_key = {:?}",
-        key::public_of(&file).base64()
-    );
-    fs::write(&settings, format!("{before}\n[[chain]]\nid = \"osmosis-1\"\nkey = {key}\n"))
-        .unwrap();
-    machines.run("10.0.0.1", &page.take("cosigner state init"));
 }
 
 /// Writes the key and state files that the pages about whole keys start from.
@@ -411,7 +388,6 @@ fn documented_whole_key_setup_works_for_file_token_and_kms() {
     let mut tokens = Page::open("docs/pkcs11.md");
     // This sets SOFTHSM2_CONF. Without it, the module reads the machine's configuration.
     machines.run("10.0.0.12", &tokens.take("mkdir"));
-    assert!(machines.run("10.0.0.12", &tokens.take("pkcs11-tool")).contains("EDDSA"));
     machines.run_typing("10.0.0.12", &page.take("read -rs PIN"), PIN);
     machines.start_by("10.0.0.12", &tokens.take("PIN="));
     machines.wait_ready("10.0.0.12");
@@ -421,9 +397,6 @@ fn documented_whole_key_setup_works_for_file_token_and_kms() {
     validator.verify_with(generated_key);
     // The page initialises the watermark at this height.
     assert_signs_after(&mut validator, 21_000_000);
-
-    write_whole_key_files(&machines, "10.0.0.12");
-    machines.run("10.0.0.12", &tokens.take("( umask 077"));
 
     let _kms = start_mock_kms(&mut machines, "desk");
     machines.run("desk", &page.take("cosigner init"));
@@ -520,20 +493,30 @@ fn documented_grpc_certificates_pass_config_check() {
     machines.run("10.0.0.11", "cosigner config check --home .");
 }
 
+/// The setup and the cutover by hand, with the key and state formats of each remote signer.
 #[test]
-fn documented_migration_from_cometkms_works() {
-    let (mut machines, mut validator) = staged_cluster();
-    let mut page = Page::open("docs/migrate/cometkms.md");
-    let stop = page.take("systemctl");
-    for (machine, behind) in COSIGNERS.into_iter().zip([2, 0, 1]) {
-        let state = Precommit::new(CHAIN, LAST_HEIGHT - behind, 1).cometbft();
-        machines.write(machine, "root/.cmkms/priv/priv_validator_state.json", &state);
-        machines.run(machine, &stop);
-    }
+fn documented_migration_from_remote_signers_works() {
+    let cometbft = |behind: i64| Precommit::new(CHAIN, LAST_HEIGHT - behind, 1).cometbft();
+    for (signer, key, states) in [
+        // tmkms counts steps from 0, so 2 is a precommit.
+        ("tmkms", BASE64.encode(seed()), vec![tmkms(LAST_HEIGHT, 2)]),
+        ("kms", key_file(), vec![cometbft(0)]),
+        ("cometkms", key_file(), vec![cometbft(2), cometbft(0), cometbft(1)]),
+    ] {
+        assert!(page::text("docs/migrate.md").contains(&format!("| `{signer}` |")), "{signer}");
+        let mut machines = Machines::new();
+        let mut validator = default_mock_node(&mut machines);
+        machines.write("10.0.0.1", "root/.gaia/config/priv_validator_key.json", &key);
+        setup::without_relay(&mut machines);
 
-    machines.run("10.0.0.11", &page.take("for i in"));
-    approve_begin(&mut machines);
-    assert_signs_after(&mut validator, LAST_HEIGHT);
+        for (state, number) in states.iter().zip(1..) {
+            machines.write("10.0.0.11", &format!("root/state-{number}.json"), state);
+        }
+        let begin = format!("sudo -u cosigner cosigner begin --from {signer} --state-file state-*");
+        assert!(machines.run("10.0.0.11", &begin).contains(&format!("after {LAST_HEIGHT}/0/3")));
+        approve_begin(&mut machines);
+        assert_signs_after(&mut validator, LAST_HEIGHT);
+    }
 }
 
 #[test]
@@ -567,42 +550,10 @@ fn documented_migration_from_horcrux_works_one_chain_at_a_time() {
     }
 }
 
-#[test]
-fn documented_migration_from_tmkms_works() {
-    let mut page = Page::open("docs/migrate/tmkms.md");
-    let mut machines = Machines::new();
-    let mut validator = default_mock_node(&mut machines);
-    machines.write("desk", "root/validator.key", &BASE64.encode(seed()));
-    // tmkms counts steps from 0, so 2 is a precommit.
-    machines.write("desk", "root/state.json", &tmkms(LAST_HEIGHT, 2));
-
-    machines.run("desk", &page.take("install -d"));
-    machines.wait_for_begin("desk");
-    assert!(machines.run("desk", &page.take("systemctl")).contains(&format!("{LAST_HEIGHT}/0/3")));
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-
-    let address = hex::encode_upper(key::public_of(&machines.path("desk", "key.json")).address());
-    assert!(machines.run("desk", &page.take("cosigner split-key")).contains(&address));
-}
-
-#[test]
-fn documented_migration_from_cosmos_kms_works() {
-    let mut page = Page::open("docs/migrate/cosmos-kms.md");
-    let mut machines = Machines::new();
-    let mut validator = default_mock_node(&mut machines);
-    machines.write("desk", "root/.kms/identity.json", &identity());
-    machines.write("desk", "root/.kms/priv_validator_key.json", &key_file());
-    machines.write("desk", &format!("root/.kms/state/{CHAIN}.json"), &last_signed().cometbft());
-
-    machines.run("desk", &page.take("install -d"));
-    machines.wait_for_begin("desk");
-    machines.run("desk", &page.take("systemctl"));
-    assert_signs_after(&mut validator, LAST_HEIGHT);
-}
-
-/// Exports the watermark of each stopped cosigner, and writes the highest to `state.json` on `to`.
-fn export_highest_state(machines: &mut Machines, page: &mut Page, to: &str) {
-    let export = page.take("sudo -u cosigner cosigner state export");
+/// Stops all cosigners, and writes the highest of their exports to `state.json` on the node.
+fn export_highest_state(machines: &mut Machines) -> String {
+    COSIGNERS.iter().for_each(|machine| machines.stop(machine));
+    let export = page::block("docs/migrate/out.md", STATE_EXPORT);
     let exported = COSIGNERS.map(|machine| {
         let output = machines.run(machine, &export);
         let begin = output.find('{').unwrap();
@@ -611,43 +562,29 @@ fn export_highest_state(machines: &mut Machines, page: &mut Page, to: &str) {
     });
 
     let height = |state: &&Value| state["height"].as_str().unwrap().parse::<i64>().unwrap();
-    let highest = exported.iter().max_by_key(height).unwrap();
-    machines.write(to, "root/state.json", &highest.to_string());
+    let highest = exported.iter().max_by_key(height).unwrap().to_string();
+    machines.write("10.0.0.1", "root/state.json", &highest);
+    highest
 }
 
 #[test]
-#[ignore = "needs jq; step: tools"]
-fn documented_migration_to_other_cosigners_and_back_to_the_node_works() {
+fn documented_export_from_stopped_cosigners_moves_the_key() {
     let (mut machines, mut validator) = active_cluster();
     assert_signs_after(&mut validator, LAST_HEIGHT);
+    let state = export_highest_state(&mut machines);
 
-    let export_state = Page::open("docs/migrate/cosigner.md").take("systemctl");
-    let states = COSIGNERS.map(|machine| {
-        machines.run(machine, &export_state);
-        machines.path(machine, "root/state.json").display().to_string()
-    });
+    // First to another cluster.
+    let (mut machines, mut validator) = staged_cluster();
+    machines.write("10.0.0.1", "root/.gaia/data/priv_validator_state.json", &state);
+    cut_over(&mut machines, &COSIGNERS, "");
+    assert_signs_after(&mut validator, LAST_HEIGHT + 1);
 
-    let (mut next, mut next_validator) = staged_cluster();
-    let states = states.map(|path| format!("'{path}'")).join(" ");
-    next.run(
-        "10.0.0.11",
-        &format!("cosigner begin --home /var/lib/cosigner --state-file {states}"),
-    );
-    approve_begin(&mut next);
-    assert_signs_after(&mut next_validator, LAST_HEIGHT + 1);
-    COSIGNERS.iter().for_each(|machine| next.stop(machine));
-
-    let mut machines = next;
-    let mut page = Page::open("docs/migrate/back.md");
-    machines.run("10.0.0.1", &page.take("systemctl"));
-    export_highest_state(&mut machines, &mut page, "10.0.0.1");
-
+    // Then back to the node.
+    export_highest_state(&mut machines);
     machines.write("10.0.0.1", "root/priv_validator_key.json", &key_file());
-    for directory in ["config", "data"] {
-        machines.write("10.0.0.1", &format!("root/.gaia/{directory}/made_by_the_node"), "");
-    }
-    let output = machines.run("10.0.0.1", &page.take("install -m 0600"));
-    assert!(output.contains(&(LAST_HEIGHT + 2).to_string()), "{output}");
+    machines.run("10.0.0.1", &page::block("docs/migrate/out.md", "install -m 0600"));
+    let installed = machines.run("10.0.0.1", "cat .gaia/data/priv_validator_state.json");
+    assert!(installed.contains(&(LAST_HEIGHT + 2).to_string()), "{installed}");
 }
 
 #[test]

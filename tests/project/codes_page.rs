@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 use cosigner_engine::protocol::Misbehaviour;
 use cosigner_monitor::Code;
 
-use crate::pages::{assert_sections_are_current, read};
+use crate::monitoring_files::ALERTS;
+use crate::pages::{assert_sections_are_current, quoted, read};
 
 /// The exit codes that are not a command's failure, and therefore not in `Exit`.
 const EXIT_SUCCESS: &str = "The command succeeded, [its goal already held](../scripts.md), or the \
@@ -36,10 +37,8 @@ impl Variant {
 
 #[test]
 fn codes_page_matches_the_enums() {
-    let codes = variants("crates/monitor/src/status/codes.rs", "Code");
     let sections = [
-        ("`Code`, paragraphs `Reason:`", reasons(&codes)),
-        ("`Code`, paragraphs `Finding:`", findings(&codes)),
+        ("`Code`", findings()),
         ("`VoteVerdict`", verdicts()),
         ("`Check`", doctor_checks()),
         ("`Misbehaviour`", misbehaviours()),
@@ -48,32 +47,53 @@ fn codes_page_matches_the_enums() {
     assert_sections_are_current("docs/reference/codes.md", &sections);
 }
 
-fn reasons(codes: &[Variant]) -> String {
-    let mut rows = Vec::new();
-    for reason in Code::REASONS.into_iter().chain([Code::NotAlive]) {
-        let variant = codes.iter().find(|variant| variant.code == reason.to_string()).unwrap();
-        let meaning = variant.labelled("Reason: ");
-        rows.push((quote(&reason), meaning.unwrap_or_else(|| panic!("{reason} lacks `Reason:`"))));
-    }
+/// One row for each code, with its meaning, its remedy and the alerts that it raises.
+fn findings() -> String {
+    let mut table = String::from("| Code | Meaning | Remedy | Alert |\n|---|---|---|---|\n");
+    for variant in variants("crates/monitor/src/status/codes.rs", "Code") {
+        let Variant { code, paragraphs, .. } = &variant;
+        let remedy = variant.labelled("Remedy: ").unwrap_or_else(|| panic!("{code} has no remedy"));
 
-    let labelled = codes.iter().filter_map(|variant| variant.labelled("Reason: "));
-    assert_eq!(labelled.count(), rows.len(), "a code with `Reason:` is not in `Code::REASONS`");
-    table("Code", "Meaning and remedy", rows)
+        let link = |name: &String| {
+            let short = name.trim_start_matches("Cosigner");
+            format!("[{short}](../alerts.md#{})", name.to_lowercase())
+        };
+        let links: Vec<String> = alerts(&variant).iter().map(link).collect();
+        let alerts = if links.is_empty() { "–".to_owned() } else { links.join(", ") };
+        writeln!(table, "| `{code}` | {} | {remedy} | {alerts} |", paragraphs[0]).unwrap();
+    }
+    table
 }
 
-fn findings(codes: &[Variant]) -> String {
-    let mut rows = Vec::new();
-    for variant in codes {
-        match variant.labelled("Finding: ") {
-            Some(meaning) => rows.push((quote(&variant.code), meaning)),
-            None => assert!(
-                variant.labelled("Reason: ").is_some(),
-                "{} needs `Finding:` or `Reason:`",
-                variant.identifier
-            ),
-        }
+/// The alerts that a code raises. Asserts that its `Alert:` paragraph agrees with the rules.
+fn alerts(variant: &Variant) -> Vec<String> {
+    let rules = read(ALERTS);
+    let code = &variant.code;
+    let own = variant.labelled("Alert: ");
+
+    let mut names: Vec<String> = own.iter().flat_map(|it| quoted(it)).map(str::to_owned).collect();
+    for name in &names {
+        assert!(rules.contains(&format!("- alert: {name}\n")), "{code}: {ALERTS} has no {name}");
     }
-    table("Finding", "Meaning", rows)
+
+    if Code::REASONS.iter().any(|reason| reason.to_string() == *code) {
+        names.push("CosignerNotReady".to_owned());
+    } else if is_excluded_from_catch_all(&rules, code) {
+        assert!(own.is_some(), "CosignerFinding leaves out {code}, so it needs `Alert:`");
+    } else {
+        assert!(own.is_none(), "{code} raises CosignerFinding, so it needs no `Alert:`");
+        names.push("CosignerFinding".to_owned());
+    }
+    names
+}
+
+fn is_excluded_from_catch_all(rules: &str, code: &str) -> bool {
+    let (_, rest) = rules.split_once("cosigner_finding{finding!~\"").unwrap();
+    let (patterns, _) = rest.split_once('"').unwrap();
+    patterns.split('|').any(|pattern| match pattern.strip_suffix(".*") {
+        Some(prefix) => code.starts_with(prefix),
+        None => pattern == code,
+    })
 }
 
 fn verdicts() -> String {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use support::code::root;
+use support::code::{root, rust_code};
 
 /// All Markdown pages of the project, except those in build output and hidden directories.
 fn pages() -> Vec<PathBuf> {
@@ -36,6 +36,27 @@ fn anchor(heading: &str) -> String {
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
+/// Whether `file` exists, and has a heading for `fragment` unless that is empty.
+fn resolves(file: &Path, fragment: &str) -> bool {
+    let is_heading = |line: &str| line.starts_with('#') && anchor(line) == fragment;
+    file.exists() && (fragment.is_empty() || prose(file).lines().any(is_heading))
+}
+
+#[test]
+fn every_page_that_the_source_code_names_exists() {
+    let is_path = |c: char| c.is_ascii_alphanumeric() || "/.#-_".contains(c);
+    let mut links = 0;
+    for (path, code) in rust_code(&["src", "core/src", "crates"]) {
+        let words = code.split(|c| !is_path(c)).map(|word| word.trim_end_matches('.'));
+        for link in words.filter(|word| word.starts_with("docs/")) {
+            let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
+            assert!(resolves(&root().join(file), fragment), "{path}: {link}");
+            links += 1;
+        }
+    }
+    assert!(links > 30, "only {links} links were found");
+}
+
 #[test]
 fn every_documentation_link_and_anchor_resolves() {
     let mut links = 0;
@@ -47,12 +68,7 @@ fn every_documentation_link_and_anchor_resolves() {
             let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
             let target =
                 if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
-            let is_valid = target.exists()
-                && (fragment.is_empty()
-                    || prose(&target)
-                        .lines()
-                        .any(|line| line.starts_with('#') && anchor(line) == fragment));
-            if !is_valid {
+            if !resolves(&target, fragment) {
                 broken.push(format!("{}: {link}", page.display()));
             }
             links += 1;

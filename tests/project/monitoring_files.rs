@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::pages::{assert_sections_are_current, read};
 
-const ALERTS: &str = "deploy/monitoring/alerts.yml";
+pub const ALERTS: &str = "deploy/monitoring/alerts.yml";
 const PAGE: &str = "docs/alerts.md";
 const METRICS_PAGE: &str = "docs/reference/metrics.md";
 
@@ -62,42 +62,18 @@ fn dashboard_panels_have_unique_ids_and_do_not_overlap() {
     }
 }
 
-/// The name, command and runbook link of each alert rule.
-fn alerts() -> Vec<[String; 3]> {
-    let text = read(ALERTS);
-    let rules = text.split("- alert: ").skip(1);
-    let parse_rule = |rule: &str| {
-        let value = |key: &str| {
-            let found = rule.lines().find_map(|line| line.trim_start().strip_prefix(key));
-            found.unwrap_or_else(|| panic!("no {key} in {rule}")).to_owned()
-        };
-        [rule.lines().next().unwrap().to_owned(), value("command: "), value("runbook: ")]
-    };
-    rules.map(parse_rule).collect()
-}
-
-/// A section without a command of its own uses the last command of the introduction.
 #[test]
-fn each_alert_has_a_section_that_begins_with_its_command() {
-    let page = read(PAGE);
-    let (introduction, _) = page.split_once("\n### ").unwrap();
-    let common = introduction.rsplit_once("```sh\n").and_then(|(_, block)| block.lines().next());
-    let sections: Vec<&str> = page.split("\n### ").skip(1).collect();
-
-    let alerts = alerts();
-    for [name, command, runbook] in &alerts {
-        assert_eq!(*runbook, format!("{PAGE}#{}", name.to_lowercase()));
-        let has_name = |candidate: &&&str| candidate.lines().next() == Some(name);
-        let section =
-            sections.iter().find(has_name).unwrap_or_else(|| panic!("{PAGE} lacks {name}"));
-        let mut lines = section.lines().skip(1);
-        let first = lines.find(|line| !line.is_empty() && !line.starts_with("<!--"));
-        let shown = if first == Some("```sh") { lines.next() } else { common };
-        // The manual leaves out the default home directory.
-        assert_eq!(shown, Some(command.trim_end_matches(" --home /var/lib/cosigner")), "{name}");
+fn each_alert_has_a_command_and_links_to_its_section() {
+    let rules = read(ALERTS);
+    let mut alert_names = BTreeSet::new();
+    for rule in rules.split("- alert: ").skip(1) {
+        let name = rule.lines().next().unwrap();
+        let runbook = format!(" runbook: {PAGE}#{}\n", name.to_lowercase());
+        assert!(rule.contains(" command: ") && rule.contains(&runbook), "{rule}");
+        alert_names.insert(name);
     }
 
-    let alert_names: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
-    let section_names = sections.iter().filter_map(|section| section.lines().next()).collect();
+    let page = read(PAGE);
+    let section_names = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     assert_eq!(alert_names, section_names);
 }

@@ -31,7 +31,7 @@ pub enum Exit {
     /// The command refused for safety: missing or damaged state, a home directory in use or running
     /// as a copy, loose permissions, or another cluster's keys.
     Refused = 3,
-    /// [`conformance`](conformance.md) found no failure but could not run every check.
+    /// `conformance` found no failure but could not run every check.
     NotTested = 4,
 }
 

@@ -14,7 +14,7 @@
 //! A start gets its [`Watermarks`] from [`MemberStart`] or [`start_standalone`], and a command
 //! writes through [`StoppedDisk`]. `clippy.toml` forbids opening a watermark for writing elsewhere.
 //!
-//! The limits are in `docs/recovery.md`. A restored snapshot that includes memory is not detected,
+//! The limits are in `docs/limits.md`. A restored snapshot that includes memory is not detected,
 //! and neither is a standalone signer's disk that is restored across a reboot.
 
 mod boot_record_writer;

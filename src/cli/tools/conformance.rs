@@ -25,6 +25,10 @@ Examples:
   cosigner conformance --listen tcp://127.0.0.1:36659 --key 5F0A91C2D3B4A5968778695A4B3C2D1E0F102132
   cosigner conformance --listen unix:///tmp/test.sock --key \"$ADDRESS\" --restart 'systemctl restart my-signer' --json
 
+With --json, each entry of `rules` has the fields `rule`, `verdict` (passed, failed or not_asked),
+`seen`, `why` and `source`. A signer for chains without vote extensions may fail the extension rules.
+A pass is not a proof: the attempts can miss a race, and `kill` does not simulate a power cut.
+
 Exit codes: 0 all rules passed; 1 a rule failed, or no signer connected; 2 bad usage; 3 the key
 does not match, or the first prevote was not signed; 4 no rule failed, but some were not tested.")]
 pub(in crate::cli) struct Args {

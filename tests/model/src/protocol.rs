@@ -67,7 +67,7 @@ pub struct Protocol {
     /// recovery from the previous fault has finished.
     pub faults: Vec<Fault>,
     /// Lets a fault of another member happen before that state recovery has finished.
-    /// docs/recovery.md states that the protocol does not tolerate this.
+    /// docs/limits.md states that the protocol does not tolerate this.
     pub faults_may_overlap: bool,
     /// The clone runs on the original's machine, and finds its boot record.
     pub same_machine: bool,

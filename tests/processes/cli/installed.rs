@@ -118,6 +118,7 @@ fn cargo_install_works_from_the_packaged_crate() {
         "LICENSE",
         "README.md",
         "SECURITY.md",
+        "deploy",
         "docs",
         "examples",
         "proto",

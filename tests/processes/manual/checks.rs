@@ -20,7 +20,9 @@ fn commands(text: &str) -> Vec<Vec<String>> {
         words.map(str::to_owned).collect::<Vec<_>>()
     });
 
-    let is_cosigner = |words: &Vec<String>| words.len() > 1 && words[0] == "cosigner";
+    // clap adds `help` only when it parses a command line.
+    let is_cosigner =
+        |words: &Vec<String>| words.len() > 1 && words[0] == "cosigner" && words[1] != "help";
     all.filter(is_cosigner).map(|words| words[1..].to_vec()).collect()
 }
 

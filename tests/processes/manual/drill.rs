@@ -86,7 +86,7 @@ fn recover(machines: &mut Machines) {
         machines.run(machine, &with_passphrase(restore.lines().next().unwrap()));
     }
 
-    let recover = page::block(PAGE, RECOVER);
+    let recover = page::block(PAGE, RECOVER).replace(RECOVER, &format!("{RECOVER} --destroyed 3"));
     let (command, word) = recover.trim_end().split_once("# asks to type: ").unwrap();
     let first = machines.run_in_background(RESTORED[0], &format!("{command} --wait 60 <<<{word}"));
     let output = machines.run(RESTORED[1], &recover);

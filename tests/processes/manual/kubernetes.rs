@@ -17,6 +17,7 @@ use support::refusal::assert_refused;
 use support::secret;
 use support::votes::signs;
 
+const PAGE: &str = "deploy/kubernetes/README.md";
 const MOUNT_PATH: &str = "/var/lib/cosigner";
 
 /// Runs its arguments as the image's user, with the image's user database and the volume.
@@ -116,8 +117,7 @@ fn home_in_manifest() -> String {
 
 /// The manual's command that loads the home directory of cosigner 1.
 fn load_command() -> String {
-    let block =
-        page::block("docs/kubernetes.md", "kubectl apply -f deploy/kubernetes/cosigner.yaml");
+    let block = page::block(PAGE, "kubectl apply -f deploy/kubernetes/cosigner.yaml");
     let block = block.replace("\\\n", " ");
     block.lines().find(|line| line.contains("tar -cf")).unwrap().replace("$i", "1")
 }
@@ -134,7 +134,7 @@ fn home_on_a_world_writable_volume_signs_and_can_be_backed_up() {
     deployment.assert_resumes_after(5);
 
     secret::write(deployment.cluster.directory().join("passphrase"), "correct horse battery");
-    deployment.run_ok(&page::block("docs/kubernetes.md", "umask 077\nkubectl"));
+    deployment.run_ok(&page::block(PAGE, "umask 077\nkubectl"));
     // This succeeds only if the file can be decrypted, and is current.
     deployment.run_ok("cosigner backup --passphrase-file passphrase --out cosigner-1.backup");
 }

@@ -43,6 +43,7 @@ const PRELUDE: &str = r#"
 set -euo pipefail
 sudo() { shift 2; COSIGNER_HOME=$PWD/../var/lib/cosigner "$@"; }
 chown() { :; }
+apt-get() { :; }
 ssh() { ( cd "$MACHINES/${1#*@}/root"; shift; "$@" ) }
 scp() {
     local it host path copied=()
@@ -103,7 +104,7 @@ impl Machines {
         fs::create_dir(machines.path("", "bin")).unwrap();
         symlink(cluster::binary(), machines.path("", "bin/cosigner")).unwrap();
         for machine in MACHINES {
-            for directory in ["root", "var/lib", "var/tmp", "usr/local/bin"] {
+            for directory in ["root", "var/lib", "var/tmp"] {
                 fs::create_dir_all(machines.path(machine, directory)).unwrap();
             }
             let ip = machines
@@ -218,7 +219,9 @@ impl Machines {
                         self.stop(machine);
                         self.start(machine);
                     }
-                    "enable --now cosigner-relay@cosmoshub-4" => self.start_relay(machine),
+                    _ if action.starts_with("enable --now cosigner-relay@") => {
+                        self.start_relay(machine);
+                    }
                     "reload cosigner" => {
                         output += &self.run_script(machine, &unit_line("ExecReload"), "")
                     }
@@ -257,7 +260,7 @@ impl Machines {
         output.into_owned()
     }
 
-    /// Starts a machine's cosigner with the command of the manual's systemd unit.
+    /// Starts a machine's cosigner with the command of the packaged systemd unit.
     pub fn start(&mut self, machine: &'static str) {
         self.start_by(machine, &unit_line("ExecStart"));
     }
@@ -467,10 +470,9 @@ fn replace_all_does_not_replace_its_own_output() {
     assert_eq!(replace_all(text, &all), "127.0.0.1:22227 127.0.0.1:9");
 }
 
-/// Returns a command, such as `ExecStart`, of the manual's systemd unit, without its directory.
+/// Returns a command, such as `ExecStart`, of the packaged systemd unit, without its directory.
 fn unit_line(name: &str) -> String {
-    let unit = page::block("docs/install.md", "# /etc/systemd/system/cosigner.service");
-    let command =
-        unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=/usr/local/bin/"));
+    let unit = page::text("deploy/systemd/cosigner.service");
+    let command = unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=/usr/bin/"));
     command.unwrap().to_owned()
 }

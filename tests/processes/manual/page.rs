@@ -25,7 +25,8 @@ impl Block {
 
 /// The paths of all pages of the manual.
 pub fn paths() -> Vec<String> {
-    let mut paths = ["README.md", "SECURITY.md", "CHANGELOG.md"].map(str::to_owned).to_vec();
+    let outside = ["README.md", "SECURITY.md", "CHANGELOG.md", "deploy/kubernetes/README.md"];
+    let mut paths = outside.map(str::to_owned).to_vec();
     for directory in ["docs", "docs/migrate", "docs/reference", "docs/internals"] {
         for entry in fs::read_dir(root().join(directory)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();

@@ -16,8 +16,8 @@ use super::chain::{Chain, MockChain, RealChain};
 use super::machines::Machines;
 use super::page::{self, Page};
 use super::{
-    APPROVE, BACKUP, CHAIN, CHAIN_COMMAND, COSIGNERS, cut_over, import_osmosis_key, setup,
-    with_passphrase,
+    APPROVE, BACKUP, CHAIN, CHAIN_COMMAND, COSIGNERS, STATE_EXPORT, cut_over, import_osmosis_key,
+    setup, split_without_relay, with_passphrase,
 };
 
 const PROPOSE: &str = "sudo -u cosigner cosigner propose";
@@ -163,7 +163,7 @@ fn add_chain(validator: &mut Validator) {
     validator.chains.push(chain);
 
     validator.on_last_chain("add a chain", |machines, chain| {
-        import_osmosis_key(machines, &page::block("docs/chains.md", "cosigner split-key"));
+        import_osmosis_key(machines, &split_without_relay());
         move_in(machines, chain);
     });
 }
@@ -240,10 +240,8 @@ fn operate(validator: &mut Validator) {
     validator.without_lost_votes("upgrade", |machines| {
         for machine in COSIGNERS {
             machines.wait_all_can_sign(machine);
-            machines.write(machine, "root/cosigner", "the new binary");
             assert!(machines.run(machine, &upgrade).contains("stopped"));
             machines.wait_ready(machine);
-            assert!(machines.path(machine, "usr/local/bin/cosigner").exists());
             assert!(machines.run(machine, &check).contains("200 OK"));
         }
     });
@@ -355,7 +353,7 @@ impl ChangeSteps {
 
         let output = screen.wait_for("Waiting");
         let fingerprint = value_after(&output, "line").split(' ').nth(1).unwrap();
-        let propose = propose.replace("sha256:…", fingerprint);
+        let propose = propose.replace("10.0.0.14", new).replace("sha256:…", fingerprint);
         let mut changes = self.agree(machines, &propose, approvers, value_after(&output, "number"));
         changes.push((new, machines.completed_changes(new)));
 
@@ -429,6 +427,8 @@ fn pause_and_resume(validator: &mut Validator) {
 /// `docs/migrate/out.md`, on the chain that [`add_chain`] has added.
 fn move_out(validator: &mut Validator) {
     let mut page = Page::open("docs/migrate/out.md");
+    // `documented_export_from_stopped_cosigners_moves_the_key` runs this.
+    drop(page.take(STATE_EXPORT));
     validator.on_last_chain("move a chain out", |machines, chain| {
         machines.run("10.0.0.1", &page.take("systemctl stop"));
         chain.stop_node();

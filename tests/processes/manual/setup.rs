@@ -63,6 +63,16 @@ pub fn relay_for_running_cluster(machines: &mut Machines) -> String {
     between(&init_relay(machines, &block), "address = \"", '"').to_owned()
 }
 
+/// Runs the first step of adding a chain, and maps the relay's ID for the following steps.
+pub fn relay_for_new_chain(machines: &mut Machines, block: &str) {
+    machines.map_address("10.0.0.4:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
+    let signer = machines.run(COSIGNERS[0], "sudo -u cosigner cosigner peer-id 2>/dev/null");
+    let flags =
+        format!("{} --node tcp://10.0.0.4:26659 --ops-listen 127.0.0.1:2223", signer.trim());
+    let output = init_relay(machines, &block.replace("SIGNER_ID", &flags));
+    machines.map_address("RELAY_ID", between(&output, "noise://", '@'));
+}
+
 fn map_relay_address(machines: &mut Machines) {
     machines.map_address("10.0.0.1:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
 }

@@ -1,5 +1,4 @@
-//! Restoring stale copies of single files in a home directory: each row of the table in
-//! docs/recovery.md.
+//! Restoring stale copies of single files in a home directory: the error and the remedy for each.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,39 +13,10 @@ use support::{disk, wait};
 /// The cosigner whose files are restored.
 const RESTORED: usize = 1;
 
-const PAGE: &str = include_str!("../../../docs/recovery.md");
-
-/// The event that the files predate, the files, and the expected message.
-type Row = (String, Vec<String>, String);
-
-/// Parses the table under "Backups of single files".
-fn rows() -> Vec<Row> {
-    let (_, table) = PAGE.split_once("## Backups of single files").unwrap();
-    let row = |line: &str| {
-        let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
-        let quoted = |cell: &str| {
-            let quoted = cell.split('`').skip(1).step_by(2);
-            quoted.map(|text| text.trim_end_matches('/').to_owned()).collect::<Vec<_>>()
-        };
-        let messages: Vec<String> = quoted(cells[2]);
-        (cells[0].to_owned(), quoted(cells[1]), messages[0].clone())
-    };
-
-    let lines = table.lines().skip_while(|line| !line.starts_with("|---")).skip(1);
-    lines.take_while(|line| line.starts_with('|')).map(row).collect()
-}
-
-/// Stops the cosigner and restores `files`. Returns the message that the manual predicts.
-fn restore(cluster: &mut Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
+/// Stops the cosigner, and restores `files`.
+fn restore(cluster: &mut Cluster, from: &Path, files: &[&str]) {
     cluster.terminate(RESTORED);
-    restore_stopped(cluster, from, older_than, files)
-}
-
-fn restore_stopped(cluster: &Cluster, from: &Path, older_than: &str, files: &[&str]) -> String {
-    let row = rows().into_iter().find(|(older, all, _)| older == older_than && all == files);
-    let (_, _, message) = row.unwrap_or_else(|| panic!("the page has no row for {files:?}"));
     copy(from, cluster.home(RESTORED), files);
-    message
 }
 
 fn copy(from: &Path, to: &Path, files: &[&str]) {
@@ -86,10 +56,9 @@ fn backup(cluster: &mut Cluster, name: &str) -> PathBuf {
     disk::snapshot(cluster, RESTORED, ".", name)
 }
 
-/// Files from before a member joined produce the documented messages, and the remedies work.
+/// Files from before a member joined produce clear messages, and the remedies work.
 #[test]
-fn files_from_before_a_join_produce_documented_errors_and_remedies() {
-    const JOINED: &str = "a member that joined or left";
+fn files_from_before_a_join_produce_clear_errors_and_remedies() {
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
     cluster.wait_leader();
@@ -97,41 +66,40 @@ fn files_from_before_a_join_produce_documented_errors_and_remedies() {
     let (new, address) = admit(&mut cluster);
     let join_request = join_request_of(&cluster, &address);
 
-    let expected = restore(&mut cluster, &before, JOINED, &["cluster.toml"]);
-    assert!(refused_start(&mut cluster).contains(&expected));
+    restore(&mut cluster, &before, &["cluster.toml"]);
+    assert!(refused_start(&mut cluster).contains("is for cosigners"));
     copy(cluster.home(2), cluster.home(RESTORED), &["cluster.toml"]);
     cluster.start(RESTORED);
     wait_linked(&cluster, RESTORED, new);
 
-    let expected = restore(&mut cluster, &before, JOINED, &["keys"]);
-    assert!(refused_start(&mut cluster).contains(&expected));
+    restore(&mut cluster, &before, &["keys"]);
+    assert!(refused_start(&mut cluster).contains("is for cosigners"));
 
-    let expected = restore_stopped(&cluster, &before, JOINED, &["keys", "cluster.toml"]);
-    start_and_wait_for_log(&mut cluster, RESTORED, &expected);
+    copy(&before, cluster.home(RESTORED), &["keys", "cluster.toml"]);
+    start_and_wait_for_log(&mut cluster, RESTORED, "has an earlier edition of the member list");
     assert!(cluster.log(RESTORED).contains("on cosigner 1, run `cosigner member add`"));
     run_ok(cluster.home(RESTORED), &["member", "add", &join_request], "");
     wait_linked(&cluster, RESTORED, new);
 }
 
-/// Files from before a reshare or a certificate rotation produce the documented messages, and the
+/// Files from before a reshare or a certificate rotation produce clear messages, and the
 /// remedies work.
 #[test]
-fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
-    const SHARES: &str = "a reshare";
+fn files_from_before_a_reshare_or_rotation_produce_clear_errors() {
     let mut cluster = Cluster::split(2, 3);
     cluster.start_all();
     cluster.wait_peers_connected();
     let before = backup(&mut cluster, "before");
     reshare(&cluster, 2, &[]).unwrap();
 
-    let expected = restore(&mut cluster, &before, SHARES, &["keys"]);
-    assert!(refused_start(&mut cluster).contains(&expected));
+    restore(&mut cluster, &before, &["keys"]);
+    assert!(refused_start(&mut cluster).contains("predates a reshare"));
 
-    let expected = restore_stopped(&cluster, &before, SHARES, &["keys", "cluster.toml"]);
+    copy(&before, cluster.home(RESTORED), &["keys", "cluster.toml"]);
     cluster.start(RESTORED);
     cluster.wait_peers_connected();
     let refused = reshare(&cluster, RESTORED, &[]).unwrap_err();
-    assert!(refused.contains(&expected), "{refused}");
+    assert!(refused.contains("has stale shares"), "{refused}");
     reshare(&cluster, 2, &[]).unwrap();
     reshare(&cluster, RESTORED, &[]).unwrap();
 
@@ -140,24 +108,22 @@ fn files_from_before_a_reshare_or_rotation_produce_documented_errors() {
     renew(&mut cluster, RESTORED);
     let after_rotation = backup(&mut cluster, "renewed");
     renew(&mut cluster, RESTORED);
-    let own_rotation = "this cosigner's certificate rotation";
-    let expected = restore(&mut cluster, &after_rotation, own_rotation, &["certificate.key"]);
-    start_and_wait_for_log(&mut cluster, 2, &format!("{expected} 1"));
+    restore(&mut cluster, &after_rotation, &["certificate.key"]);
+    start_and_wait_for_log(&mut cluster, 2, "former certificate of member 1");
     renew(&mut cluster, RESTORED);
 
     // A file from before the rotation of a peer's certificate.
     let before = backup(&mut cluster, "before-another");
     renew(&mut cluster, 2);
-    let peer_rotation = "a peer's certificate rotation";
-    let expected = restore(&mut cluster, &before, peer_rotation, &["certificates.toml"]);
-    start_and_wait_for_log(&mut cluster, RESTORED, &expected);
+    restore(&mut cluster, &before, &["certificates.toml"]);
+    start_and_wait_for_log(&mut cluster, RESTORED, "cosigner certificate accept");
     let shown = run_ok(cluster.home(3), &["certificate", "show"], "");
     let certificate = shown.lines().find_map(|line| line.strip_prefix("member 2  ")).unwrap();
     run_ok(cluster.home(RESTORED), &["certificate", "accept", "2", certificate], "");
     cluster.wait_peers_connected();
 }
 
-/// A pair of stale files without a row of its own needs only the remedies for each file. The files
+/// A pair of stale files needs only the remedies for each file. The files
 /// predate a join and two certificate rotations.
 #[test]
 fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
@@ -217,13 +183,4 @@ fn other_pairs_of_stale_files_need_only_the_remedy_for_each_file() {
         cluster.start(RESTORED);
         wait_linked(&cluster, RESTORED, new);
     }
-}
-
-/// The manual's table has as many rows as this file has cases. The count searches the source for
-/// calls of `restore` or `restore_stopped` whose result is bound to `expected`. Keep these names.
-#[test]
-fn stale_files_table_has_as_many_rows_as_test_cases() {
-    let source = include_str!("older_files.rs");
-    let case_count = source.matches(&["expected =", " restore"].concat()).count();
-    assert_eq!(rows().len(), case_count);
 }

@@ -100,8 +100,7 @@ pub fn network_warnings(chain: &ChainSettings) -> Vec<NetworkWarning> {
     if let Some(reason) = network.refusal {
         warnings.push(NetworkWarning {
             text: format!("chain {id}: {} is not supported, because {reason}", network.name),
-            remedy: "move the key back to its node, as described in docs/migrate/back.md"
-                .to_owned(),
+            remedy: "move the key back to its node, as described in docs/migrate/out.md".to_owned(),
         });
     }
 

@@ -6,187 +6,295 @@ code_enum! {
     /// What a finding is about, or why a cosigner is not ready. Findings of equal severity are
     /// listed in this order, and a cause comes before everything that it can explain.
     ///
-    /// The paragraphs `Reason:` and `Finding:` become the rows of docs/reference/codes.md.
+    /// The doc comments become the rows of docs/reference/codes.md. `Alert:` is needed where
+    /// neither `CosignerNotReady` nor `CosignerFinding` covers the code.
     pub enum Code {
-        /// Reason: The signing loop is not responding. Read the log and restart the cosigner.
+        /// The signing loop is not responding.
+        ///
+        /// Remedy: Read the log, and restart the cosigner.
         NotAlive,
-        /// Finding: This cosigner was removed from the cluster. It reports nothing else.
+        /// This cosigner was removed from the cluster.
+        ///
+        /// Remedy: Disable it, and destroy its home directory.
         Removed,
 
-        /// Finding: The chain has permanently removed the validator for a double sign.
+        /// The chain has permanently removed the validator.
+        ///
+        /// Remedy: [Start again](../validator.md#a-tombstoned-validator).
         Tombstoned,
 
         // Another signer may be using the key.
-        /// Finding: A block contains evidence that the key double-signed.
-        DoubleSignEvidence,
-        /// Finding: A block contains a vote that the cosigners did not make. The key is not
-        /// suspended.
-        ForeignVote,
-        /// Reason: The key is suspended here, but not on the other cosigners. [Find the other
-        /// signer](../chain-check.md#when-a-key-is-suspended).
+        /// A block has evidence that the key double-signed.
         ///
-        /// Finding: A key is suspended, because the chain contains a vote that the cosigners did
-        /// not make.
+        /// Remedy: Stop every signer, and keep their logs and state.
+        ///
+        /// Alert: `CosignerForeignVote`
+        DoubleSignEvidence,
+        /// A block has a vote that the cosigners did not make, and they are still signing.
+        ///
+        /// Remedy: Stop the node, then find the other signer.
+        ///
+        /// Alert: `CosignerForeignVote`
+        ForeignVote,
+        /// A foreign vote has suspended the key.
+        ///
+        /// Remedy: [Stop the other signer, and resume](../chain-check.md#when-a-key-is-suspended).
+        ///
+        /// Alert: `CosignerForeignVote`
         KeySuspended,
-        /// Finding: A block contains a vote that [too few cosigners have answered
-        /// for](../chain-check.md#when-it-cannot-tell).
+        /// Too few cosigners have said whether they signed a vote.
+        ///
+        /// Remedy: Stop any other signer, then start the missing cosigners.
+        ///
+        /// Alert: `CosignerChainCheckBlind`
         VoteUnexplained,
-        /// Finding: [One height is not being signed](../chain-halts.md), because the RPC shows an
-        /// unknown vote there.
+        /// The RPC shows an unknown vote at the open height.
+        ///
+        /// Remedy: [Stop any other signer](../chain-halts.md#a-height-is-held-back).
         HeightHeld,
 
         // Cosigners and their connections.
-        /// Finding: A cosigner is offline or unreachable.
+        /// A cosigner is offline or unreachable.
+        ///
+        /// Remedy: Start it, check the network, or [restore it](../recovery.md).
+        ///
+        /// Alert: `CosignerDown`
         MemberAway,
-        /// Finding: A cosigner lacks a share or cannot recover, and its home directory predates a
-        /// reshare, membership change, certificate rotation or new chain.
+        /// A home directory predates a change of the cluster.
+        ///
+        /// Remedy: See [An obsolete backup](../recovery.md#an-obsolete-backup).
         HomeObsolete,
-        /// Finding: A cosigner's `cluster.toml` has an outdated member list.
+        /// A cosigner has an outdated member list.
+        ///
+        /// Remedy: Run the command that the status prints.
         EarlierList,
-        /// Finding: A cosigner is answering at another's address.
+        /// A cosigner is answering at another's address.
+        ///
+        /// Remedy: Correct the address, or swap the home directories.
         WrongAddress,
-        /// Finding: A cosigner rejects another's certificate, member list or release.
+        /// A cosigner rejects another's certificate, member list or release.
+        ///
+        /// Remedy: Follow the status on either side.
         LinkRefused,
-        /// Finding: A cosigner misbehaved in the last ten minutes.
+        /// A cosigner has misbehaved in the last ten minutes.
+        ///
+        /// Remedy: [Stop it](../troubleshooting.md#a-cosigner-misbehaves).
+        ///
+        /// Alert: `CosignerMemberMisbehaves`
         MemberMisbehaves,
-        /// Finding: Two other cosigners are running but not connected.
+        /// Two running cosigners are not connected.
+        ///
+        /// Remedy: Check their addresses and the firewall.
+        ///
+        /// Alert: `CosignerLinkDown`
         MembersApart,
-        /// Finding: An approved membership change is unfinished.
+        /// A membership change is unfinished.
+        ///
+        /// Remedy: [Approve it](../membership.md#approve-a-change) everywhere, or withdraw it.
         ChangeWaits,
-        /// Reason: A watermark could not be written. Repair the disk and restart the cosigner.
+        /// A watermark could not be written.
+        ///
+        /// Remedy: Repair the disk, and restart the cosigner.
         StateFailed,
-        /// Reason: State recovery is waiting for [other
-        /// cosigners](../recovery.md#when-the-other-cosigners-are-offline). The text names the way out.
+        /// State recovery is waiting for other cosigners.
+        ///
+        /// Remedy: [Start them](../recovery.md#when-the-other-cosigners-are-offline).
         StateFenced,
-        /// Reason: The whole key is unusable here, but other cosigners may still sign. A cause
-        /// follows, as in `key_unavailable unreachable: …`. See
-        /// [PKCS#11](../pkcs11.md#troubleshooting), [AWS KMS](../awskms.md#troubleshooting) or
-        /// [Vault](../vault.md#troubleshooting).
+        /// The whole key is unusable here.
+        ///
+        /// Remedy: [Look up the cause](../whole-keys.md#troubleshooting).
         KeyUnavailable,
-        /// Reason: The cosigner has [no key yet](../members-first.md).
+        /// The cosigner has no key yet.
+        ///
+        /// Remedy: [Generate or add one](../members-first.md#2-generate-the-key).
         NoKey,
-        /// Reason: The share is stale. Run `cosigner reshare` on another cosigner.
+        /// The share is stale.
+        ///
+        /// Remedy: Run `cosigner reshare` on another cosigner.
         FormerShare,
-        /// Reason: The other cosigners serve a chain whose key this cosigner lacks, for example
-        /// after [an obsolete backup](../recovery.md#an-obsolete-backup). A chain that is only
-        /// missing from `cosigner.toml` is the finding `member_unable` instead.
+        /// The peers serve a chain whose key this cosigner lacks.
+        ///
+        /// Remedy: See [An obsolete backup](../recovery.md#an-obsolete-backup).
         ShareMissing,
-        /// Finding: A running cosigner cannot sign for a chain, for example because its share is
-        /// stale or its disk has failed.
+        /// A running cosigner cannot sign for a chain.
+        ///
+        /// Remedy: Check that cosigner's status and `cosigner.toml`.
         MemberUnable,
-        /// Reason: The watermark is above the chain's height here, but not on the other cosigners.
-        /// Wait for the chain to pass it.
+        /// A watermark is above the chain's height.
         ///
-        /// Finding: A watermark was raised above the chain's height.
+        /// Remedy: Wait for the chain to pass it.
         WatermarkAhead,
-        /// Reason: Fewer cosigners can sign than the threshold (a majority for a whole key). Start
-        /// the named cosigners. It also appears briefly after a start, until the peers have
-        /// reported.
-        BelowThreshold,
-        /// Finding: Raft has stopped on a cosigner. Signing continues.
-        RaftStopped,
-        /// Reason: No Raft leader is known, and too few cosigners can sign. Start the named
-        /// cosigners.
+        /// Too few cosigners can sign. This also appears briefly after a start.
         ///
-        /// Finding: A cosigner, or the whole cluster, has no Raft leader. Signing continues unless
-        /// `/readyz` also reports `no_quorum`.
+        /// Remedy: Start the named cosigners.
+        BelowThreshold,
+        /// Raft has stopped on a cosigner. Signing continues.
+        ///
+        /// Remedy: Restart that cosigner.
+        RaftStopped,
+        /// No leader is known. Signing continues if a threshold is online.
+        ///
+        /// Remedy: Start the named cosigners.
         NoQuorum,
-        /// Finding: A cosigner reports a reason code that this release does not know.
+        /// A cosigner reports a code that this release does not know.
+        ///
+        /// Remedy: Check that cosigner's status.
         NotReady,
 
         // Nodes and their requests.
-        /// Reason: A node's requests contradict the chain ID, extension setting or `vote_encoding`.
-        /// Correct the setting. The code clears after a valid request, or after ten minutes.
+        /// A node's requests contradict the chain ID or a setting.
+        ///
+        /// Remedy: Correct the address or the setting.
         ValidatorMismatch,
-        /// Finding: The validator is jailed or not bonded. The text and the remedy follow its
-        /// [standing](../monitoring.md#the-validators-standing), if that is known.
+        /// The validator is jailed or not bonded.
+        ///
+        /// Remedy: Check its [standing](../monitoring.md#the-validators-standing).
         NotInSet,
-        /// Finding: A node's last vote named another validator's address. It was signed, but counts
-        /// as failed. Only Ed25519 and ML-DSA keys are compared.
+        /// A node's vote names another validator.
+        ///
+        /// Remedy: Connect the node to the signer of the right key.
         OtherValidator,
-        /// Finding: Cosigners dial one `noise://` node with different identities.
+        /// Cosigners dial one node with different identities.
+        ///
+        /// Remedy: Give them the same `identity.json`.
         IdentityDiffers,
-        /// Finding: A [relay](../relay.md) is stopped or unreachable.
+        /// A relay is stopped or unreachable.
+        ///
+        /// Remedy: Start it, or open its port.
         RelayAway,
-        /// Finding: A relay or `noise://` node refuses the cosigner's identity, or is not the one
-        /// that its address names.
+        /// A relay or node and the cosigner reject each other's peer ID.
+        ///
+        /// Remedy: Correct the relay's `--signer`, or the address.
         HandshakeRefused,
-        /// Finding: A relay is running, but its node is stopped or listens elsewhere.
+        /// A relay cannot reach its node.
+        ///
+        /// Remedy: Start the node, and compare `priv_validator_laddr` with `--node`.
         RelayWithoutNode,
-        /// Reason: No node of an active chain is reachable.
+        /// No node of an active chain is reachable.
+        ///
+        /// Remedy: Repair the network, or start the node with `priv_validator_laddr` set.
         NoValidator,
-        /// Finding: One chain's node is unreachable or not configured.
+        /// One chain's node is unreachable or not configured.
+        ///
+        /// Remedy: Repair the network, or start the node with `priv_validator_laddr` set.
+        ///
+        /// Alert: `CosignerValidatorAway`
         ValidatorAway,
-        /// Finding: A node is listening, but has accepted no cosigner for 30 s.
+        /// A node has accepted no cosigner for 30 s.
+        ///
+        /// Remedy: Stop the other signer or relay that has its connection.
         NodeOccupied,
-        /// Finding: The latest request exceeded [the height limit](../nodes.md#the-height-limit).
+        /// A request has exceeded the height limit.
+        ///
+        /// Remedy: [Check the clocks and the height](../nodes.md#the-height-limit).
         HeightJump,
-        /// Finding: The latest request for [raw bytes](raw-bytes.md) was refused.
+        /// A request for raw bytes was refused.
+        ///
+        /// Remedy: Set [`raw_bytes`](raw-bytes.md) if the chain needs it.
         RawBytesRefused,
 
         // The chain check.
-        /// Finding: The RPC is failing or lagging.
+        /// The RPC is failing or lagging.
+        ///
+        /// Remedy: Repair it, or add another to `rpc`.
         RpcSilent,
-        /// Finding: More than 50 blocks remain to be fetched.
+        /// More than 50 blocks remain to be fetched.
+        ///
+        /// Remedy: Wait, or use a faster RPC.
         RpcBehind,
-        /// Finding: A cosigner's first [chain check](../chain-check.md) has not succeeded.
+        /// The first chain check has not succeeded.
+        ///
+        /// Remedy: Repair the RPC.
         ChainUnchecked,
-        /// Finding: The chain check [cannot read the blocks or judge a
-        /// vote](../chain-check.md#when-it-cannot-tell).
+        /// The chain check cannot read the blocks or judge a vote.
+        ///
+        /// Remedy: Repair the RPC, or start the named cosigners.
+        ///
+        /// Alert: `CosignerChainCheckBlind`
         ChainCheckBlind,
-        /// Finding: A block lists a vote that no cosigner signed, without a signature that can be
-        /// verified.
+        /// A block lists an unknown vote that cannot be verified.
+        ///
+        /// Remedy: Look for another signer.
         VoteUnverified,
-        /// Finding: The cosigners could not confirm a vote in the last ten minutes, and sign only
-        /// above it.
+        /// The cosigners could not confirm a recent vote.
+        ///
+        /// Remedy: Wait ten minutes. This is normal after several restarts.
+        ///
+        /// Alert: none
         VoteUnconfirmed,
 
         // Maintenance.
-        /// Finding: The validator has used up at least half of the misses that the chain allows.
-        JailNear,
-        /// Finding: No cosigner can read the [standing](../monitoring.md#the-validators-standing),
-        /// so `jail_near` cannot appear.
-        StandingUnreadable,
-        /// Finding: A cosigner has less than 100 MiB free.
-        DiskSpace,
-        /// Finding: Clocks differ by more than 2 s.
-        ClockDiffers,
-        /// Finding: Cosigners differ in a chain's ceiling, `give_up_after`, `privval_version`,
-        /// `non_rp_extensions`, `raw_bytes`, `vote_encoding`, `bech32_prefix`, `chain_check` or
-        /// `height_jump`, or one still has a removed chain.
-        SettingsDiffer,
-        /// Finding: A cutover, `chain` command, key import or reload is unfinished.
-        ActionPending,
-        /// Reason: The key is paused, staged or handed over here, but not on the other cosigners.
-        /// Follow the remedy in `cosigner status`.
+        /// Half of the allowed misses are used up.
         ///
-        /// Finding: A chain is paused, or its key was handed over. A handover is a problem while a
-        /// node still requests votes.
+        /// Remedy: Fix their cause, and postpone maintenance.
+        ///
+        /// Alert: `CosignerJailNear`
+        JailNear,
+        /// The standing cannot be read, so nothing warns of jail.
+        ///
+        /// Remedy: Use an RPC that answers `/abci_query`.
+        StandingUnreadable,
+        /// A cosigner has less than 100 MiB free.
+        ///
+        /// Remedy: Free up space.
+        DiskSpace,
+        /// Clocks differ by more than 2 s.
+        ///
+        /// Remedy: Run NTP.
+        ClockDiffers,
+        /// Cosigners differ in a chain's settings or ceiling.
+        ///
+        /// Remedy: Make them equal, and reload.
+        SettingsDiffer,
+        /// A cutover, `chain` command, import or reload is unfinished.
+        ///
+        /// Remedy: Complete it on the other cosigners, or withdraw it.
+        ActionPending,
+        /// A chain is paused, or its key was handed over.
+        ///
+        /// Remedy: [Resume, re-add or remove it](../chains.md).
+        ///
+        /// Alert: `CosignerPauseForgotten`
         CeilingReached,
-        /// Finding: A [cluster recovery](../recovery.md#recover-the-cluster) has stopped a key until
-        /// `begin --recovery`.
+        /// A cluster recovery has stopped a key.
+        ///
+        /// Remedy: [Run `begin --recovery`](../recovery.md#recover-the-cluster).
         KeyRecovered,
-        /// Finding: A key is staged.
+        /// A key is staged.
+        ///
+        /// Remedy: [Cut over](../setup.md#7-cut-over).
+        ///
+        /// Alert: none
         KeyStaged,
-        /// Finding: The last backup predates a reshare, membership change, certificate rotation or
-        /// new chain. It also names the only cosigner without a backup.
+        /// A backup is outdated or missing.
+        ///
+        /// Remedy: [Back up](../recovery.md#make-a-backup).
         BackupObsolete,
-        /// Finding: A link, a disk or a starved cosigner [keeps votes
-        /// slow](../placement.md#slow-cosigners).
+        /// A link, a disk or a starved cosigner keeps votes slow.
+        ///
+        /// Remedy: Repair what the status names.
         SlowRoute,
-        /// Finding: Another cosigner should serve a node, but [the handover could stall
-        /// it](../placement.md#when-a-connection-does-not-move).
+        /// A faster cosigner cannot safely take over a node.
+        ///
+        /// Remedy: Start the offline cosigner, or restart the node when convenient.
         Placement,
 
         // Symptoms of almost anything above.
-        /// Finding: A node's last request is more than ten blocks below the chain's height, as
-        /// `rpc` or another node shows it.
+        /// A node is more than ten blocks behind.
+        ///
+        /// Remedy: Check its peers, disk and CPU.
         NodeBehind,
-        /// Finding: No vote was requested for five block times (between 10 s and 2 minutes).
+        /// No node has requested a vote for five block times.
+        ///
+        /// Remedy: Read the node's log. The [chain may have halted](../chain-halts.md).
+        ///
+        /// Alert: `CosignerVotesStopped`
         VotesStopped,
-        /// Finding: More than 5% of the last 100 votes were missed, and at least three. It is a
-        /// problem after three in a row, or while a request keeps failing. Misses that the slashing
-        /// module no longer counts are left out.
+        /// More than 5% of the last 100 votes were missed.
+        ///
+        /// Remedy: [Find out why](../troubleshooting.md#the-validator-is-missing-blocks).
+        ///
+        /// Alert: `CosignerVotesMissed`
         VotesMissed,
     }
 }

@@ -115,7 +115,7 @@ impl StandaloneScenario {
     /// chain that is handed over gets only the conflicting request.
     fn run(&mut self, rng: &mut Rng) -> Result<(), String> {
         // After a reboot, the signer cannot detect a restore, so the operator must act first
-        // (docs/recovery.md).
+        // (docs/limits.md).
         if self.is_restored && self.is_rebooted {
             (0..2).for_each(|chain| self.raise_or_remove(chain));
         }

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use cosigner_home::keystore::MAX_SHARES_PER_FILE;
-use serde::Deserialize;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 
 use super::{ChainArgs, ChainOptions};
 use crate::cli::Failure;
@@ -24,11 +25,18 @@ struct Entry {
     key_file: PathBuf,
     #[serde(default)]
     validators: Vec<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "url_list")]
     rpc: Vec<String>,
     bech32_prefix: Option<String>,
     #[serde(default)]
     never_signed: bool,
+}
+
+/// Replaces serde's error, which would quote a URL outside a list together with its password.
+fn url_list<'de, D: Deserializer<'de>>(value: D) -> Result<Vec<String>, D::Error> {
+    Vec::deserialize(value).map_err(|_| {
+        D::Error::custom(r#"rpc: expected a list of URLs, such as ["http://10.0.0.1:26657"]"#)
+    })
 }
 
 /// Returns each chain's options with the path of its key file. Relative paths start at the list.
@@ -78,5 +86,22 @@ impl Entry {
                 rpc: rpc.collect::<Result<_, _>>()?,
             },
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_for_a_url_outside_a_list_omits_its_password() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys.toml");
+        let table = "[[chain]]\nid = 'c'\nkey_file = 'c.json'\nrpc = 'http://me:hunter2@node'\n";
+        std::fs::write(&path, table).unwrap();
+
+        let message = read_key_list(&path).err().unwrap().message;
+        assert!(message.contains("line 4: rpc: expected a list of URLs"), "{message}");
+        assert!(!message.contains("hunter2"), "{message}");
     }
 }

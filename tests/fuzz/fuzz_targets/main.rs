@@ -22,6 +22,7 @@ mod peer_wire;
 mod privval_message;
 mod privval_stream;
 mod raw_bytes;
+mod rpc_response;
 mod secret_connection;
 mod share_file;
 mod sign_bytes;
@@ -55,6 +56,7 @@ static TARGETS: &[(&str, Target)] = targets![
     privval_message,
     privval_stream,
     raw_bytes,
+    rpc_response,
     secret_connection,
     share_file,
     sign_bytes,

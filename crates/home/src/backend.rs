@@ -56,6 +56,9 @@ pub use service::{
     ConsensusKeys, DIGEST_BYTES, NotADigest, ServiceKey, ServiceKeyError, ServiceMessage, ToSign,
 };
 pub use source::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token, VaultSource};
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use vault::fuzz_vault;
 
 /// A whole private key in any backend. Calls block, so each key has its own thread.
 pub trait WholeKey: Send {

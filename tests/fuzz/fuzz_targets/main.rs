@@ -28,6 +28,7 @@ mod share_file;
 mod sign_bytes;
 mod signer_service;
 mod state_file;
+mod vault_response;
 mod watermark_slot;
 
 /// The helpers that are shared with the other tests.
@@ -62,6 +63,7 @@ static TARGETS: &[(&str, Target)] = targets![
     sign_bytes,
     signer_service,
     state_file,
+    vault_response,
     watermark_slot,
 ];
 

@@ -108,3 +108,25 @@ impl WholeKey for VaultKey {
         Some(MAX_MESSAGE_BYTES)
     }
 }
+
+/// For tests/fuzz: reads Vault's responses to the request for a key, and then to the request to
+/// sign `message`. Each response is a status and a body.
+#[cfg(fuzzing)]
+#[allow(clippy::unwrap_used)]
+pub fn fuzz_vault(
+    token: &str,
+    expected: Option<&PublicKey>,
+    message: &[u8],
+    responses: [(u16, Vec<u8>); 2],
+) -> Result<(PublicKey, Signatures), KeyFault> {
+    let [key, signed] = responses.map(|(status, body)| transit::Reply {
+        path: "transit/keys/validator".to_owned(),
+        token: token::VaultToken::fuzz_new(token),
+        response: hyper::Response::builder().status(status).body(body).unwrap(),
+    });
+
+    let version = key.key_version(expected)?;
+    let batch = Batch::new([Some(ToSign::Message(message)), None, None])?;
+    let signatures = signed.signatures(batch, &version)?;
+    Ok((version.public_key, signatures))
+}

@@ -48,3 +48,11 @@ impl VaultToken {
         printable(&message.split_whitespace().collect::<Vec<_>>().join(" "), MAX_ERROR_BYTES)
     }
 }
+
+#[cfg(fuzzing)]
+impl VaultToken {
+    /// For tests/fuzz: a token that needs no file.
+    pub(super) fn fuzz_new(token: &str) -> Self {
+        Self(token.to_owned().into())
+    }
+}

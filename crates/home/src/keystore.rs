@@ -33,10 +33,16 @@ use crate::store::{Batch, StoreError};
 use record::SealedMembers;
 use records::Records;
 
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use backup_file::fuzz_backup_entries;
 pub(crate) use backup_file::seal_backup;
 pub use backup_file::{BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup};
 pub use cipher::SecretKind;
 pub use generations::HeldGeneration;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use generations::fuzz_key_record;
 pub use rewrite::remove_spare;
 #[cfg(fuzzing)]
 #[doc(hidden)]

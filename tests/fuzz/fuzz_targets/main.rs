@@ -12,6 +12,7 @@ use std::sync::LazyLock;
 use libfuzzer_sys::arbitrary::{Arbitrary, Unstructured};
 use libfuzzer_sys::{Corpus, fuzz_target};
 
+mod backup_file;
 mod cluster_file;
 mod config;
 mod engine;
@@ -47,6 +48,7 @@ macro_rules! targets {
 }
 
 static TARGETS: &[(&str, Target)] = targets![
+    backup_file,
     cluster_file,
     config,
     key_file,

@@ -25,6 +25,9 @@ use crate::home::{Home, LoadError, consensus_keys, read_keys_secret};
 use crate::keystore::{
     BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
 };
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use restore::fuzz_restored_paths;
 pub use restore::{OpenedBackup, Restore, invalid_backup};
 
 /// The size limit for one backed-up file, well above that of any real file in a home directory.

@@ -163,6 +163,13 @@ fn decode(content: &[u8]) -> Option<Vec<BackupEntry>> {
     Some(entries)
 }
 
+/// For tests/fuzz: decodes the decrypted content. Any accepted input must encode to the same bytes.
+#[cfg(fuzzing)]
+#[allow(clippy::unwrap_used)]
+pub fn fuzz_backup_entries(content: &[u8]) -> Option<Vec<BackupEntry>> {
+    decode(content).inspect(|entries| assert_eq!(encode(entries).unwrap().as_slice(), content))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -257,3 +257,19 @@ fn decode(chain: &ChainId, value: &[u8]) -> Option<HeldGeneration> {
     };
     Some(HeldGeneration { key, setup: key_hash, share })
 }
+
+/// For tests/fuzz: decodes a value as each kind of record in `keys/`. Accepted members must
+/// round-trip, and an accepted share must be exactly the bytes that are stored.
+#[cfg(fuzzing)]
+pub fn fuzz_key_record(chain: &ChainId, value: &[u8]) {
+    if let Some(members) = record::SealedMembers::decode(value) {
+        assert_eq!(record::SealedMembers::decode(&members.encode()), Some(members));
+    }
+    if let Some(held) = HeldShare::decode(value) {
+        assert_eq!(value.len(), record::share_record_len(value));
+        assert!(value.ends_with(held.share.to_bytes().as_slice()));
+    }
+    if let Some(HeldGeneration { key, share, .. }) = decode(chain, value) {
+        assert!(key.verifying_shares.values().all(|other| other.len() == share.public().len()));
+    }
+}

@@ -193,3 +193,17 @@ fn initial_watermarks(
     };
     keys.iter().map(watermark).collect()
 }
+
+#[cfg(fuzzing)]
+impl<R: DeserializeOwned> OpenedBackup<R> {
+    /// For tests/fuzz: reads a manifest without the cost of deriving a key.
+    pub fn fuzz_manifest(json: &[u8]) -> Option<Self> {
+        Some(Self { manifest: serde_json::from_slice(json).ok()?, entries: Vec::new() })
+    }
+}
+
+/// For tests/fuzz: the paths of the files that a restore would accept.
+#[cfg(fuzzing)]
+pub fn fuzz_restored_paths(entries: &[BackupEntry]) -> impl Iterator<Item = &Path> {
+    files(entries).map(|(name, _)| name).filter(|name| is_restorable(name))
+}

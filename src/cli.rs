@@ -33,6 +33,12 @@ use cosigner_monitor::write_exit_message;
 use common::script::{self, Outcome};
 #[doc(hidden)]
 pub use help::all_commands;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use {
+    membership::change::invitation::fuzz_invitation, membership::member::fuzz_join_requests,
+    provision::fuzz_key_list,
+};
 
 /// A remote signer for CometBFT validators, with a split or a whole key
 #[derive(Debug, Parser)]

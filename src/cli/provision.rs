@@ -11,6 +11,8 @@ use std::path::Path;
 
 use crate::cli::{Failure, Outcome};
 pub(in crate::cli) use flags::{ChainArgs, ChainOptions};
+#[cfg(fuzzing)]
+pub use key_list::fuzz_key_list;
 pub(in crate::cli) use key_list::read_key_list;
 pub(in crate::cli) use owner::give_to_service;
 pub(in crate::cli) use report::{

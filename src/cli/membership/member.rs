@@ -26,6 +26,8 @@ use crate::cli::common::hooks::HOOKS;
 use crate::cli::provision::next_steps;
 use crate::cli::{Failure, Outcome};
 use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
+#[cfg(fuzzing)]
+pub use join_request::fuzz_join_requests;
 pub(in crate::cli) use join_request::{JoinRequest, parse_join_requests};
 
 /// The most that is read from standard input. The join requests of a cluster are far smaller.

@@ -89,6 +89,12 @@ impl Entry {
     }
 }
 
+/// For tests/fuzz: the number of keys in a list.
+#[cfg(fuzzing)]
+pub fn fuzz_key_list(path: &Path) -> Result<usize, Failure> {
+    read_key_list(path).map(|keys| keys.len())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,6 +18,7 @@ mod config;
 mod engine;
 mod key_file;
 mod noise;
+mod operator_input;
 mod peer_id;
 mod peer_wire;
 mod privval_message;
@@ -53,6 +54,7 @@ static TARGETS: &[(&str, Target)] = targets![
     config,
     key_file,
     noise,
+    operator_input,
     peer_id,
     peer_wire,
     engine,

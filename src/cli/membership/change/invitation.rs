@@ -135,6 +135,14 @@ fn decode(bytes: &[u8]) -> Option<Invitation> {
     Some(Invitation { roster: Roster { name: SetupHash(*name), members }, addresses })
 }
 
+/// For tests/fuzz: checks that an accepted invitation round-trips.
+#[cfg(fuzzing)]
+pub fn fuzz_invitation(text: &str) {
+    if let Ok(invitation) = text.parse::<Invitation>() {
+        assert_eq!(invitation.to_string().parse(), Ok(invitation));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -141,6 +141,13 @@ fn missing_fingerprint_failure(address: &HostPort) -> Failure {
     ))
 }
 
+/// For tests/fuzz: the address and the fingerprint of each join request.
+#[cfg(fuzzing)]
+pub fn fuzz_join_requests(text: &str) -> Result<Vec<(HostPort, CertificatePin)>, Failure> {
+    let requests = parse_join_requests(text)?.into_iter();
+    Ok(requests.map(|request| (request.address, request.certificate)).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -46,6 +46,9 @@ mod transition;
 
 use crate::types::{Hrs, Round, Step};
 
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub use boot_record::fuzz_boot_record;
 pub use boot_record::{
     BootId, BootRecord, BootRecordContent, BootRecordError, BootRecordLock, BootRecordSlot,
     Sharing, Tag, Unproven,

@@ -35,6 +35,8 @@ mod tests;
 pub use boot::{BootId, Tag};
 pub use content::BootRecordContent;
 pub use fault::{BootRecordError, Unproven};
+#[cfg(fuzzing)]
+pub use format::fuzz_boot_record;
 pub use place::Sharing;
 pub use slot::BootRecordSlot;
 

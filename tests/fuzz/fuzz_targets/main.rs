@@ -30,6 +30,7 @@ mod share_file;
 mod sign_bytes;
 mod signer_service;
 mod state_file;
+mod state_record;
 mod vault_response;
 mod watermark_slot;
 
@@ -67,6 +68,7 @@ static TARGETS: &[(&str, Target)] = targets![
     sign_bytes,
     signer_service,
     state_file,
+    state_record,
     vault_response,
     watermark_slot,
 ];

@@ -120,3 +120,20 @@ fn padded<const N: usize>(bytes: impl Iterator<Item = u8>) -> [u8; N] {
     }
     padded
 }
+
+/// For tests/fuzz: decodes a boot record whose header and entries lack their checksums. Any
+/// accepted record must encode to the same bytes.
+#[cfg(fuzzing)]
+#[allow(clippy::unwrap_used, clippy::indexing_slicing)]
+pub fn fuzz_boot_record(bodies: &[u8]) {
+    let stored: Vec<_> = bodies.as_chunks().0.iter().map(with_checksum).collect();
+    let Some(content) = from_bytes_of_any_owner(stored.as_flattened()) else { return };
+
+    let count = u16::try_from(content.files.len()).unwrap();
+    let owner = stored[0][OWNER].try_into().unwrap();
+    assert_eq!(stored[0], header(count, content.boot, content.tag, &owner));
+    assert_eq!(stored.len(), 1 + content.files.len());
+    for (name, seq) in &content.files {
+        assert!(stored.contains(&entry(*seq, &EncodedName::new(name).unwrap())));
+    }
+}

@@ -25,6 +25,9 @@ pub mod cluster_recovery;
 pub mod commands;
 pub mod control;
 mod error;
+#[cfg(fuzzing)]
+#[doc(hidden)]
+pub mod fuzz;
 mod keepers;
 pub mod key_state;
 mod lifecycle;

@@ -30,3 +30,5 @@ pub use offline::{read_settled_signatures, recreate_cluster, remove_settled_sign
 
 use signatures::SignatureBatch;
 pub use timing::Timing;
+#[cfg(fuzzing)]
+pub(crate) use validate::fuzz_raft;

@@ -19,6 +19,7 @@ mod engine;
 mod key_file;
 mod noise;
 mod operator_input;
+mod peer_call;
 mod peer_id;
 mod peer_wire;
 mod privval_message;
@@ -32,6 +33,7 @@ mod signer_service;
 mod state_file;
 mod state_record;
 mod vault_response;
+mod vote_history;
 mod watermark_slot;
 
 /// The helpers that are shared with the other tests.
@@ -56,6 +58,7 @@ static TARGETS: &[(&str, Target)] = targets![
     key_file,
     noise,
     operator_input,
+    peer_call,
     peer_id,
     peer_wire,
     engine,
@@ -70,6 +73,7 @@ static TARGETS: &[(&str, Target)] = targets![
     state_file,
     state_record,
     vault_response,
+    vote_history,
     watermark_slot,
 ];
 

@@ -99,3 +99,19 @@ fn is_valid_membership(members: &openraft::Membership<u64, EmptyNode>) -> bool {
         && parts.iter().all(|part| !part.is_empty() && part.is_subset(&nodes))
         && nodes.iter().all(|id| RaftId::from_number(*id).is_ok())
 }
+
+/// For tests/fuzz: checks that accepted requests and replies round-trip, and that openraft can add
+/// to the index of every entry that reaches it.
+#[cfg(fuzzing)]
+pub(crate) fn fuzz_raft(json: &[u8]) {
+    crate::fuzz::parse::<super::request::RaftReply>(json);
+    let Some(request) = crate::fuzz::parse::<Request>(json) else { return };
+
+    let is_accepted = find_violation(&request, None).is_none();
+    if let Request::Append(rpc) = &request {
+        // Having applied an entry can only make the check stricter.
+        let applied = rpc.leader_commit;
+        assert!(is_accepted || find_violation(&request, applied).is_some());
+        assert!(!is_accepted || rpc.entries.iter().all(|entry| entry.log_id.index <= MAX_INDEX));
+    }
+}

@@ -189,6 +189,12 @@ fn decode_answer(answer: &[u8], from: i64, to: i64) -> HistoryResponse {
     }
 }
 
+/// For tests/fuzz: decodes a peer's history of the heights `from` to `to`.
+#[cfg(fuzzing)]
+pub fn fuzz_history_answer(answer: &[u8], from: i64, to: i64) -> HistoryResponse {
+    decode_answer(answer, from, to)
+}
+
 fn unreachable(reason: &dyn std::fmt::Display) -> HistoryResponse {
     HistoryResponse::Unreachable { unreachable: reason.to_string() }
 }

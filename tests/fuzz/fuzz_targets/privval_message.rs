@@ -1,12 +1,15 @@
 //! Fuzzes a node's messages in every dialect. The sign bytes of an accepted request must parse back
 //! to the same fields. An accepted extension without replay protection must be safe to sign. Every
-//! reply must be within CometBFT's size limit.
+//! reply must be within CometBFT's size limit. The signals and answers that a relay and a cosigner
+//! add to these messages must round-trip.
 
 use cosigner::privval::{
     Dialect, Echo, ExtensionSignature, RawAllowed, RawBytes, Reply, ReplyKind, Request,
     SignRequest, Version, parse_for, parse_sign_bytes, sign_bytes,
 };
 use cosigner::types::{Algorithm, ChainId, PublicKey, Signature};
+use cosigner_net::node::{RelayDescription, RelaySignal, relay_pong};
+use prost::Message as _;
 
 /// The longest reply that CometBFT up to v0.39, v1 and v2 read, in bytes.
 const MAX_REPLY_BYTES: usize = 10_240;
@@ -87,7 +90,27 @@ fn check_dialect(body: &[u8], dialect: &Dialect) {
     }
 }
 
+fn check_relay_message(body: &[u8]) {
+    if let Some(signal) = RelaySignal::parse(body) {
+        assert_eq!(signal.encode(), body);
+        // Earlier releases must take a signal for a plain ping.
+        assert!(matches!(parse_for(body, &DIALECTS[0]), Ok(Request::Ping)));
+    }
+
+    if let Some(report) = relay_pong::parse(body) {
+        let frame = relay_pong::encode(Some(report));
+        // The length prefix of so short a message has one byte.
+        assert_eq!(relay_pong::parse(&frame[1..]), Some(report));
+    }
+
+    if let Ok(description) = RelayDescription::decode(body) {
+        let encoded = description.encode_to_vec();
+        assert_eq!(RelayDescription::decode(encoded.as_slice()).ok(), Some(description));
+    }
+}
+
 pub fn run(body: &[u8]) {
+    check_relay_message(body);
     for dialect in &DIALECTS {
         check_dialect(body, dialect);
     }

@@ -108,7 +108,7 @@ pub(in crate::cli) fn listen_step(key: &NewKey, signer: &PeerId, who: &str) -> S
         return format!(
             "If --validator is a relay, run this on its machine, and follow what it prints:\n  \
              cosigner relay init --chain-id {} --signer {signer}\n\
-             {begin}{key_file}Only without a relay, set this in the node's config.toml:\n  \
+             {begin}{key_file}If --validator is the node itself, set this in its config.toml:\n  \
              priv_validator_laddr = \"{address}\"\n\
              Then start the node.",
             shell_quote(key.chain().as_str())

@@ -55,7 +55,8 @@ fn check_verification_code(
     }
     Err(Failure::refused(format!(
         "the verification code does not match the machine proposed for {address}. Nothing was \
-         approved. If you typed the code correctly, either the join request or the invitation was \
-         altered in transit, or the invitation predates a membership change"
+         approved. Check the code, and that the address is the one that `join` printed. Otherwise \
+         either the join request or the invitation was altered in transit, or the invitation \
+         predates a membership change"
     )))
 }

@@ -215,9 +215,9 @@ fn next_step_of_member(home: &Home, node: &CosignerSettings, inventory: &Invento
         ),
         Err(Failure { message, .. }) => format!(
             "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
-             {start}\n\
-             Then check `cosigner status`. If several cosigners were lost, start none of them, and \
-             see `cosigner state recover-cluster --help`.\n"
+             If several cosigners were lost, start none of them, and see `cosigner state \
+             recover-cluster --help`.\n\
+             If only this one was lost: {start}\n"
         ),
     }
 }

@@ -285,7 +285,7 @@ fn change_members(validator: &mut Validator) {
         invite: page.take("sudo -u cosigner cosigner invite"),
         join: page.take("cosigner join"),
     };
-    let [add, remove, replace, threshold] = [PROPOSE; 4].map(|prefix| page.take(prefix));
+    let [add, replace, remove, threshold] = [PROPOSE; 4].map(|prefix| page.take(prefix));
     let both = ["10.0.0.12", "10.0.0.13"];
 
     // The accident itself may cost votes, if the machine held a node's connection.

@@ -14,6 +14,8 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 const PASSPHRASE: &str = "correct horse";
+/// The first line of a file with one share, and of a file with several.
+const FIRST_LINES: [&[u8]; 2] = [b"cosigner share 1\n", b"cosigner share 2\n"];
 
 fn head() -> ShareHead {
     ShareHead {
@@ -44,15 +46,16 @@ fn check_head(file: &[u8]) {
         Ok(head) => {
             let ShareHead { member, members, serial, chain } = head;
             let chain = chain.as_str().as_bytes();
-            let written = [
-                b"cosigner share 1\n".as_slice(),
+            let written: [&[u8]; 5] = [
                 &member.get().to_be_bytes(),
                 &members.0,
                 &serial.to_be_bytes(),
                 &[u8::try_from(chain.len()).unwrap()],
                 chain,
             ];
-            assert!(file.starts_with(&written.concat()));
+            let mut first_lines = FIRST_LINES.iter();
+            let rest = first_lines.find_map(|line| file.strip_prefix(*line)).unwrap();
+            assert!(rest.starts_with(&written.concat()));
         }
         Err(error) => assert!(!error.to_string().is_empty()),
     }

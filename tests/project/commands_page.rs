@@ -18,7 +18,8 @@ fn page(program: &Command) -> String {
          <!-- Generated: {WRITE_PAGES_ENV}=1 cargo test --test project commands_page -->\n\n\
          For flags and examples, run `cosigner COMMAND --help`. Results go to standard output, and everything else to standard error.\n\
          See also the [exit codes](codes.md#exit-codes).\n\n\
-         The home directory is `--home DIR`. The default is `~/.cosigner`, or `/var/lib/cosigner` if only that one has been set up.\n"
+         The home directory is `--home DIR`. The default is `~/.cosigner`, or `/var/lib/cosigner` if only that one has been set up.\n\
+         `init`, `join` and `restore` never choose `/var/lib/cosigner` by themselves.\n"
     );
 
     for group in all_commands(program) {

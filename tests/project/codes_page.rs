@@ -49,6 +49,7 @@ fn codes_page_matches_the_enums() {
 
 /// One row for each code, with its meaning, its remedy and the alerts that it raises.
 fn findings() -> String {
+    let rules = read(ALERTS);
     let mut table = String::from("| Code | Meaning | Remedy | Alert |\n|---|---|---|---|\n");
     for variant in variants("crates/monitor/src/status/codes.rs", "Code") {
         let Variant { code, paragraphs, .. } = &variant;
@@ -58,7 +59,7 @@ fn findings() -> String {
             let short = name.trim_start_matches("Cosigner");
             format!("[{short}](../alerts.md#{})", name.to_lowercase())
         };
-        let links: Vec<String> = alerts(&variant).iter().map(link).collect();
+        let links: Vec<String> = alerts(&variant, &rules).iter().map(link).collect();
         let alerts = if links.is_empty() { "–".to_owned() } else { links.join(", ") };
         writeln!(table, "| `{code}` | {} | {remedy} | {alerts} |", paragraphs[0]).unwrap();
     }
@@ -66,8 +67,7 @@ fn findings() -> String {
 }
 
 /// The alerts that a code raises. Asserts that its `Alert:` paragraph agrees with the rules.
-fn alerts(variant: &Variant) -> Vec<String> {
-    let rules = read(ALERTS);
+fn alerts(variant: &Variant, rules: &str) -> Vec<String> {
     let code = &variant.code;
     let own = variant.labelled("Alert: ");
 
@@ -78,7 +78,7 @@ fn alerts(variant: &Variant) -> Vec<String> {
 
     if Code::REASONS.iter().any(|reason| reason.to_string() == *code) {
         names.push("CosignerNotReady".to_owned());
-    } else if is_excluded_from_catch_all(&rules, code) {
+    } else if is_excluded_from_catch_all(rules, code) {
         assert!(own.is_some(), "CosignerFinding leaves out {code}, so it needs `Alert:`");
     } else {
         assert!(own.is_none(), "{code} raises CosignerFinding, so it needs no `Alert:`");

@@ -21,7 +21,7 @@ const CLUSTER_STEPS: [&str; 3] = ["scp -p", "umask 077", "chown"];
 /// Calls `after_step` after each step that changes a machine.
 pub fn with_relay(machines: &mut Machines, mut after_step: impl FnMut(&mut Machines)) {
     let mut page = Page::open("docs/setup.md");
-    map_relay_address(machines);
+    map_relay_address(machines, "10.0.0.1:26661");
 
     // The default ports may be in use on the machine that runs the test.
     let flags = "--node tcp://10.0.0.1:26659 --ops-listen 127.0.0.1:2223";
@@ -56,25 +56,28 @@ pub fn without_relay(machines: &mut Machines) {
 
 /// Follows step 1 of `docs/relay.md`, and returns the relay's address.
 pub fn relay_for_running_cluster(machines: &mut Machines) -> String {
-    map_relay_address(machines);
-    let signer = machines.run(COSIGNERS[0], "sudo -u cosigner cosigner peer-id 2>/dev/null");
-    let flags = format!("{} --ops-listen 127.0.0.1:2223", signer.trim());
-    let block = Page::open("docs/relay.md").take(INIT).replace("SIGNER_ID", &flags);
-    between(&init_relay(machines, &block), "address = \"", '"').to_owned()
+    map_relay_address(machines, "10.0.0.1:26661");
+    let block = Page::open("docs/relay.md").take(INIT);
+    between(&init_relay_with_signer(machines, &block), "address = \"", '"').to_owned()
 }
 
 /// Runs the first step of adding a chain, and maps the relay's ID for the following steps.
 pub fn relay_for_new_chain(machines: &mut Machines, block: &str) {
-    machines.map_address("10.0.0.4:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
-    let signer = machines.run(COSIGNERS[0], "sudo -u cosigner cosigner peer-id 2>/dev/null");
-    let flags =
-        format!("{} --node tcp://10.0.0.4:26659 --ops-listen 127.0.0.1:2223", signer.trim());
-    let output = init_relay(machines, &block.replace("SIGNER_ID", &flags));
+    map_relay_address(machines, "10.0.0.4:26661");
+    let block = block.replace(INIT, &format!("{INIT} --node tcp://10.0.0.4:26659"));
+    let output = init_relay_with_signer(machines, &block);
     machines.map_address("RELAY_ID", between(&output, "noise://", '@'));
 }
 
-fn map_relay_address(machines: &mut Machines) {
-    machines.map_address("10.0.0.1:26661", &format!("{}:{}", machines.node_ip(), ports::free()));
+/// Fills in the peer ID of the running cosigners.
+fn init_relay_with_signer(machines: &mut Machines, block: &str) -> String {
+    let signer = machines.run(COSIGNERS[0], "sudo -u cosigner cosigner peer-id 2>/dev/null");
+    let flags = format!("{} --ops-listen 127.0.0.1:2223", signer.trim());
+    init_relay(machines, &block.replace("SIGNER_ID", &flags))
+}
+
+fn map_relay_address(machines: &mut Machines, address: &str) {
+    machines.map_address(address, &format!("{}:{}", machines.node_ip(), ports::free()));
 }
 
 /// Returns the output of `split-key`.

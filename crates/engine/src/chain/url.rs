@@ -1,5 +1,6 @@
 //! The URL of an RPC. It may hold a password or an API key, so only its origin is ever shown.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
@@ -73,8 +74,12 @@ impl RpcUrl {
         let secrets =
             decoded.chain(token.iter().flat_map(|header| header.split(' ').nth(1)).map(Into::into));
 
-        let secrets = secrets.filter(|secret| secret.len() >= MIN_SECRET_BYTES);
-        secrets.fold(text.to_owned(), |text, secret| text.replace(&*secret, "…"))
+        // Longest first, because a password that contains the user name would no longer match once
+        // the name is removed.
+        let mut secrets: Vec<_> =
+            secrets.filter(|secret| secret.len() >= MIN_SECRET_BYTES).collect();
+        secrets.sort_by_key(|secret| Reverse(secret.len()));
+        secrets.into_iter().fold(text.to_owned(), |text, secret| text.replace(&*secret, "…"))
     }
 
     fn origin(&self) -> String {
@@ -241,6 +246,12 @@ mod tests {
         }
         assert_eq!(url("http://n:1?key=k").call_url("/status"), "http://n:1/status?key=k");
         assert_eq!(url("http://a:b%40c@n:1").authorization().unwrap(), "Basic YTpiQGM=");
+    }
+
+    #[test]
+    fn password_that_contains_the_user_name_is_redacted_whole() {
+        let rpc = url("https://operator:operator-s3cret@rpc.example");
+        assert_eq!(rpc.redact("operator gave operator-s3cret"), "… gave …");
     }
 
     #[test]

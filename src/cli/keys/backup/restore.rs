@@ -217,7 +217,8 @@ fn next_step_of_member(home: &Home, node: &CosignerSettings, inventory: &Invento
             "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
              If several cosigners were lost, start none of them, and see `cosigner state \
              recover-cluster --help`.\n\
-             If only this one was lost: {start}\n"
+             If no other cosigner was lost, start it to recover its state from its peers: {}\n",
+            start_command()
         ),
     }
 }

@@ -15,6 +15,7 @@ pub mod figures;
 pub mod full_disk;
 pub mod limits;
 pub mod load;
+pub mod log_gap;
 pub mod oracle;
 mod oracle_tests;
 pub mod power_cut;
@@ -28,7 +29,8 @@ use self::figures::Figures;
 use self::full_disk::SmallDisk;
 use self::limits::{RunLimits, env_number};
 use self::load::{IdleNodes, Load, LoadResults};
-use self::oracle::Eras;
+use self::log_gap::LogGap;
+use self::oracle::History;
 use self::power_cut::Recording;
 use support::cluster::{Cluster, ClusterSpec};
 use support::mock_node::MockNode;
@@ -52,8 +54,8 @@ fn assert_survives_faults(title: &'static str, spec: ClusterSpec) {
     let mut injector = FaultInjector::new(cluster, &load, Figures::new(title), rng);
     injector.run(&RunLimits::from_environment());
 
-    let FaultInjector { cluster, mut figures, eras, .. } = injector;
-    let results = stop_and_check(cluster, load, &eras, &mut figures);
+    let FaultInjector { cluster, mut figures, history, .. } = injector;
+    let results = stop_and_check(cluster, load, &history, &mut figures);
     figures.print();
 
     // A run in which almost nothing is signed proves nothing.
@@ -88,7 +90,7 @@ fn whole_key_cluster_survives_crashes_rollbacks_and_clock_skew() {
 fn stop_and_check(
     mut cluster: Cluster,
     load: Load,
-    eras: &Eras,
+    history: &History,
     figures: &mut Figures,
 ) -> LoadResults {
     let results = load.finish();
@@ -96,14 +98,15 @@ fn stop_and_check(
         cluster.terminate(id);
     }
 
-    let released = oracle::assert_safety(&cluster, eras, &results);
+    let totals = oracle::assert_safety(&cluster, history, &results);
 
     figures.add("votes asked", results.requests);
     figures.add("votes signed", results.signed);
     figures.add("votes denied", results.denied);
     figures.add("votes failed", results.failed);
     figures.add("votes not answered in 1 s", results.timed_out);
-    figures.add("shares or approvals given", u64::try_from(released).unwrap());
+    figures.add("shares or approvals given", u64::try_from(totals.releases).unwrap());
+    figures.add("signatures whose log lines a kill lost", u64::try_from(totals.unlogged).unwrap());
     figures.add("double signs", 0);
     results
 }
@@ -121,16 +124,17 @@ fn cluster_keeps_signing_with_one_slow_stuck_failing_or_full_disk() {
     let load = nodes.start_load(&cluster, &mut rng, BLOCK_INTERVAL);
 
     let mut figures = Figures::new("2-of-3");
+    let mut history = History::default();
     let duration = Duration::from_millis(700);
     for _ in 0..env_number("COSIGNER_CHAOS_ROUNDS", 1) {
         for fault in FAULTS {
-            let context = (&mut rng, &mut figures);
+            let context = (&mut rng, &mut figures, &mut history.log_gaps);
             bad_disk::inject(&mut cluster, &load, fault, duration, context);
         }
     }
 
     cluster.wait_all_ready();
-    stop_and_check(cluster, load, &Eras::new(), &mut figures);
+    stop_and_check(cluster, load, &history, &mut figures);
     figures.print();
 }
 
@@ -166,7 +170,9 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     figures.add("votes signed on full disks", load.results().signed - before);
 
     // A starting cosigner needs space for its database, so it exits and reports the full disk.
-    cluster.restart(1);
+    cluster.kill(1);
+    let log_gaps = vec![LogGap::after_kill(&cluster, 1)];
+    cluster.start(1);
     let exit_status = cluster.wait_ended(1);
     println!("a start on a full disk: {exit_status}\n{}", last_line(&cluster.log(1)));
     assert!(full_disk::reports_full_disk(&cluster.log(1)), "{}", last_line(&cluster.log(1)));
@@ -177,7 +183,7 @@ fn cluster_signs_on_full_disks_and_recovers_when_space_is_freed() {
     cluster.wait_all_ready();
     wait_for_signatures("after space is freed", 20);
 
-    stop_and_check(cluster, load, &Eras::new(), &mut figures);
+    stop_and_check(cluster, load, &History { log_gaps, ..History::default() }, &mut figures);
     figures.print();
 }
 

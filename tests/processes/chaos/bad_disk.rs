@@ -13,6 +13,7 @@ use support::wait::TIMEOUT;
 
 use crate::chaos::figures::Figures;
 use crate::chaos::load::Load;
+use crate::chaos::log_gap::LogGap;
 
 /// The test fails if no system call has triggered the fault within this time.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -104,7 +105,7 @@ pub fn inject(
     load: &Load,
     fault: (Target, Fault),
     duration: Duration,
-    (rng, figures): (&mut Rng, &mut Figures),
+    (rng, figures, log_gaps): (&mut Rng, &mut Figures, &mut Vec<LogGap>),
 ) {
     let id = rng.pick(&cluster.ids());
     // `strace` counts calls per thread, and any of several threads may write the database.
@@ -115,6 +116,7 @@ pub fn inject(
     println!("member {id}: {fault:?} from call {first_call} on");
 
     cluster.kill(id);
+    log_gaps.push(LogGap::after_kill(cluster, id));
     let log_offset = cluster.log(id).len();
     let start = faulty_start_command(cluster, id, fault, first_call);
     cluster.start_by(id, start);
@@ -177,6 +179,7 @@ pub fn inject(
         Some(_) => drop(cluster.wait_ended(id)),
         None => cluster.kill(id),
     }
+    log_gaps.push(LogGap::after_kill(cluster, id));
     cluster.start(id);
     let is_recovered = || cluster.recovery_status(id).is_none();
     wait::until(TIMEOUT, || format!("cosigner {id} to finish state recovery"), is_recovered);

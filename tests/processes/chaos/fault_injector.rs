@@ -19,7 +19,8 @@ use support::{disk, wait};
 use crate::chaos::figures::Figures;
 use crate::chaos::limits::RunLimits;
 use crate::chaos::load::{Load, Position};
-use crate::chaos::oracle::{self, Eras};
+use crate::chaos::log_gap::LogGap;
+use crate::chaos::oracle::{self, History};
 
 /// How soon signing must resume after the faults end, even on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,8 +31,7 @@ const MAX_CLOCK_OFFSET_SECONDS: u32 = 12 * 3600;
 pub struct FaultInjector<'l> {
     pub cluster: Cluster,
     pub figures: Figures,
-    /// The points in each log at which the cosigner's disk was rolled back.
-    pub eras: Eras,
+    pub history: History,
     rng: Rng,
     load: &'l Load,
     clocks: Clocks,
@@ -52,7 +52,7 @@ impl<'l> FaultInjector<'l> {
         Self {
             cluster,
             figures,
-            eras: Eras::new(),
+            history: History::default(),
             rng,
             load,
             clocks,
@@ -119,6 +119,7 @@ impl<'l> FaultInjector<'l> {
     fn kill(&mut self, id: usize) {
         self.paused.retain(|(_, paused_id)| *paused_id != id);
         self.cluster.kill(id);
+        self.history.log_gaps.push(LogGap::after_kill(&self.cluster, id));
         self.figures.increment("kills");
     }
 
@@ -379,7 +380,7 @@ impl<'l> FaultInjector<'l> {
         // Start a new era for the oracle, because the watermark has legitimately decreased.
         let log = self.cluster.directory().join(format!("cosigner-{id}.log"));
         let length = usize::try_from(fs::metadata(log).unwrap().len()).unwrap();
-        self.eras.entry(id).or_default().push(length);
+        self.history.eras.entry(id).or_default().push(length);
         self.highest_watermarks.remove(&id);
 
         if self.rng.below::<u8>(2) == 0 {

@@ -5,7 +5,8 @@
 //! At the end of a run, it compares the shares and approvals in the cosigners' logs with the
 //! signatures that the nodes received and with the watermark files. A disk rollback erases a
 //! cosigner's record, so each log is split into eras at the rollbacks. The oracle sees only what
-//! was logged, so it also checks that the logs account for every signature.
+//! was logged, so it also checks that the logs account for every signature, apart from the
+//! [`LogGap`] that each kill leaves.
 //!
 //! A content is what is signed, ignoring the timestamp. It is completed once a quorum has released
 //! shares or approvals for it in one signing session. I1 to I3 are invariants in
@@ -21,9 +22,25 @@ use support::cluster::Cluster;
 use support::double_sign_oracle::{self, ReleasedShare};
 
 use crate::chaos::load::{LoadResults, Position};
+use crate::chaos::log_gap::{self, LogGap};
 
 /// For each member ID, the byte offsets in its log at which its disk was rolled back.
-pub type Eras = BTreeMap<usize, Vec<usize>>;
+type Eras = BTreeMap<usize, Vec<usize>>;
+
+/// The faults that the oracle must know of to read the logs.
+#[derive(Default)]
+pub struct History {
+    pub eras: Eras,
+    pub log_gaps: Vec<LogGap>,
+}
+
+/// What the oracle counted in a safe run.
+pub struct Totals {
+    /// The logged shares and approvals.
+    pub releases: usize,
+    /// The signatures that only a [`LogGap`] explains.
+    pub unlogged: usize,
+}
 
 /// A released share or approval, with the era in which it was released.
 pub(super) struct ReleaseInEra {
@@ -33,8 +50,8 @@ pub(super) struct ReleaseInEra {
     pub(super) is_last_era: bool,
 }
 
-/// Panics unless every safety property holds. Returns the number of released shares and approvals.
-pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> usize {
+/// Panics unless every safety property holds.
+pub fn assert_safety(cluster: &Cluster, history: &History, results: &LoadResults) -> Totals {
     assert!(results.invalid.is_empty(), "signatures that do not verify: {:#?}", results.invalid);
     let double_signs = results.double_signs();
     assert!(
@@ -42,10 +59,11 @@ pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> u
         "DOUBLE SIGN: validators got signatures of two contents: {double_signs:#?}"
     );
 
-    let releases = collect_releases(cluster, eras);
+    let releases = collect_releases(cluster, &history.eras);
     assert_one_content_per_era(&releases);
     let complete = assert_one_complete_content(&releases, cluster.quorum());
-    assert_signatures_are_logged(results, &complete);
+    let unlogged =
+        assert_signatures_are_logged(results, &releases, &history.log_gaps, cluster.quorum());
 
     for id in cluster.ids() {
         let own_releases: Vec<&ReleaseInEra> =
@@ -53,7 +71,7 @@ pub fn assert_safety(cluster: &Cluster, eras: &Eras, results: &LoadResults) -> u
         assert_watermark_covers(cluster, id, &own_releases, &complete);
     }
 
-    releases.len()
+    Totals { releases: releases.len(), unlogged }
 }
 
 fn collect_releases(cluster: &Cluster, eras: &Eras) -> Vec<ReleaseInEra> {
@@ -97,21 +115,27 @@ pub(super) fn assert_one_content_per_era(releases: &[ReleaseInEra]) {
     assert!(violations.is_empty(), "(member, era, h/r/s) with two contents: {violations:#?}");
 }
 
+/// The cosigners that released for each position, content, session and signing set.
+fn members_by_session(
+    releases: &[ReleaseInEra],
+) -> BTreeMap<(&str, &str, &str, u64), BTreeSet<usize>> {
+    let mut sessions: BTreeMap<_, BTreeSet<usize>> = BTreeMap::new();
+    for ReleaseInEra { share, .. } in releases {
+        let session =
+            (share.hrs.as_str(), share.content.as_str(), share.session.as_str(), share.set);
+        sessions.entry(session).or_default().insert(share.member);
+    }
+    sessions
+}
+
 /// Panics if sessions reached a quorum for two contents at one height, round and step. Returns the
 /// completed content at each position.
 pub(super) fn assert_one_complete_content(
     releases: &[ReleaseInEra],
     quorum: usize,
 ) -> BTreeMap<String, String> {
-    let mut sessions: BTreeMap<(&str, &str, &str, u64), BTreeSet<usize>> = BTreeMap::new();
-    for ReleaseInEra { share, .. } in releases {
-        let session =
-            (share.hrs.as_str(), share.content.as_str(), share.session.as_str(), share.set);
-        sessions.entry(session).or_default().insert(share.member);
-    }
-
     let mut complete: BTreeMap<String, String> = BTreeMap::new();
-    for ((hrs, content, ..), members) in sessions {
+    for ((hrs, content, ..), members) in members_by_session(releases) {
         if members.len() < quorum {
             continue;
         }
@@ -123,11 +147,35 @@ pub(super) fn assert_one_complete_content(
 }
 
 /// Checks that the logs account for every signature. Otherwise the other checks prove nothing.
-fn assert_signatures_are_logged(results: &LoadResults, complete: &BTreeMap<String, String>) {
-    for (height, round, step) in results.contents.keys() {
-        let hrs = format!("{height}/{round}/{step}");
-        assert!(complete.contains_key(&hrs), "a signature at {hrs} that no session has completed");
+/// Returns the number of signatures that only `gaps` explain.
+pub(super) fn assert_signatures_are_logged(
+    results: &LoadResults,
+    releases: &[ReleaseInEra],
+    gaps: &[LogGap],
+    quorum: usize,
+) -> usize {
+    let mut sessions_at: BTreeMap<Position, Vec<BTreeSet<usize>>> = BTreeMap::new();
+    for ((hrs, ..), members) in members_by_session(releases) {
+        sessions_at.entry(parse(hrs)).or_default().push(members);
     }
+
+    let mut unlogged = 0;
+    for position in results.contents.keys() {
+        // Kills can also have lost all lines of a session.
+        let sessions = sessions_at.remove(position).unwrap_or_else(|| vec![BTreeSet::new()]);
+        if sessions.iter().any(|members| members.len() >= quorum) {
+            continue;
+        }
+
+        assert!(
+            sessions
+                .iter()
+                .any(|members| log_gap::may_reach_quorum(members, gaps, *position, quorum)),
+            "a signature at {position:?} that no session has completed"
+        );
+        unlogged += 1;
+    }
+    unlogged
 }
 
 /// Reads the current watermark of a cosigner from its disk.

@@ -329,7 +329,7 @@ impl Recording {
 }
 
 /// Returns, for each moment of the trace, the highest position for which a share or approval was
-/// released before it. A cosigner logs each release before it sends anything.
+/// logged before it. The log is queued, so a release can be slightly earlier than its line.
 fn released_before(trace: &Trace, logs: &Path) -> Vec<Position> {
     let mut highest = (0, 0, 0);
     let mut released = Vec::new();

@@ -12,6 +12,9 @@ use support::double_sign_oracle;
 use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use support::rng::Rng;
 
+use crate::chaos::log_gap::{self, LogGap};
+use crate::chaos::oracle;
+
 /// The number of heights to request: `COSIGNER_TEST_HEIGHTS`, or 60 by default.
 fn heights() -> usize {
     std::env::var("COSIGNER_TEST_HEIGHTS").map_or(60, |heights| heights.parse().unwrap())
@@ -42,12 +45,19 @@ fn run_node(mut mock_node: MockNode, number: u8, start: &Barrier, outcomes: &Out
     }
 }
 
+/// What a fault injector did.
+#[derive(Default)]
+struct Faults {
+    count: usize,
+    log_gaps: Vec<LogGap>,
+}
+
 /// In about one step of twenty, kills one or two cosigners at a random instant during the requests,
-/// and restarts them a few steps later. Returns the number of kills.
-fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
+/// and restarts them a few steps later.
+fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> Faults {
     // Each entry is (steps until the restart, member ID).
     let mut dead: Vec<(usize, usize)> = Vec::new();
-    let mut kill_count = 0;
+    let mut faults = Faults::default();
     for step in 0..heights() * KINDS.len() {
         dead.retain_mut(|(steps, id)| {
             if *steps == 0 {
@@ -73,17 +83,18 @@ fn kill_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize 
             println!("step {step}: kill -9 of member {victim}");
             cluster.kill(victim);
             dead.push((rng.below(5), victim));
-            kill_count += 1;
+            faults.count += 1;
+            faults.log_gaps.push(LogGap::after_kill(cluster, victim));
         }
     }
-    kill_count
+    faults
 }
 
 /// Pauses a cosigner, often the leader, at a random instant during the requests. Resumes it during
-/// a later step, after an election has had time to finish. Returns the number of pauses.
-fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usize {
+/// a later step, after an election has had time to finish.
+fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> Faults {
     let mut paused: Option<(Instant, usize)> = None;
-    let mut pause_count = 0;
+    let mut faults = Faults::default();
     for step in 0..heights() * KINDS.len() {
         start.wait();
         thread::sleep(Duration::from_micros(100) * rng.below(30));
@@ -100,7 +111,7 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
                 println!("step {step}: member {id} is stopped");
                 cluster.pause(id);
                 paused = Some((Instant::now() + PAUSE_DURATION, id));
-                pause_count += 1;
+                faults.count += 1;
             }
             _ => {}
         }
@@ -109,7 +120,7 @@ fn freeze_members(cluster: &mut Cluster, rng: &mut Rng, start: &Barrier) -> usiz
     if let Some((_, id)) = paused {
         cluster.resume(id);
     }
-    pause_count
+    faults
 }
 
 /// Checks that every signature is valid and that at most one block was signed at each step. Returns
@@ -135,8 +146,22 @@ fn check_outcomes(outcomes: &BTreeMap<(i64, Kind), Vec<(u8, SignOutcome)>>) -> V
     signed
 }
 
-/// Injects faults while the nodes send requests, and returns their number.
-type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> usize;
+/// Stops all cosigners with SIGTERM, so that they write their queued log lines.
+fn flush_logs(cluster: &mut Cluster) {
+    // A cosigner that has only just started does not handle signals yet.
+    let running = cluster.running();
+    for id in cluster.ids().into_iter().filter(|id| !running.contains(id)) {
+        cluster.start(id);
+    }
+    cluster.wait_peers_connected();
+
+    for id in cluster.ids() {
+        cluster.terminate(id);
+    }
+}
+
+/// Injects faults while the nodes send requests.
+type InjectFaults = fn(&mut Cluster, &mut Rng, &Barrier) -> Faults;
 
 fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
     let mut rng = Rng::from_environment();
@@ -162,18 +187,22 @@ fn never_signs_two_blocks(spec: ClusterSpec, inject_faults: InjectFaults) {
             thread::spawn(move || run_node(mock_node, number, &start, &outcomes))
         })
         .collect();
-    let fault_count = inject_faults(&mut cluster, &mut rng, &start);
+    let Faults { count: fault_count, log_gaps } = inject_faults(&mut cluster, &mut rng, &start);
     for validator in node_threads {
         validator.join().unwrap();
     }
 
+    flush_logs(&mut cluster);
     let releases = double_sign_oracle::collect(&cluster.logs());
     double_sign_oracle::assert_one_content_per_member(&releases);
     double_sign_oracle::assert_one_complete_content(&releases, cluster.quorum());
     let signed = check_outcomes(&outcomes.lock().unwrap());
     for hrs in &signed {
-        let signers = double_sign_oracle::count_signers_at(&releases, hrs);
-        assert!(signers >= cluster.quorum(), "the oracle missed a signature at {hrs}");
+        let signers = double_sign_oracle::signers_at(&releases, hrs);
+        assert!(
+            log_gap::may_reach_quorum(&signers, &log_gaps, oracle::parse(hrs), cluster.quorum()),
+            "the oracle missed a signature at {hrs}"
+        );
     }
 
     let step_count = heights() * KINDS.len();

@@ -1,8 +1,8 @@
 //! The oracle of the double-sign tests: what each cosigner released, according to its own log.
 //!
 //! A cosigner logs a line with the target `cosigner::gave` before a share or approval leaves the
-//! process. So anything that these lines do not show was not released. The cosigners must run with
-//! [`LOG_LEVEL`], or the oracle sees nothing.
+//! process. So these lines show every release, except the last ones of a process that was killed
+//! with lines still queued. The cosigners must run with [`LOG_LEVEL`], or the oracle sees nothing.
 //!
 //! Invariant I1 (docs/internals/design.md) allows one content at each height, round and step.
 //! Contents are compared by their signed fields, without the timestamp.
@@ -41,7 +41,7 @@ pub fn collect(logs: &[String]) -> Vec<ReleasedShare> {
 }
 
 /// Returns `None` for other log targets and for raw bytes. Panics if a release line is malformed.
-fn parse(member: usize, line: &str) -> Option<ReleasedShare> {
+pub fn parse(member: usize, line: &str) -> Option<ReleasedShare> {
     if !line.contains("cosigner::gave") {
         return None;
     }
@@ -103,12 +103,7 @@ pub fn assert_one_complete_content(releases: &[ReleasedShare], threshold: usize)
     }
 }
 
-/// Counts the cosigners that released a share or approval at this height, round and step.
-pub fn count_signers_at(releases: &[ReleasedShare], hrs: &str) -> usize {
-    releases
-        .iter()
-        .filter(|release| release.hrs == hrs)
-        .map(|release| release.member)
-        .collect::<BTreeSet<_>>()
-        .len()
+/// The cosigners that released a share or approval at this height, round and step.
+pub fn signers_at(releases: &[ReleasedShare], hrs: &str) -> BTreeSet<usize> {
+    releases.iter().filter(|release| release.hrs == hrs).map(|release| release.member).collect()
 }

@@ -256,8 +256,7 @@ impl<'l> FaultInjector<'l> {
         }
 
         for id in self.cluster.ids() {
-            let Some(stored) = oracle::watermark(&self.cluster, id) else { continue };
-            let current = stored.record.hrs().map_or((0, 0, 0), oracle::position);
+            let Some(current) = oracle::watermark_position(self.cluster.home(id)) else { continue };
             let highest = self.highest_watermarks.entry(id).or_insert(current);
             assert!(
                 current >= *highest,

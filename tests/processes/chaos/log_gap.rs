@@ -24,8 +24,8 @@ pub struct LogGap {
 impl LogGap {
     /// Reads the log and the watermark of a cosigner that was killed and has not started again.
     pub fn after_kill(cluster: &Cluster, member: usize) -> Self {
-        let watermark = oracle::watermark(cluster, member).and_then(|stored| stored.record.hrs());
-        Self::new(member, &cluster.log(member), watermark.map_or((0, 0, 0), oracle::position))
+        let watermark = oracle::watermark_position(cluster.home(member)).unwrap_or_default();
+        Self::new(member, &cluster.log(member), watermark)
     }
 
     pub(super) fn new(member: usize, log: &str, watermark: Position) -> Self {

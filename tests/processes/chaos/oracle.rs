@@ -13,6 +13,7 @@
 //! docs/internals/design.md.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use cosigner::privval::sign_bytes;
 use cosigner::types::{Hrs, Timestamp};
@@ -27,7 +28,7 @@ use crate::chaos::log_gap::{self, LogGap};
 /// For each member ID, the byte offsets in its log at which its disk was rolled back.
 type Eras = BTreeMap<usize, Vec<usize>>;
 
-/// The faults that the oracle must know of to read the logs.
+/// The rollbacks and kills of a run, which the oracle needs to interpret the logs.
 #[derive(Default)]
 pub struct History {
     pub eras: Eras,
@@ -179,13 +180,18 @@ pub(super) fn assert_signatures_are_logged(
 }
 
 /// Reads the current watermark of a cosigner from its disk.
-pub fn watermark(cluster: &Cluster, id: usize) -> Option<Stored> {
-    let watermarks = watermark::list(&cluster.home(id).join("state/watermarks")).ok()?;
+fn watermark(home: &Path) -> Option<Stored> {
+    let watermarks = watermark::list(&home.join("state/watermarks")).ok()?;
     watermarks.into_iter().next()?.ok()
 }
 
+/// The position of a cosigner's watermark, which is zero if the cosigner has never signed.
+pub fn watermark_position(home: &Path) -> Option<Position> {
+    Some(watermark(home)?.record.hrs().map_or((0, 0, 0), position))
+}
+
 /// Converts to the tuple by which these tests order requests.
-pub fn position(hrs: Hrs) -> Position {
+fn position(hrs: Hrs) -> Position {
     (hrs.height.get(), hrs.round.get(), hrs.step.number())
 }
 
@@ -198,7 +204,8 @@ fn assert_watermark_covers(
     own_releases: &[&ReleaseInEra],
     complete: &BTreeMap<String, String>,
 ) {
-    let stored = watermark(cluster, id).unwrap_or_else(|| panic!("no watermark of member {id}"));
+    let stored =
+        watermark(cluster.home(id)).unwrap_or_else(|| panic!("no watermark of member {id}"));
     let mark = stored.record.mark();
     let current = mark.map(Mark::hrs).map(position);
 

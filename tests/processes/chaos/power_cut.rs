@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cosigner::watermark;
 use support::cluster::{Cluster, ClusterSpec};
 use support::process::{Process, tail};
 use support::rng::Rng;
@@ -185,7 +184,7 @@ impl Recording {
                 highest = self.released[index];
                 let to = self.images.path().join("durable");
                 disk.cut(Cut::Nothing, rng, &to);
-                let durable = watermark_of(&to);
+                let durable = oracle::watermark_position(&to);
                 assert!(
                     durable >= Some(highest),
                     "released {highest:?}, but synced only {durable:?}"
@@ -209,7 +208,8 @@ impl Recording {
                 let to = self.images.path().join("unsynced");
                 disk.cut(Cut::Nothing, rng, &to);
                 lost += u32::from(
-                    watermark_of(&to).is_none_or(|durable| durable < self.released[index]),
+                    oracle::watermark_position(&to)
+                        .is_none_or(|durable| durable < self.released[index]),
                 );
                 fs::remove_dir_all(to).unwrap();
             }
@@ -320,7 +320,7 @@ impl Recording {
         });
 
         process.kill();
-        let after = watermark_of(&image.home);
+        let after = oracle::watermark_position(&image.home);
         assert!(
             after >= Some(disk_position),
             "power cut at {cut_moment}: {disk_position:?} before a start, {after:?} after"
@@ -352,9 +352,4 @@ fn logged_at(trace: &Trace, moment: TraceEvent, logs: &Path) -> Option<String> {
     let is_log =
         path.parent() == Some(logs) && path.extension().is_some_and(|extension| extension == "log");
     is_log.then(|| String::from_utf8_lossy(data).into_owned())
-}
-
-fn watermark_of(home: &Path) -> Option<Position> {
-    let stored = watermark::list(&home.join("state/watermarks")).ok()?.into_iter().next()?.ok()?;
-    Some(stored.record.hrs().map_or((0, 0, 0), oracle::position))
 }

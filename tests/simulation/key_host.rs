@@ -15,7 +15,7 @@ use cosigner::watermark::ledger::Binding;
 use cosigner::watermark::{KeyState, Record};
 use cosigner_engine::call::{CallError, Incoming};
 use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
-use cosigner_engine::custody::{Bytes, FirstUse, Form, Rename};
+use cosigner_engine::custody::{Bytes, Form, Rename};
 use cosigner_engine::key_state::{
     ChainFacts, ChainRpc, ExportedKey, HomeFiles, Host, KeyKeeper, ProvenKey, RenamePlan,
     VoteEvidence,
@@ -314,9 +314,5 @@ impl HomeFiles for SimulatedHost {
         _: Record,
     ) -> Result<Vec<(Form, Binding)>, CallError> {
         Ok(Vec::new())
-    }
-
-    async fn store_legacy_first_use(&self, _: &ChainId, _: FirstUse) -> Result<(), CallError> {
-        Ok(())
     }
 }

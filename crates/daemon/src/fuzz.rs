@@ -16,7 +16,6 @@ use serde_json::value::RawValue;
 
 use crate::chain_check::calls::*;
 use crate::control::*;
-use crate::key_state::legacy::*;
 use crate::lifecycle::reload::{Serve, WantsTurn};
 use crate::membership::changes::{Leave, Moved, ShowProgress, Welcome};
 use crate::runtime::peer_calls::Envelope;
@@ -81,7 +80,6 @@ pub fn peer_call(call: &[u8], reply: &[u8]) {
             ApplyProposal,
             ApplyRename,
             Examine,
-            HasBegunSince,
             IsLeading,
             Leave,
             Moved,
@@ -113,12 +111,8 @@ pub fn control_request(request: &[u8], reply: &[u8]) {
         incoming,
         reply,
         [
-            AdvanceRename,
             AnnounceAddress,
-            ApproveAction,
-            ApproveActivation,
             ApproveChange,
-            ApproveRename,
             CertificateChange,
             ChangeMembers,
             Drain,
@@ -126,16 +120,12 @@ pub fn control_request(request: &[u8], reply: &[u8]) {
             ImportShard,
             ImportShards,
             ListProposals,
-            RecordFirstUse,
             Reload,
-            RemoveChain,
             ReportChain,
             Request,
             Reshare,
-            Resume,
             ShowReload,
             TransferLeadership,
-            WatchCutover,
             Withdraw,
         ]
     );

@@ -3,7 +3,7 @@
 
 mod chain_facts;
 mod home_files;
-pub mod legacy;
+mod legacy;
 mod removal;
 mod rename;
 

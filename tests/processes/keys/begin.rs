@@ -9,14 +9,11 @@ use std::os::unix::net::UnixListener;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cosigner::types::{ChainId, Height, UnixMillis};
-use cosigner::watermark::Record;
+use cosigner::types::ChainId;
 use cosigner_daemon::control::{ControlCall, Withdraw};
-use cosigner_daemon::key_state::legacy::ApproveActivation;
-use cosigner_engine::call::{Call, CallError};
-use cosigner_engine::custody::LastSigned;
+use cosigner_engine::call::Call;
 use cosigner_engine::key_state::{
-    Activation, Checkpoint, Command, Progress, Request, StartingPoint,
+    Checkpoint, Command, CommandFailure, Conclusion, Progress, Request, StartingPoint,
 };
 use cosigner_home::Home;
 use support::cli::{run, run_ok};
@@ -99,20 +96,33 @@ fn send_request<C: Call>(cluster: &Cluster, id: usize, request: &C) -> ControlCa
     ControlCall::send(&Home::new(cluster.home(id)), request).unwrap()
 }
 
-/// The request that approves activating the key above `LAST_HEIGHT`.
-fn approval() -> ApproveActivation {
-    let floor = Record::floor(Height::new(LAST_HEIGHT).unwrap(), UnixMillis(1));
-    let chain = ChainId::new(CHAIN).unwrap();
-    let last = LastSigned::from_mark(&chain, floor.mark().unwrap());
-    ApproveActivation(chain, last)
+/// Starts `begin --state-height` on cosigner 1, and leaves it at its prompt.
+fn begin_at_prompt(cluster: &Cluster) -> ControlCall<Request> {
+    let start = StartingPoint::Height { height: LAST_HEIGHT, may_be_far_ahead: false };
+    let request = Request::new(ChainId::new(CHAIN).unwrap(), Command::Begin(start));
+    let mut call = send_request(cluster, 1, &request);
+    while !matches!(call.next(TIMEOUT).unwrap(), Progress::Prompt(_)) {}
+    call
+}
+
+/// Confirms the prompt, and returns the command's result.
+fn confirm(mut call: ControlCall<Request>) -> Result<Conclusion, CommandFailure> {
+    call.answer(true).unwrap();
+    loop {
+        if let Progress::Finished(result) = call.next(TIMEOUT).unwrap() {
+            return result;
+        }
+    }
 }
 
 /// An approval is discarded if its command has exited before the cosigner handles it.
 #[test]
 fn begin_approval_is_discarded_if_its_command_has_exited() {
     let mut migration = Migration::new(ClusterSpec::file(1));
+    let mut approving = begin_at_prompt(&migration.cluster);
     migration.cluster.pause(1);
-    drop(send_request(&migration.cluster, 1, &approval()));
+    approving.answer(true).unwrap();
+    drop(approving);
     migration.cluster.resume(1);
     let log = || migration.cluster.log(1);
     wait::until(TIMEOUT, log, || log().contains("approved"));
@@ -144,24 +154,18 @@ fn begin_without_a_reply_warns_against_restarting_the_old_signer() {
 
 #[test]
 fn withdrawal_cancels_an_in_flight_begin_approval() {
-    let mut migration = Migration::new(ClusterSpec::new(2, 3));
-    // The approval waits for a reply from cosigner 3, so the withdrawal overtakes it.
-    migration.cluster.pause(3);
-    migration.cluster.pause(1);
-    let mut approving = send_request(&migration.cluster, 1, &approval());
-    let mut withdrawing = send_request(&migration.cluster, 1, &Withdraw);
-    migration.cluster.resume(1);
+    let migration = Migration::new(ClusterSpec::new(2, 3));
+    let approving = begin_at_prompt(&migration.cluster);
+    send_request(&migration.cluster, 1, &Withdraw).next(TIMEOUT).unwrap();
 
-    let approved = approving.next(TIMEOUT);
-    withdrawing.next(TIMEOUT).unwrap();
+    let approved = confirm(approving);
     assert!(
-        matches!(&approved, Err(CallError::Rejected(reason)) if reason.contains("withdrawn")),
+        matches!(&approved, Err(CommandFailure::Usage(reason)) if reason.contains("withdrawn")),
         "{approved:?}"
     );
 
-    migration.cluster.resume(3);
-    let again = send_request(&migration.cluster, 1, &approval()).next(TIMEOUT).unwrap();
-    assert!(matches!(again, Activation::InProgress(_)), "{again:?}");
+    let again = confirm(begin_at_prompt(&migration.cluster));
+    assert!(matches!(again, Ok(Conclusion::Pending(_))), "{again:?}");
 }
 
 /// A cosigner with a staged key completes a restart while a peer is offline.

@@ -7,8 +7,8 @@ use std::fs;
 use std::thread;
 
 use cosigner::types::ChainId;
-use cosigner_daemon::control::ask_cosigner;
-use cosigner_daemon::key_state::legacy::RemoveChain;
+use cosigner_daemon::control::ControlCall;
+use cosigner_engine::key_state::{Command, Progress, Request};
 use cosigner_home::Home;
 use serde_json::Value;
 use support::cli::{run, run_ok};
@@ -338,8 +338,13 @@ fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
         assert!(output.contains("approved (1 of 2)"), "{output}");
 
         // The request with which a malicious cosigner would skip the approvals.
-        let request = RemoveChain(ChainId::new(SECOND).unwrap());
-        let reply = format!("{:?}", ask_cosigner(&Home::new(cluster.home(3)), &request).unwrap());
+        let request = Request::new(ChainId::new(SECOND).unwrap(), Command::FinishRemoval);
+        let mut call = ControlCall::send(&Home::new(cluster.home(3)), &request).unwrap();
+        let reply = loop {
+            if let Progress::Finished(result) = call.next(TIMEOUT).unwrap() {
+                break format!("{result:?}");
+            }
+        };
         assert_eq!(reply.matches("the removal is not approved").count(), 3, "{reply}");
         signs(&mut second, 2);
 

@@ -17,8 +17,8 @@ use super::replies::{
 };
 
 /// The tags under which requests are nested in the JSON. The tag of such a request has two parts,
-/// as in `begin.approve`.
-pub(crate) const TAG_GROUPS: [&str; 3] = ["begin", "chain", "change"];
+/// as in `change.approve`.
+pub(crate) const TAG_GROUPS: [&str; 2] = ["chain", "change"];
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -6,7 +6,7 @@ use cosigner_core::types::{ChainId, Threshold};
 use cosigner_core::watermark::ledger::Binding;
 use cosigner_core::watermark::{KeyState, Record, file_name, peek};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{FirstUse, Form, Rename, ShareStore as _};
+use cosigner_engine::custody::{Form, Rename, ShareStore as _};
 use cosigner_engine::key_state::{ExportedKey, HomeFiles, RenamePlan};
 use cosigner_home::SeenVotesFile;
 use cosigner_home::config::{Overrides, Settings};
@@ -89,14 +89,5 @@ impl HomeFiles for RunningHost {
     ) -> Result<Vec<(Form, Binding)>, CallError> {
         let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
         run_blocking(move || Ok(legacy::read_first_uses(&home, &chain, &key, &own))).await
-    }
-
-    async fn store_legacy_first_use(
-        &self,
-        chain: &ChainId,
-        first: FirstUse,
-    ) -> Result<(), CallError> {
-        let (home, key, chain) = (self.home.clone(), self.key_id(chain)?, chain.clone());
-        run_blocking(move || Ok(legacy::write_first_use(&home, &chain, &key, &first)?)).await
     }
 }

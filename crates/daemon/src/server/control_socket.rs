@@ -38,7 +38,6 @@ use crate::control::{
     ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, Withdraw, to_line,
 };
 use crate::keepers::Keepers;
-use crate::key_state::legacy;
 use crate::lifecycle::drain::{give_up_leadership, lasting_obstacle};
 use crate::raft::RaftError;
 use crate::runtime::event::EngineEvent;
@@ -297,7 +296,7 @@ impl ControlHandler {
                 let keeper = changes()?;
                 reply(call, |call| keeper.announce_address(call)).await
             }
-            tag => legacy::answer(keys, tag, call, caller).await,
+            _ => Err(CallError::Unsupported),
         }
     }
 

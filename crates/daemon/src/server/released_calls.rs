@@ -11,7 +11,6 @@ use serde_json::value::to_raw_value;
 
 use crate::chain_check::calls::*;
 use crate::control::*;
-use crate::key_state::legacy::*;
 use crate::lifecycle::reload::{Serve, WantsTurn};
 use crate::membership::changes::{Leave, Moved, ShowProgress};
 
@@ -65,7 +64,7 @@ fn released_peer_calls_are_read_and_written_unchanged() {
             Channel::Peer,
             &[],
             [
-                HasBegunSince,
+                ReportActivation,
                 ReportKey,
                 OpenProposals,
                 ApplyProposal,
@@ -103,12 +102,7 @@ fn released_control_requests_are_read_and_written_unchanged() {
                 CertificateChange,
                 AnnounceAddress,
                 ApproveChange,
-                WatchCutover,
-                ApproveActivation,
-                Resume,
                 ReportChain,
-                ApproveAction,
-                RemoveChain,
                 GenerateKey,
                 ImportShard,
                 Reshare,

@@ -174,10 +174,7 @@ impl ShareStore for HomeShareStore {
             self.blocking(move |home, _| home.watermark(&chain)).await?
         };
 
-        let peers = self.status().await?.snapshot.reachable;
-        let all_have_ledgers = peers.values().all(|peer| peer.has_ledger);
-        let encode = if all_have_ledgers { Stored::to_full_bytes } else { Stored::to_bytes };
-        stored.map(|watermark| encode(&watermark).map(Bytes).map_err(CallError::failed)).transpose()
+        stored.map(|own| own.to_full_bytes().map(Bytes).map_err(CallError::failed)).transpose()
     }
 
     async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, CallError> {

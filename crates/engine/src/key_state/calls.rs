@@ -24,11 +24,6 @@ const ADD_TIMEOUT: Duration = Duration::from_secs(8);
 pub struct ReportActivation(pub(super) ChainId);
 peer_call!(ReportActivation: "report_activation" => BeginReply, PEER_TIMEOUT);
 
-/// The same for version 0.3.0.
-#[derive(Serialize, Deserialize)]
-pub struct HasBegunSince(pub(super) ChainId);
-peer_call!(HasBegunSince: "has_begun_since" => BeginReply, PEER_TIMEOUT);
-
 #[derive(Serialize, Deserialize)]
 pub struct ReportKey(pub(super) ChainId);
 peer_call!(ReportKey: "report_key" => HolderReport, REPORT_TIMEOUT);

@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::{Progress, Prompt};
 use crate::call::CallError;
 use crate::chain::{NodeStatus, RpcError, RpcUrls, Search};
-use crate::custody::{Bytes, FirstUse, Form, Rename};
+use crate::custody::{Bytes, Form, Rename};
 use crate::signing::{KeyCommand, Snapshot};
 
 /// The running cosigner: its clock, its engine and its peers.
@@ -109,17 +109,12 @@ pub trait HomeFiles {
     fn is_reload_pending(&self) -> bool;
     fn is_restarting(&self) -> bool;
 
-    /// The first uses in the file that version 0.3.0 keeps.
+    /// The first uses in the files that version 0.3.0 left.
     async fn legacy_first_uses(
         &self,
         chain: &ChainId,
         own: Record,
     ) -> Result<Vec<(Form, Binding)>, CallError>;
-    async fn store_legacy_first_use(
-        &self,
-        chain: &ChainId,
-        first: FirstUse,
-    ) -> Result<(), CallError>;
 }
 
 pub struct ExportedKey {

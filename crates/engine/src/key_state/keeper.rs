@@ -20,19 +20,18 @@ use std::time::{Duration, Instant};
 
 use cosigner_core::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use cosigner_core::watermark::{KeyUse, Record};
-use futures_util::TryFutureExt as _;
 use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OnceCell, Semaphore, watch};
 
 use super::Host;
 use super::calls::{
-    ApplyProposal, ApplyRename, HasBegunSince, OpenProposals, OpenRenames, RemoveHere,
-    ReportActivation, ReportKey, ReportRename, ResumeKey, StoreFirstUse,
+    ApplyProposal, ApplyRename, OpenProposals, OpenRenames, RemoveHere, ReportActivation,
+    ReportKey, ReportRename, ResumeKey, StoreFirstUse,
 };
 use crate::call;
 use crate::call::{Call, CallError, Channel, Incoming, PeerCall};
-use crate::custody::{Action, ApprovedStates, BeginReply, ChainApprovals, RenameApprovals};
+use crate::custody::{Action, ApprovedStates, ChainApprovals, RenameApprovals};
 use crate::log::info;
 use crate::signing::ChainSnapshot;
 pub use activation::{Activation, ActivationProgress};
@@ -142,12 +141,6 @@ impl KeyKeeper {
         Some(match call.tag(&[]).as_str() {
             ReportActivation::TAG => {
                 reply(call, |ReportActivation(chain)| self.own_reply(chain)).await
-            }
-            HasBegunSince::TAG => {
-                reply(call, |HasBegunSince(chain)| {
-                    self.own_reply(chain).map_ok(BeginReply::without_rank)
-                })
-                .await
             }
             ReportKey::TAG => {
                 reply(call, |ReportKey(chain)| async move {

@@ -110,7 +110,7 @@ mod tests {
     fn hello(protocol: u32, serial: u64, hash: u8) -> Hello {
         Hello {
             protocol,
-            software: "0.3.0".into(),
+            software: "0.4.0".into(),
             serial,
             member_ids: BTreeSet::new(),
             members_hash: SetupHash([hash; 32]),

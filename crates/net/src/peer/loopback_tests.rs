@@ -68,7 +68,7 @@ impl TestNetwork {
     fn setup(&self, me: usize, cluster: Cluster) -> Setup {
         let hello = Hello {
             protocol: PROTOCOL,
-            software: "0.3.0".into(),
+            software: "0.4.0".into(),
             serial: cluster.serial(),
             member_ids: cluster.members().keys().copied().collect(),
             members_hash: cluster.members_hash(),

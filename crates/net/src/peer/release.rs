@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cosigner_core::types::MemberId;
 
 /// The oldest release that a peer may run.
-const MIN_RELEASE: &str = "0.3.0";
+const MIN_RELEASE: &str = "0.4.0";
 
 /// How long a refused hello counts. A running peer repeats its hello far sooner. A peer that has
 /// stopped must be shown as offline, and its replacement must be able to call before its first hello.
@@ -54,7 +54,7 @@ pub(super) fn check(peer: MemberId, software: &str) -> Result<(), UnsupportedRel
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Version {
     numbers: [u64; 3],
-    /// A pre-release such as `0.3.0-dev` is older than `0.3.0`.
+    /// A pre-release such as `0.4.0-dev` is older than `0.4.0`.
     is_final: bool,
 }
 
@@ -95,16 +95,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_versions_from_0_3_0_are_supported() {
+    fn only_versions_from_0_4_0_are_supported() {
         let peer = MemberId::new(2).unwrap();
         // Release 0.2.0 also reports 0.1.0. A build without git reports no commit.
-        let released = ["0.1.0", "0.3.0-dev", "0.3.0-dev+0a6145bc", "0.3.0-dev+2e82c075"];
-        for software in released.into_iter().chain(["0.3.0-rc.1", "", "1", "1.0.0.0", "1.x.0"]) {
+        let released = ["0.1.0", "0.3.0-dev", "0.3.0-dev+0a6145bc", "0.3.0", "0.3.0+2e82c075"];
+        for software in released.into_iter().chain(["0.4.0-rc.1", "", "1", "1.0.0.0", "1.x.0"]) {
             assert!(check(peer, software).is_err(), "{software}");
         }
 
         let own = cosigner_engine::VERSION;
-        for software in [own, "0.3.0", "0.3.0+a-b", "0.3.1-dev", "0.4.0-rc.1+1a", "0.10.0", "1.0.0"]
+        for software in [own, "0.4.0", "0.4.0+a-b", "0.4.1-dev", "0.5.0-rc.1+1a", "0.10.0", "1.0.0"]
         {
             assert_eq!(check(peer, software), Ok(()));
         }

@@ -60,12 +60,6 @@ impl BeginReply {
         }
     }
 
-    /// The reply for version 0.3.0, which rejects unknown fields.
-    #[must_use]
-    pub fn without_rank(self) -> Self {
-        Self { handover_rank: None, ..self }
-    }
-
     const fn is_signing(&self) -> bool {
         self.signing_record.is_some()
     }

@@ -204,7 +204,7 @@ fn activated<const N: usize>(height: i64, times: [u64; N]) -> BeginReplies {
         let own = transition(Some(&Record::staged(NOW)), event, UnixMillis(at)).unwrap();
         let key = KeyId::from_bytes([7; 32]);
         let reply = ApprovedStates::default().reply(&chain(), key, own.record().clone(), true);
-        (MemberId::new(id).unwrap(), reply.without_rank())
+        (MemberId::new(id).unwrap(), BeginReply { handover_rank: None, ..reply })
     };
     BeginReplies((2..).zip(times).map(reply).collect())
 }

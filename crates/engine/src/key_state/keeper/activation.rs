@@ -14,13 +14,12 @@ use std::time::{Duration, Instant};
 use cosigner_core::types::{ChainId, MemberId};
 use cosigner_core::watermark::ledger::Occasion;
 use futures_util::future::join_all;
-use serde::{Deserialize, Serialize};
 
 use super::{KeyKeeper, is_inactive, lock, required_approvals};
 use crate::call::CallError;
 use crate::custody::{Action, BeginReplies, BeginReply, LastSigned, LateState, Pending};
 use crate::key_state::Requester;
-use crate::key_state::calls::{HasBegunSince, ReportActivation};
+use crate::key_state::calls::ReportActivation;
 use crate::log::{info, warn};
 use crate::signing::{ChainSnapshot, CommandError, KeyCommand};
 
@@ -31,19 +30,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// peer releases no shares until it has followed.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Activation {
-    #[serde(rename = "beginning")]
     InProgress(ActivationProgress),
     /// There is nothing to activate.
-    #[serde(rename = "changed")]
-    Unneeded { changed: bool },
+    Unneeded {
+        changed: bool,
+    },
 }
 
 /// The activation progress of a chain's key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ActivationProgress {
     pub chain: ChainId,
     pub last: LastSigned,
@@ -52,10 +49,8 @@ pub struct ActivationProgress {
     /// The threshold.
     pub needed: u16,
     /// Whether a threshold of peers are already signing.
-    #[serde(rename = "has_begun")]
     pub is_threshold_signing: bool,
     /// The holders that have not answered. They may know of a later state.
-    #[serde(rename = "unheard")]
     pub unresponsive: Vec<MemberId>,
     /// The peers that activated the key below this state.
     pub below: Vec<MemberId>,
@@ -347,16 +342,7 @@ impl KeyKeeper {
     /// Asks the other holders of the chain's key for their progress. Omits holders that do not
     /// answer.
     pub(super) async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
-        let ask = |member| async move {
-            let reply = match self.ask(member, &ReportActivation(chain.clone())).await {
-                Err(CallError::Unsupported) => {
-                    self.ask(member, &HasBegunSince(chain.clone())).await
-                }
-                reply => reply,
-            };
-            Some((member, reply.ok()?))
-        };
-        let others = own.holders.iter().copied().filter(|member| *member != self.me);
-        BeginReplies(join_all(others.map(ask)).await.into_iter().flatten().collect())
+        let call = ReportActivation(chain.clone());
+        BeginReplies(self.ask_all(own.holders.clone(), &call).await)
     }
 }

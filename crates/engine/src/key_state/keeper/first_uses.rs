@@ -41,8 +41,6 @@ impl KeyKeeper {
         let record = self.host.queue(&chain, KeyCommand::Read).await?;
         let binding = Binding::new(&record, first.at_unix_ms);
         self.host.queue(&chain, KeyCommand::Bind(first.form, binding)).await?;
-
-        self.host.store_legacy_first_use(&chain, first).await?;
         Ok(record.ledger().first_use(first.form).is_none())
     }
 

@@ -4,7 +4,7 @@ use super::*;
 
 fn old_setup(network: &TestNetwork, me: usize) -> Setup {
     let mut setup = network.default_setup(me);
-    setup.hello.software = "0.3.0-dev+2e82c075".into();
+    setup.hello.software = "0.3.0+1a2b3c4d".into();
     setup
 }
 
@@ -24,7 +24,7 @@ async fn old_release_is_refused_and_reported_whichever_side_dials() {
         let sent = current.channels.call(id(old_id), vec![], TEST_TIMEOUT).await;
         let received = old.channels.call_peer(id(current_id), vec![], TEST_TIMEOUT).await;
         for error in [sent.unwrap_err(), received.unwrap_err()] {
-            let remedy = format!("upgrade cosigner {old_id} to 0.3.0");
+            let remedy = format!("upgrade cosigner {old_id} to 0.4.0");
             assert!(error.to_string().contains(&remedy), "{error}");
         }
     }
@@ -36,7 +36,7 @@ async fn refused_peer_learns_the_reason_and_is_accepted_after_its_upgrade() {
     let mut two = network.start(2);
 
     let status = MockPeer::greet(&old_setup(&network, 1), 2).await.end().await;
-    assert!(status.message().contains("0.3.0-dev+2e82c075"), "{status}");
+    assert!(status.message().contains("0.3.0+1a2b3c4d"), "{status}");
     assert!(matches!(two.next().await, LinkEvent::UnsupportedRelease { .. }));
 
     let one = network.start(1);

@@ -23,6 +23,7 @@ pub mod rotation;
 mod seen_votes;
 mod service_identity;
 mod service_key;
+mod settings_file;
 pub mod share;
 mod stored_shares;
 
@@ -58,4 +59,5 @@ pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_i
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};
+pub use settings_file::SettingsFile;
 pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};

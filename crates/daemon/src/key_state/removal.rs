@@ -12,7 +12,6 @@ use zeroize::Zeroizing;
 
 use super::RunningHost;
 use crate::control::Reload;
-use crate::runtime::blocking::run_blocking;
 
 impl RunningHost {
     pub(super) async fn remove_and_reload(&self, chain: &ChainId) -> Result<(), CallError> {
@@ -24,10 +23,11 @@ impl RunningHost {
         }
 
         let node_tables = self.settings().await.and_then(|own| self.nodes_for_new_id(&own, chain));
-        let home = self.home.clone();
-        let removed_chain = chain.clone();
-        let edit = run_blocking(move || settings_without(&home, &removed_chain, node_tables));
-        self.reloader.write_settings(edit.await?).await?;
+        let removed = chain.clone();
+        let edit = move |home: &Home, current: &str| {
+            settings_without(home, current, &removed, node_tables).map(Some)
+        };
+        self.reloader.edit_settings(edit).await?;
         info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {
@@ -66,11 +66,11 @@ impl RunningHost {
 
 fn settings_without(
     home: &Home,
+    current: &str,
     chain: &ChainId,
     node_tables: Option<String>,
 ) -> Result<Zeroizing<String>, CallError> {
-    let current = home.settings_text()?;
-    let next = without_chain(&current, chain)
+    let next = without_chain(current, chain)
         .ok_or_else(|| CallError::failed("cannot identify the chain's tables in cosigner.toml"))?;
     let next = node_tables.map(|tables| with_tables(&next, &tables)).unwrap_or(next);
 

@@ -26,7 +26,7 @@ pub(super) enum NewKey {
 
 impl RunningHost {
     pub(super) async fn plan(&self, rename: &Rename) -> Result<(RenamePlan, NewKey), CallError> {
-        let is_added = self.settings_after(rename).await?.is_none();
+        let is_added = self.is_added(rename).await?;
         let (key, threshold, setup) = match &self.shares {
             Some(shares) => key_in_cluster(shares.share_store(), rename, is_added).await?,
             None => (self.standalone_key(rename, is_added)?, Threshold::STANDALONE, [0; 32]),
@@ -43,29 +43,25 @@ impl RunningHost {
             NewKey::Standalone(key) => self.stage_standalone(&rename.to, key).await?,
         }
 
-        // Read the file again, because an import may have added a chain during the writes.
-        if let Some(settings) = self.settings_after(rename).await? {
-            self.reloader.write_settings(settings).await?;
-        }
-        Ok(())
+        let (overrides, rename) = (self.reloader.overrides(), rename.clone());
+        let edit = move |home: &Home, text: &str| settings_after(home, text, &overrides, &rename);
+        self.reloader.edit_settings(edit).await.map(drop)
     }
 
-    /// `cosigner.toml` with the new ID, or `None` if the file already has it.
-    async fn settings_after(
-        &self,
-        rename: &Rename,
-    ) -> Result<Option<Zeroizing<String>>, CallError> {
+    /// Whether `cosigner.toml` has the new ID. Fails if it cannot be added.
+    async fn is_added(&self, rename: &Rename) -> Result<bool, CallError> {
         let (home, overrides, owned) =
             (self.home.clone(), self.reloader.overrides(), rename.clone());
-        let settings = run_blocking(move || settings_after(&home, &overrides, &owned)).await?;
+        let edit = move || settings_after(&home, &home.settings_text()?, &overrides, &owned);
+        let is_added = run_blocking(edit).await?.is_none();
 
         // The reload would also apply what this cosigner's operator is still editing.
-        if settings.is_some() && self.reloader.has_unrequested_edits(&rename.to).await {
+        if !is_added && self.reloader.has_unrequested_edits(&rename.to).await {
             return Err(CallError::rejected(
                 "cosigner.toml has changes that are not reloaded yet. Run `cosigner reload` first",
             ));
         }
-        Ok(settings)
+        Ok(is_added)
     }
 
     fn standalone_key(&self, rename: &Rename, is_added: bool) -> Result<NewKey, CallError> {
@@ -100,23 +96,24 @@ impl RunningHost {
     }
 }
 
+/// The `current` text of `cosigner.toml` with the new ID, or `None` if it already has it.
 fn settings_after(
     home: &Home,
+    current: &str,
     overrides: &Overrides,
     Rename { from, to }: &Rename,
 ) -> Result<Option<Zeroizing<String>>, CallError> {
-    let current = home.settings_text()?;
-    if home.settings_in(&current, &Overrides::default())?.chains.iter().any(|own| own.id == *to) {
+    if home.settings_in(current, &Overrides::default())?.chains.iter().any(|own| own.id == *to) {
         return Ok(None);
     }
 
-    let table = copy_of_chain(&current, from, to).ok_or_else(|| {
+    let table = copy_of_chain(current, from, to).ok_or_else(|| {
         CallError::Rejected(format!(
             "cosigner.toml has no chain {from}. If it was removed, restore its [[chain]] table and \
              reload. That does not activate its key"
         ))
     })?;
-    let next = with_tables(&current, &table);
+    let next = with_tables(current, &table);
     match home.settings_in(&next, overrides) {
         Ok(_) => Ok(Some(next)),
         Err(error) => Err(CallError::Rejected(format!("cannot add chain {to}: {error}"))),

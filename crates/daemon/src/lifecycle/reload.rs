@@ -21,13 +21,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cosigner_core::fs::replace;
 use cosigner_core::types::ChainId;
 use cosigner_engine::call::CallError;
 use cosigner_engine::log::{info, warn};
 use cosigner_home::config::Overrides;
+use cosigner_home::{Home, SettingsFile};
 use cosigner_monitor::{PendingAction, Source, Status};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use crate::control::{Changed, Reload, ReloadProgress};
@@ -73,8 +73,7 @@ pub(crate) struct Reloader {
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
     is_restarting: watch::Sender<bool>,
-    /// The last `cosigner.toml` that a command has written. Locked during the write.
-    own_edit: Arc<Mutex<Option<SettingsText>>>,
+    pub(crate) settings: SettingsFile,
 }
 
 impl Reloader {
@@ -89,7 +88,7 @@ impl Reloader {
             turn: Arc::default(),
             failing_keys: watch::Sender::default(),
             is_restarting: watch::Sender::default(),
-            own_edit: Arc::default(),
+            settings: SettingsFile::new(&origin.home),
         }
     }
 
@@ -100,27 +99,28 @@ impl Reloader {
     /// Whether `cosigner.toml` has changes for which no reload was requested, apart from the
     /// tables of this chain.
     pub(crate) async fn has_unrequested_edits(&self, chain: &ChainId) -> bool {
-        let own_edit = Arc::clone(&self.own_edit).lock_owned().await;
-        let (active_config, chain) = (Arc::clone(&self.active_config), chain.clone());
+        let (this, chain) = (self.clone(), chain.clone());
         let is_edited = move || {
-            active_config.is_edited_except(&chain)
-                && active_config.home.settings_text().ok() != *own_edit
+            let active = &this.active_config;
+            this.settings.read(|text, is_own| !is_own && active.is_edited_except(text, &chain))
         };
-        !self.is_pending() && spawn_blocking(is_edited).await.unwrap_or(true)
+        !self.is_pending() && spawn_blocking(is_edited).await.map_or(true, |it| it.unwrap_or(false))
     }
 
-    /// Replaces `cosigner.toml` for a command that is going to request a reload.
-    pub(crate) async fn write_settings(&self, text: SettingsText) -> Result<(), CallError> {
-        let mut own_edit = Arc::clone(&self.own_edit).lock_owned().await;
-        if self.is_restarting() {
-            return Err(CallError::NotReady);
-        }
-        let path = self.active_config.home.cosigner_toml();
-        let write = move || {
-            replace(&path, own_edit.insert(text).as_bytes())
-                .map_err(|error| CallError::Failed(format!("{}: {error}", path.display())))
+    /// Edits `cosigner.toml` for a command that is going to request a reload. Returns whether the
+    /// file has changed.
+    pub(crate) async fn edit_settings(
+        &self,
+        change: impl FnOnce(&Home, &str) -> Result<Option<SettingsText>, CallError> + Send + 'static,
+    ) -> Result<bool, CallError> {
+        let this = self.clone();
+        let edit = move || {
+            this.settings.edit(|home, current| match change(home, current)? {
+                Some(_) if this.is_restarting() => Err(CallError::NotReady),
+                next => Ok(next),
+            })
         };
-        run_blocking(write).await
+        run_blocking(edit).await
     }
 
     /// The flags and variables that the next process will also have.
@@ -219,19 +219,27 @@ impl Reloader {
                 continue;
             }
 
-            // The files may have changed again during the wait. The next process would miss a
-            // command's edit from now on.
-            let _no_edits = self.own_edit.lock().await;
+            // The files may have changed again during the wait.
             let state = match self.changes().await {
-                Ok(Some(changes)) => {
-                    self.is_restarting.send_replace(true);
+                Ok(Some(changes)) if self.begin_restart(&changes.text).await => {
                     return changes.text;
                 }
+                Ok(Some(_)) => continue,
                 Ok(None) => State::Applied,
                 Err(error) => refused(&error),
             };
             self.state.send_replace(state);
         }
+    }
+
+    /// Ends all edits, because the next process would miss them. Returns `false` if the file no
+    /// longer has the `checked` text.
+    async fn begin_restart(&self, checked: &SettingsText) -> bool {
+        let (this, checked) = (self.clone(), checked.clone());
+        let begin =
+            move || this.settings.read(|text, _| this.is_restarting.send_replace(text == *checked));
+        let _ = spawn_blocking(begin).await;
+        self.is_restarting()
     }
 
     async fn changes(&self) -> Result<Option<Changes>, CallError> {

@@ -85,8 +85,9 @@ impl AnnounceKey {
 /// Whether `cosigner.toml` has the wanted settings, or does not have the chain yet. Fails if the
 /// cosigner could not start with them.
 fn check(home: &Home, wanted: &NewChain) -> Result<bool, CallError> {
-    let settings = home.settings(&Overrides::default())?;
-    if settings_with_chain(home, &wanted.chain, &wanted.render(), None)?.is_none() {
+    let current = home.settings_text()?;
+    let settings = home.settings_in(&current, &Overrides::default())?;
+    if settings_with_chain(home, &current, &wanted.chain, &wanted.render(), None)?.is_none() {
         return Ok(has_settings(home, &settings, wanted));
     }
 

@@ -25,8 +25,8 @@ use cosigner_home::config::{
 use cosigner_home::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
 use cosigner_home::rollback::Watermarks;
 use cosigner_home::{
-    Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, WatermarkWrite, generation_of,
-    known_shares, settings_with_chain,
+    Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, SettingsFile, WatermarkWrite,
+    generation_of, known_shares, settings_with_chain,
 };
 
 /// This cosigner's shares of one chain's key.
@@ -45,9 +45,10 @@ pub(crate) struct ChainShares {
 const NEWER_SHARES_ACTIVE: &str = "newer shares are already active";
 
 /// The home directory of a running cosigner, with the cipher that reopens its `keys/`.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct RunningHome {
     pub(crate) home: Home,
+    pub(crate) settings: SettingsFile,
     pub(crate) cipher: KeysCipher,
     pub(crate) watermarks: Watermarks,
 }
@@ -56,6 +57,7 @@ pub(crate) struct RunningHome {
 /// block. Errors are messages for the operator.
 pub(crate) struct KeyShares<'h> {
     home: &'h Home,
+    settings: &'h SettingsFile,
     watermarks: &'h Watermarks,
     keystore: Keystore,
 }
@@ -66,7 +68,8 @@ impl RunningHome {
     pub(crate) fn open(&self) -> Result<KeyShares<'_>, CallError> {
         let stored = StoredKeys::open(&self.home.keys())?;
         let keystore = stored.read_again(&self.cipher)?;
-        Ok(KeyShares { home: &self.home, watermarks: &self.watermarks, keystore })
+        let Self { home, settings, watermarks, .. } = self;
+        Ok(KeyShares { home, settings, watermarks, keystore })
     }
 
     /// Reads the watermark file of a chain's key. Returns `None` if the chain is not in the member
@@ -93,25 +96,16 @@ impl RunningHome {
     /// A suspended or recovered chain is added only now, because its record does not show whether
     /// peers serve it.
     pub(crate) fn adopt_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), CallError> {
-        let path = self.home.cosigner_toml();
         let is_interrupted = |Stored { record, .. }| {
             record.suspended_at().is_some() || record.recovery_stop().is_some()
         };
-        if self.watermark(chain)?.is_some_and(is_interrupted)
-            && let Some(text) =
-                settings_with_chain(&self.home, chain, &NewChain::split(chain).render(), None)?
-        {
-            replace(&path, text.as_bytes())?;
+        if self.watermark(chain)?.is_some_and(is_interrupted) {
+            append_chain(&self.settings, chain, &NewChain::split(chain).render())?;
         }
-        if lines.is_empty() {
-            return Ok(());
-        }
-
-        let current = read_text(&path)?;
-        match with_shared_settings(&current, &path, chain, lines)? {
-            Some(updated) => replace(&path, updated.as_bytes()).map_err(CallError::failed),
-            None => Ok(()),
-        }
+        let adopt = |home: &Home, current: &str| {
+            Ok(with_shared_settings(current, &home.cosigner_toml(), chain, lines)?)
+        };
+        self.settings.edit(adopt).map(drop)
     }
 }
 
@@ -413,7 +407,7 @@ impl KeyShares<'_> {
         first: &Record,
         now: UnixMillis,
     ) -> Result<(), CallError> {
-        let Self { home, keystore, watermarks } = self;
+        let Self { home, keystore, watermarks, .. } = self;
         let addition = KeyAddition { home, keystore, list, key, has_share: false };
         let (chain, id) = (&key.chain, &key.public_key.id());
         match addition.plan(InitialWatermark::Agreed(first.clone()), now)? {
@@ -434,11 +428,12 @@ impl KeyShares<'_> {
             Some((imported, key)) => with_first_id(imported, chain, &key.public_key, &list)?,
             None => NewChain::split(chain).render(),
         };
-        match settings_with_chain(self.home, chain, &tables, None)? {
-            Some(text) => Ok(replace(&self.home.cosigner_toml(), text.as_bytes())?),
-            None => Ok(()),
-        }
+        append_chain(self.settings, chain, &tables)
     }
+}
+
+fn append_chain(settings: &SettingsFile, chain: &ChainId, tables: &str) -> Result<(), CallError> {
+    settings.edit(|home, text| Ok(settings_with_chain(home, text, chain, tables, None)?)).map(drop)
 }
 
 fn read_watermark(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>, CallError> {

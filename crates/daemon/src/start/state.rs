@@ -126,6 +126,7 @@ impl StartupState {
         let maker = self.member.as_ref().map(|member| {
             let running_home = RunningHome {
                 home: home.clone(),
+                settings: reloader.settings.clone(),
                 cipher: member.shares.cipher.clone(),
                 watermarks: self.watermarks.clone(),
             };

@@ -190,22 +190,22 @@ pub(crate) fn check_key_origin(
         .map_err(|error| AdditionError::Origin(chain.clone(), error))
 }
 
-/// Returns `cosigner.toml` with a chain's tables appended, or `None` if it already has the chain.
-/// The result is also checked against the member list, if one is given.
+/// Returns the `current` text of `cosigner.toml` with a chain's tables appended, or `None` if it
+/// already has the chain. The result is also checked against the member list, if one is given.
 pub fn settings_with_chain(
     home: &Home,
+    current: &str,
     chain: &ChainId,
     tables: &str,
     list: Option<&Cluster>,
 ) -> Result<Option<Zeroizing<String>>, AdditionError> {
-    let current = home.settings_text().map_err(LoadError::Config)?;
-    let settings = home.settings_in(&current, &Overrides::default()).map_err(LoadError::Config)?;
+    let settings = home.settings_in(current, &Overrides::default()).map_err(LoadError::Config)?;
     if settings.chains.iter().any(|known| known.id == *chain) {
         return Ok(None);
     }
 
     let invalid = |error| AdditionError::Settings(chain.clone(), Box::new(error));
-    let text = with_tables(&current, tables);
+    let text = with_tables(current, tables);
     let next = home.settings_in(&text, &Overrides::default()).map_err(invalid)?;
     list.map_or(Ok(()), |list| next.check_against(list, &home.cosigner_toml())).map_err(invalid)?;
     Ok(Some(text))

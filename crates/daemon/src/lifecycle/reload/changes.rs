@@ -62,11 +62,9 @@ impl ActiveConfig {
         next.chains.iter().any(|chain| current.chains.iter().all(|served| served.id != chain.id))
     }
 
-    /// Whether `cosigner.toml` differs from the active settings, apart from the tables of one
-    /// chain.
-    pub(super) fn is_edited_except(&self, chain: &ChainId) -> bool {
-        let on_disk = self.home.settings_text().ok().and_then(|text| without_chain(&text, chain));
-        let both = on_disk.zip(without_chain(&self.text, chain));
+    /// Whether `text` differs from the active settings, apart from the tables of one chain.
+    pub(super) fn is_edited_except(&self, text: &str, chain: &ChainId) -> bool {
+        let both = without_chain(text, chain).zip(without_chain(&self.text, chain));
         both.is_some_and(|(on_disk, in_use)| !changed_tables(&in_use, &on_disk).is_empty())
     }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cosigner_core::fs::replace;
 use cosigner_core::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Change, CustodyError, Role};
@@ -23,6 +22,7 @@ use cosigner_monitor::ChangeStatus;
 use super::calls::Progress;
 use super::{ChangeKeeper, joining, roster_of};
 use crate::control::{CertificateChange, Reload};
+use crate::lifecycle::reload::SettingsText;
 use crate::shares::requests::IsLeading;
 
 /// How often the peers are polled.
@@ -363,7 +363,8 @@ impl ChangeKeeper {
         }
 
         let nodes = validators.clone();
-        let has_added_nodes = self.in_home(move |home| add_nodes(home, &nodes)).await?;
+        let add_nodes = move |home: &Home, current: &str| with_nodes(home, current, &nodes);
+        let has_added_nodes = self.context.reloader.edit_settings(add_nodes).await?;
         self.store(None).await?;
         info!("the approved change is complete");
 
@@ -409,14 +410,17 @@ fn missing_approvals(
     })
 }
 
-/// Adds node addresses to the settings of the chains that have none. Returns whether it added any.
-fn add_nodes(home: &Home, nodes: &NodeAddresses) -> Result<bool, CallError> {
+/// Adds node addresses to the settings of the chains that have none. `None` if it adds none.
+fn with_nodes(
+    home: &Home,
+    current: &str,
+    nodes: &NodeAddresses,
+) -> Result<Option<SettingsText>, CallError> {
     if nodes.is_empty() {
-        return Ok(false);
+        return Ok(None);
     }
 
-    let current = home.settings_text()?;
-    let settings = home.settings_in(&current, &Overrides::default())?;
+    let settings = home.settings_in(current, &Overrides::default())?;
     let has_no_node = |chain: &ChainId| {
         settings.chains.iter().any(|configured| configured.id == *chain)
             && settings.validators.iter().all(|node| node.chain != *chain)
@@ -424,10 +428,10 @@ fn add_nodes(home: &Home, nodes: &NodeAddresses) -> Result<bool, CallError> {
     let new = nodes.iter().filter(|(chain, _)| has_no_node(chain));
     let tables: String = new.map(|(chain, address)| validator_table(chain, address)).collect();
     if tables.is_empty() {
-        return Ok(false);
+        return Ok(None);
     }
 
-    let next = with_tables(&current, tables.trim_start());
+    let next = with_tables(current, tables.trim_start());
     home.settings_in(&next, &Overrides::default())?;
-    replace(&home.cosigner_toml(), next.as_bytes()).map(|()| true).map_err(CallError::failed)
+    Ok(Some(next))
 }

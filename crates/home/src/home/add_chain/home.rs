@@ -20,8 +20,8 @@ use crate::config::parse_cluster;
 use crate::failure::Failure;
 use crate::home::hooks::Hooks;
 use crate::home::{
-    Home, InitialWatermark, KeyAddition, LoadError, LockedState, WatermarkWrite, check_key_origin,
-    lock_state, open_keys, settings_with_chain,
+    Home, InitialWatermark, KeyAddition, LoadError, LockedState, SettingsFile, WatermarkWrite,
+    check_key_origin, lock_state, open_keys, settings_with_chain,
 };
 use crate::keystore::Keystore;
 use crate::rollback::now;
@@ -65,7 +65,8 @@ pub(crate) struct Change<'h> {
     share: Option<(KeyShare, Cluster)>,
     /// The new text of `cluster.toml`.
     list: Option<String>,
-    settings: Option<Zeroizing<String>>,
+    /// The tables to append to `cosigner.toml`.
+    tables: Option<Zeroizing<String>>,
 }
 
 impl LockedHome {
@@ -160,7 +161,9 @@ impl LockedHome {
         let Addition { chain, list, list_text, settings, share, floor, origin } = addition;
         let adopts_list = adopts_list(self, list, chain)?;
         let effective_list = if adopts_list { list } else { &self.list };
-        let settings = settings_with_chain(&self.home, chain, settings, Some(effective_list))?;
+        let (home, current) = (&self.home, &self.settings_text);
+        let tables = settings_with_chain(home, current, chain, settings, Some(effective_list))?
+            .map(|_| Zeroizing::new(settings.to_owned()));
         let Some(cluster_key) = effective_list.keys().get(chain) else {
             return Err(self.other_cluster());
         };
@@ -195,7 +198,7 @@ impl LockedHome {
         })?;
 
         let list = adopts_list.then(|| list_text.to_owned());
-        Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
+        Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, tables })
     }
 }
 
@@ -242,15 +245,16 @@ impl Change<'_> {
 
     /// Writes `cosigner.toml`. This comes last, because it makes the cosigner serve the chain.
     pub(super) fn write_settings(&self) -> Result<(), Failure> {
-        let Some(text) = &self.settings else { return Ok(()) };
-        let path = self.home.home.cosigner_toml();
-        cosigner_core::fs::replace(&path, text.as_bytes())
-            .map_err(Failure::could_not("write", &path))
+        let Some(tables) = &self.tables else { return Ok(()) };
+        let append = |home: &Home, current: &str| {
+            Ok(settings_with_chain(home, current, &self.chain, tables, None)?)
+        };
+        SettingsFile::new(&self.home.home).edit(append).map(drop)
     }
 
     pub(super) fn summary_line(&self) -> String {
-        let Self { home, watermark, share, list, settings, .. } = self;
-        let remark = match (watermark, share, list, settings) {
+        let Self { home, watermark, share, list, tables, .. } = self;
+        let remark = match (watermark, share, list, tables) {
             (None, None, None, None) => "  (already up to date)",
             _ => "",
         };

@@ -138,7 +138,8 @@ impl<'h> RunningMember<'h> {
 
     /// Checks that the cosigner will still be able to start once the chains are added.
     fn check_settings(&self, keys: &[NewChainKey]) -> Result<(), Failure> {
-        let settings = self.home.settings(&Overrides::default())?;
+        let current = self.home.settings_text()?;
+        let settings = self.home.settings_in(&current, &Overrides::default())?;
         let serves = |id: &ChainId| settings.chains.iter().any(|served| served.id == *id);
         let mut tables = String::new();
         for NewChainKey { chain, public_key, tables: own_tables, .. } in keys {
@@ -147,7 +148,7 @@ impl<'h> RunningMember<'h> {
             } else {
                 // The tables of two new chains can also conflict with each other.
                 tables.push_str(own_tables);
-                settings_with_chain(self.home, chain, &tables, None)?;
+                settings_with_chain(self.home, &current, chain, &tables, None)?;
             }
         }
         Ok(())

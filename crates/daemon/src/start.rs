@@ -353,7 +353,8 @@ impl RunningCosigner {
         tokio::spawn(Observer::new(source.clone(), own_report.clone(), observed).run());
 
         let (drain, drain_calls) = DrainCalls::new();
-        let handler = ControlHandler { status: source.clone(), keepers, drain };
+        let handler =
+            ControlHandler { status: source.clone(), keepers, drain, is_draining: Arc::default() };
         let control_socket = ControlSocket::open(home, handler.clone());
 
         tokio::spawn(systemd::report(source.clone()));

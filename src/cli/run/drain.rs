@@ -1,11 +1,11 @@
 //! `drain`: stops the running cosigner gracefully.
 
 use std::io::ErrorKind;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cosigner_daemon::control::{ControlCall, Drain, DrainProgress};
 use cosigner_engine::call::CallError;
-use cosigner_home::Home;
+use cosigner_home::{Home, HomeError};
 
 use crate::cli::common::running::request_failure;
 use crate::cli::{Failure, Outcome};
@@ -14,6 +14,9 @@ use crate::cli::{Failure, Outcome};
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the cosigner may take to finish the requests in progress.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a home directory can be unlocked during a reload, or before a restart after a crash.
+const RESTART_GAP: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Stop the running cosigner gracefully, without delaying a vote
 ///
@@ -24,6 +27,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// If the other cosigners cannot sign without it, or cannot reach a chain's node, the command fails
 /// and the cosigner keeps running. `systemctl stop` performs the same shutdown without that check.
+/// If the cosigner is already stopped, the command succeeds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -45,31 +49,65 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         CallError::NoAnswer(ErrorKind::UnexpectedEof, _) => ended_early(),
         error => request_failure(home, error, "Check its log"),
     };
-    let mut call = ControlCall::send(home, &Drain { force: args.force }).map_err(failure)?;
+    let Some((mut call, first)) = send(home, &Drain { force: args.force }).map_err(failure)? else {
+        return Outcome::Unchanged.report("already stopped\n");
+    };
 
     // The process reports that it is drained, and closes the connection when it exits.
-    let (mut limit, mut is_drained) = (PREPARE_TIMEOUT, false);
+    let (mut reply, mut is_drained) = (Ok(first), false);
     loop {
-        match call.next(limit) {
+        match reply {
             Ok(DrainProgress::Draining { leader, validators }) => {
                 crate::cli::print(&draining_message(leader, validators))?;
-                limit = FINISH_TIMEOUT;
             }
             Ok(DrainProgress::Drained) => is_drained = true,
             Err(CallError::NoAnswer(ErrorKind::UnexpectedEof, _)) if is_drained => break,
             // `WouldBlock` means that the read has timed out.
-            Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) if limit == FINISH_TIMEOUT => {
+            Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) => {
                 return Err(Failure::failed(format!(
                     "the cosigner did not exit within {} s. Check its log to see what it is \
                      waiting for",
-                    limit.as_secs()
+                    FINISH_TIMEOUT.as_secs()
                 )));
             }
             Err(error) => return Err(failure(error)),
         }
+        reply = call.next(FINISH_TIMEOUT);
     }
 
     Outcome::Changed.report("stopped\n")
+}
+
+/// Sends the request and waits for its first reply. Returns `None` if the cosigner has stopped, which
+/// only the lock of its home directory can show: a running one may have no socket.
+fn send(
+    home: &Home,
+    drain: &Drain,
+) -> Result<Option<(ControlCall<Drain>, DrainProgress)>, CallError> {
+    use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
+
+    let started_at = Instant::now();
+    let mut locked_at = started_at;
+    loop {
+        let sent = ControlCall::send(home, drain)
+            .and_then(|mut call| call.next(PREPARE_TIMEOUT).map(|first| Some((call, first))));
+        let Err(CallError::NoAnswer(kind, _)) = sent else { return sent };
+        let is_closed = [NotFound, ConnectionRefused, ConnectionReset, BrokenPipe, UnexpectedEof];
+        if !is_closed.contains(&kind) || !home.cosigner_toml().exists() {
+            return sent;
+        }
+
+        // A clean stop removes the socket, whereas a reload or a crash leaves it in place.
+        match home.lock().map(drop) {
+            Ok(()) if kind == NotFound || locked_at.elapsed() > RESTART_GAP => return Ok(None),
+            Ok(()) => {}
+            Err(HomeError::InUse { .. }) if started_at.elapsed() < 2 * RESTART_GAP => {
+                locked_at = Instant::now();
+            }
+            Err(_) => return sent,
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 fn draining_message(leader: Option<u16>, validators: usize) -> String {

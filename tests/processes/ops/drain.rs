@@ -8,7 +8,8 @@ use std::time::Duration;
 use support::cli::output_of;
 use support::cluster::{Cluster, ClusterSpec, command};
 use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
-use support::votes::while_voting;
+use support::script::{at_once_on, script};
+use support::votes::{started, while_voting};
 use support::wait;
 use support::wait::TIMEOUT;
 
@@ -123,7 +124,27 @@ fn drain_requires_force_if_the_remaining_cosigners_cannot_sign() {
     let forced = drain(&cluster, 1, &["--force"]);
     assert!(forced.status.success(), "{}", String::from_utf8_lossy(&forced.stderr));
     assert_eq!(cluster.wait_ended(1).code(), Some(0));
-    assert_refused(&drain(&cluster, 1, &[]), &["no cosigner is listening"]);
+}
+
+#[test]
+fn drain_succeeds_if_the_cosigner_is_draining_or_stopped() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    let reports = at_once_on([(1, cluster.home(1)); 3], "drain");
+    assert!(reports.iter().all(|report| report.code == 0), "{reports:#?}");
+    assert_eq!(cluster.wait_ended(1).code(), Some(0));
+
+    cluster.kill(2);
+    for id in [1, 2] {
+        let report = script(cluster.home(id), "drain");
+        assert!(report.is(0, "done", Some(false)), "{report:?}");
+    }
+
+    // Neither a wrong directory nor a running cosigner without its socket counts as stopped.
+    std::fs::remove_file(cluster.home(3).join("state/control")).unwrap();
+    for home in [cluster.directory(), cluster.home(3)] {
+        let report = script(home, "drain --force");
+        assert!(report.is(1, "failed", None), "{report:?}");
+    }
 }
 
 #[test]

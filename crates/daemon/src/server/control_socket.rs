@@ -26,7 +26,7 @@ use cosigner_net::node::{Connection, ConnectionState};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
@@ -69,6 +69,8 @@ pub(crate) struct ControlHandler {
     pub(crate) keepers: Keepers,
     /// Takes the connections for [`DrainCalls`].
     pub(crate) drain: UnboundedSender<StdUnixStream>,
+    /// Whether a drain has passed its checks. Locked during them.
+    pub(crate) is_draining: Arc<Mutex<bool>>,
 }
 
 /// The connections of `cosigner drain` commands. Each command waits until this value is dropped.
@@ -343,7 +345,8 @@ impl ControlHandler {
         info!(force, "drain requested");
         let status = &self.status;
 
-        let leader = if force {
+        let mut is_draining = self.is_draining.lock().await;
+        let leader = if force || *is_draining {
             status.raft.borrow().as_ref().and_then(|raft| raft.leadership().borrow().leader)
         } else {
             let reason = match status.cluster {
@@ -355,6 +358,8 @@ impl ControlHandler {
             }
             give_up_leadership(&status.raft).await.map_err(CallError::failed)?
         };
+
+        *is_draining = true;
 
         let leader = leader.filter(|leader| *leader != status.me);
         let connections = status.control.connections();

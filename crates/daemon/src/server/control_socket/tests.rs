@@ -79,8 +79,8 @@ fn open(home: &Home) -> ControlSocket {
         observed: watch::channel(Default::default()).1,
     };
 
-    ControlSocket::open(home, ControlHandler { status, keepers, drain: unbounded_channel().0 })
-        .unwrap()
+    let (drain, is_draining) = (unbounded_channel().0, Default::default());
+    ControlSocket::open(home, ControlHandler { status, keepers, drain, is_draining }).unwrap()
 }
 
 /// Sends a request in the way that a command does.

@@ -103,7 +103,7 @@ fn reported_limit(outcome: &Outcome) -> Option<i64> {
         Conclusion::Changed(text) | Conclusion::Unchanged(text) => {
             text.split_once("Nothing above height ")?.1.split(' ').next()?.parse().ok()
         }
-        Conclusion::Pending(_) => None,
+        Conclusion::Pending(_) | Conclusion::PartlyRemoved(_) => None,
     }
 }
 
@@ -174,16 +174,7 @@ impl Playbook {
 
     async fn remove_and_add_again(&mut self) {
         let members = self.quorum().await;
-        if members == self.members() {
-            self.succeed(&Command::Remove, &members).await;
-        } else {
-            // These runs fail, because they cannot edit the settings of the others.
-            self.run_on(
-                &members,
-                Request { wait: Some(15 * WAIT), ..request(&Command::Remove, true) },
-            )
-            .await;
-        }
+        self.succeed(&Command::Remove, &members).await;
 
         self.handle.with(World::calm_down).await;
         let removed = members.len();

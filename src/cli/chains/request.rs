@@ -56,7 +56,9 @@ impl<'c> Client<'c> {
     pub(in crate::cli) fn run(&self, request: Request) -> Result<Outcome, Failure> {
         match self.send(request)? {
             Conclusion::Unchanged(text) => Outcome::Unchanged.report(&text),
-            Conclusion::Changed(text) => Outcome::Changed.report(&text),
+            Conclusion::Changed(text) | Conclusion::PartlyRemoved(text) => {
+                Outcome::Changed.report(&text)
+            }
             Conclusion::Pending(text) => Outcome::Pending.report(&text),
             Conclusion::Exported { .. } => Err(unexpected_reply()),
         }

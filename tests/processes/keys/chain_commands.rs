@@ -356,6 +356,36 @@ fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
     );
 }
 
+/// The other chain needs both online cosigners, so neither can reload yet.
+#[test]
+fn removal_works_with_a_cosigner_offline_unless_the_chain_may_still_sign() {
+    let (mut cluster, mut first, mut second) = two_chains();
+    let remove = format!("chain remove --chain-id {SECOND}");
+    cluster.terminate(3);
+    assert!(script(cluster.home(1), &remove).is(0, "pending", Some(true)));
+    for changed in [true, false] {
+        let report = script(cluster.home(2), &remove);
+        assert!(report.is(0, "done", Some(changed)), "{report:?}");
+        assert!(report.message.contains("cosigner 3 is offline"), "{report:?}");
+    }
+    assert_vote_refused(&mut second, 2);
+    signs(&mut first, 2);
+
+    cluster.start(3);
+    for id in [1, 2] {
+        let has_reloaded = || listed_chains(&cluster, id).is_some_and(|chains| chains == [CHAIN]);
+        wait::until(TIMEOUT, || cluster.log(id), has_reloaded);
+    }
+    cluster.wait_peers_connected();
+    let report = script(cluster.home(3), &remove);
+    assert!(report.is(0, "done", Some(true)), "{report:?}");
+    wait_removed(&cluster);
+
+    [2, 3].into_iter().for_each(|id| cluster.terminate(id));
+    let report = script(cluster.home(1), &remove);
+    assert!(report.code == 1 && report.message.contains("may still be serving"), "{report:?}");
+}
+
 #[test]
 fn a_standalone_signer_exports_at_once_and_keeps_its_last_chain() {
     let (mut cluster, mut node) = started(ClusterSpec::file(1));

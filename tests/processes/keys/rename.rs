@@ -197,15 +197,19 @@ fn cosigner_that_was_offline_catches_up_by_itself() {
         assert!(script(cluster.home(id), &rename(CHAIN, NEW)).is(0, "pending", Some(true)));
     }
     let partial = script(cluster.home(3), &rename(CHAIN, NEW));
-    assert!(partial.code == 1 && partial.message.contains("cosigner 5: is offline"), "{partial:?}");
+    assert!(partial.is(0, "done", Some(true)), "{partial:?}");
+    assert!(partial.message.contains("cosigner 5 is offline"), "{partial:?}");
+    changes_none(&cluster, &rename(CHAIN, NEW));
     wait_key_state(&cluster, NEW, Some("staged"));
     changes_all(&cluster, &begin(NEW, 0));
     for id in [1, 2] {
         assert!(script(cluster.home(id), &remove(CHAIN)).is(0, "pending", Some(true)));
     }
     let partial = script(cluster.home(3), &remove(CHAIN));
-    assert!(partial.code == 1 && partial.message.contains("cosigner 5"), "{partial:?}");
+    assert!(partial.is(0, "done", Some(true)), "{partial:?}");
+    assert!(partial.message.contains("cosigner 5 is offline"), "{partial:?}");
     wait_key_state(&cluster, CHAIN, None);
+    changes_none(&cluster, &remove(CHAIN));
 
     cluster.start(5);
     wait_key_state(&cluster, NEW, Some("active"));

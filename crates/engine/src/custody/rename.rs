@@ -142,6 +142,16 @@ impl RenameProgress {
         self.served() == self.replies.len()
     }
 
+    pub fn unavailable(&self) -> Vec<MemberId> {
+        let replies = self.replies.iter().filter(|(_, reply)| *reply == RenameReply::Unavailable);
+        replies.map(|(member, _)| *member).collect()
+    }
+
+    /// Whether a threshold of cosigners serve the new ID, and none that is online lacks it.
+    pub fn has_worked(&self) -> bool {
+        self.is_agreed() && self.served() + self.unavailable().len() == self.replies.len()
+    }
+
     fn stages(&self) -> impl Iterator<Item = (MemberId, RenameStage)> {
         self.replies.iter().filter_map(|(member, reply)| match reply {
             RenameReply::Report(report) => Some((*member, report.stage)),
@@ -173,6 +183,23 @@ mod tests {
         assert!(!progress(NotApproved, [report(Served, 0), offline()]).is_agreed());
         assert!(progress(Approved, [report(Approved, 0), offline()]).is_agreed());
         assert!(progress(NotApproved, [report(Served, 0), report(Added, 0)]).is_agreed());
+    }
+
+    #[test]
+    fn rename_has_worked_once_a_threshold_and_all_online_cosigners_serve_it() {
+        let offline = || RenameReply::Unavailable;
+        assert!(progress(Served, [report(Served, 0), offline()]).has_worked());
+
+        let refusal = RenameReply::Refused(String::new());
+        for peers in [
+            [offline(), offline()],
+            [report(Added, 0), offline()],
+            [report(Served, 1), offline()],
+            [report(Served, 0), report(Added, 0)],
+            [report(Served, 0), refusal],
+        ] {
+            assert!(!progress(Served, peers.clone()).has_worked(), "{peers:?}");
+        }
     }
 
     #[test]

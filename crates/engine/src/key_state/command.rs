@@ -139,6 +139,8 @@ pub enum Conclusion {
     Unchanged(String),
     Changed(String),
     Pending(String),
+    /// A removal has worked without the offline cosigners. The reloads may wait for their return.
+    PartlyRemoved(String),
     /// No cosigner can sign after `last`. `state_file` is `None` if the output file has it already.
     Exported {
         last: Option<Hrs>,

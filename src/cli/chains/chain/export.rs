@@ -58,7 +58,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let (hrs, state_file) = match client.send(request)? {
         Conclusion::Exported { last, state_file } => (last, state_file),
         Conclusion::Pending(text) => return out.print(&text).map(|()| Outcome::Pending),
-        Conclusion::Changed(_) | Conclusion::Unchanged(_) => return Err(unexpected_reply()),
+        Conclusion::Changed(_) | Conclusion::Unchanged(_) | Conclusion::PartlyRemoved(_) => {
+            return Err(unexpected_reply());
+        }
     };
 
     let is_written = state_file.is_none();
@@ -70,7 +72,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     // The state file is valid even if the removal fails, so a failure is only a warning.
     if args.remove && (!is_written || is_configured(home, &chain)?) {
         match finish(home, &chain) {
-            Ok(()) => note(format_args!("chain {chain} was removed from all cosigners")),
+            Ok(None) => note(format_args!("chain {chain} was removed from all cosigners")),
+            Ok(Some(text)) => note(format_args!("WARNING: {}", text.trim_end())),
             Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
         }
     }

@@ -1,6 +1,6 @@
 //! `chain remove`: removes a chain from the settings of all running cosigners.
 
-use cosigner_engine::key_state::{Command, Request};
+use cosigner_engine::key_state::{Command, Conclusion, Request};
 use cosigner_home::Home;
 use cosigner_home::config::Overrides;
 use cosigner_home::state::chosen_key;
@@ -28,8 +28,8 @@ use crate::watermark::list;
 Example:
   cosigner chain remove --chain-id cosmoshub-4
 
-Exit codes: 0 approved, or removed from all cosigners; 1 some cosigners still have the chain;
-3 you answered no.")]
+Exit codes: 0 approved, or removed from all online cosigners; 1 an online cosigner still has the
+chain, or the chain may still sign; 3 you answered no.")]
 pub(in crate::cli) struct Args {
     /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -46,18 +46,22 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     };
     if !is_configured(home, &chain)? {
         // The file does not show whether this cosigner or a peer is still serving the chain.
-        if home.cluster_toml().exists() && home.control_socket().exists() {
-            finish(home, &chain)?;
-        }
-        return Outcome::Unchanged
-            .report(&format!("chain {chain} is not in this cosigner's settings\n"));
+        let has_peers = home.cluster_toml().exists() && home.control_socket().exists();
+        let offline = if has_peers { finish(home, &chain)? } else { None };
+        return Outcome::Unchanged.report(&format!(
+            "chain {chain} is not in this cosigner's settings\n{}",
+            offline.unwrap_or_default()
+        ));
     }
     Client::new(home).run(Request::new(chain, Command::Remove))
 }
 
-/// Removes the chain wherever that needs no approvals.
-pub(super) fn finish(home: &Home, chain: &ChainId) -> Result<(), Failure> {
-    Client::new(home).send(Request::new(chain.clone(), Command::FinishRemoval)).map(drop)
+/// Removes the chain wherever that needs no approvals. Returns a message if a cosigner is offline.
+pub(super) fn finish(home: &Home, chain: &ChainId) -> Result<Option<String>, Failure> {
+    match Client::new(home).send(Request::new(chain.clone(), Command::FinishRemoval))? {
+        Conclusion::PartlyRemoved(text) => Ok(Some(text)),
+        _ => Ok(None),
+    }
 }
 
 pub(super) fn is_configured(home: &Home, chain: &ChainId) -> Result<bool, Failure> {

@@ -21,8 +21,8 @@ use crate::types::ChainId;
 Example:
   cosigner chain rename --chain-id juno-1 --to juno-2
 
-Exit codes: 0 approved, or added on all cosigners; 1 some cosigners do not serve the new ID yet; 2
-the key cannot get this ID; 3 you answered no.")]
+Exit codes: 0 approved, or a threshold of cosigners and all online ones serve the new ID; 1 they do
+not serve it yet; 2 the key cannot get this ID; 3 you answered no.")]
 pub(in crate::cli) struct Args {
     /// The current chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]

@@ -13,7 +13,8 @@ use futures_util::future::join_all;
 
 use super::{KeyKeeper, lock, required_approvals};
 use crate::call::CallError;
-use crate::key_state::calls::{APPLY_TIMEOUT, RemoveHere};
+use crate::custody::HolderReport;
+use crate::key_state::calls::{APPLY_TIMEOUT, RemoveHere, ReportKey};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -22,17 +23,22 @@ impl KeyKeeper {
     pub async fn remove_on_all(
         &self,
         chain: ChainId,
-    ) -> Result<Vec<(MemberId, Option<String>)>, CallError> {
+    ) -> Result<Vec<(MemberId, Option<CallError>)>, CallError> {
         let started = self.host.now();
         // The agreement may expire during the wait for an offline peer.
         let is_agreed = lock(&self.proposals).is_removal_agreed(&chain, started);
         let call = RemoveHere(chain);
 
         // A peer may be restarting, because the same command on another cosigner was faster.
+        // One lost call can use up the timeout, so a peer that is connected by now gets more time.
+        let timeout = async |member| match self.host.snapshot().await {
+            Ok(own) if own.reachable.contains_key(&member) => 2 * APPLY_TIMEOUT,
+            _ => APPLY_TIMEOUT,
+        };
         let ask = async |member| loop {
             match self.ask(member, &call).await {
                 Err(CallError::NoAnswer(..) | CallError::NotReady)
-                    if self.elapsed(started) < APPLY_TIMEOUT =>
+                    if self.elapsed(started) < timeout(member).await =>
                 {
                     self.host.sleep(RETRY_INTERVAL).await;
                 }
@@ -51,9 +57,27 @@ impl KeyKeeper {
         }
         results.sort_by_key(|(member, _)| *member);
         let error = |result: Result<Result<(), String>, CallError>| {
-            result.map_or_else(|error| Some(error.to_string()), Result::err)
+            result.map_or_else(Some, |reply| reply.err().map(CallError::Rejected))
         };
         Ok(results.into_iter().map(|(member, result)| (member, error(result))).collect())
+    }
+
+    /// Whether the `offline` cosigners, together with those whose key is still active, could be a
+    /// threshold. A removed chain's threshold is unknown, but each is a majority of the holders.
+    pub(in crate::key_state) async fn may_still_sign(
+        &self,
+        chain: &ChainId,
+        offline: &[MemberId],
+    ) -> Result<bool, CallError> {
+        let peers = self.host.peers();
+        let chains = self.host.snapshot().await?.chains;
+        let counts = chains.values().map(|own| own.holders.len()).filter(|count| *count > 0);
+        let holders = counts.fold(peers.len() + 1, usize::min);
+
+        let online = peers.into_iter().filter(|member| !offline.contains(member));
+        let reports = self.ask_all(online, &ReportKey(chain.clone())).await.into_values();
+        let active = reports.chain(self.report(chain).await).filter(HolderReport::is_active);
+        Ok(2 * (offline.len() + active.count()) > holders)
     }
 
     pub(super) async fn try_to_remove(

@@ -1,11 +1,13 @@
 //! `chain remove`: removes a chain from the settings of all running cosigners.
 
+use cosigner_core::fs::shell_quote;
 use cosigner_core::types::members_and_verb;
 
 use super::{Result, Session};
+use crate::call::CallError;
 use crate::custody::{ChainAction, HolderReport, HolderState};
 use crate::key_state::CommandFailure::Failed;
-use crate::key_state::Conclusion::{self, Changed, Pending};
+use crate::key_state::Conclusion::{self, Changed, PartlyRemoved, Pending};
 
 const MANUAL_REMOVAL: &str =
     "delete its [[chain]] and [[validator]] tables from cosigner.toml and run `cosigner reload`";
@@ -54,24 +56,40 @@ impl Session<'_> {
         Ok(if approved.wait().await? { None } else { Some(approved.waiting_message()) })
     }
 
-    /// Has every cosigner remove the chain.
+    /// Has every cosigner remove the chain. Those that are offline do not make this fail, unless
+    /// the chain could still sign.
     pub(super) async fn finish_removal(&self) -> Result<Conclusion> {
         let chain = self.chain;
-        let results = self.keeper.remove_on_all(chain.clone()).await?;
-        let errors = results.iter().filter_map(|(member, error)| {
-            Some(format!("\n  cosigner {member}: {}", error.as_ref()?))
-        });
-        let errors: String = errors.collect();
-        if !errors.is_empty() {
-            return Err(Failed(format!(
-                "some cosigners may still be serving chain {chain}:{errors}\nOn each cosigner \
-                 where `cosigner chain list` still shows the chain, run this command again, or \
-                 {MANUAL_REMOVAL}"
+        let results = self.keeper.remove_on_all(chain.clone()).await?.into_iter();
+        let errors: Vec<_> = results.filter_map(|(member, error)| Some((member, error?))).collect();
+        if errors.is_empty() {
+            return Ok(Changed(format!(
+                "chain {chain} was removed from all cosigners. They reload one at a time\n"
             )));
         }
 
-        Ok(Changed(format!(
-            "chain {chain} was removed from all cosigners. They reload one at a time\n"
+        let unanswered =
+            errors.iter().filter(|(_, error)| matches!(error, CallError::NoAnswer(..)));
+        let offline: Vec<_> = unanswered.map(|(member, _)| *member).collect();
+        if offline.len() == errors.len() && !self.keeper.may_still_sign(chain, &offline).await? {
+            return Ok(PartlyRemoved(format!(
+                "chain {chain} cannot sign, and was removed from all online cosigners. Each \
+                 reloads as soon as the others can sign without it: see `cosigner status`\n\
+                 {} offline. If `cosigner chain list` still shows the chain on a cosigner that is \
+                 back, run `cosigner chain remove --chain-id {}` there\n",
+                members_and_verb(&offline, "is", "are"),
+                shell_quote(chain)
+            )));
+        }
+
+        let lines: String = errors
+            .iter()
+            .map(|(member, error)| format!("\n  cosigner {member}: {error}"))
+            .collect();
+        Err(Failed(format!(
+            "some cosigners may still be serving chain {chain}:{lines}\nOn each cosigner where \
+             `cosigner chain list` still shows the chain, run this command again, or \
+             {MANUAL_REMOVAL}"
         )))
     }
 }

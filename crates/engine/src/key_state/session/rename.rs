@@ -1,9 +1,10 @@
 //! `chain rename`: adds a chain's key under a new chain ID on all running cosigners.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use cosigner_core::fs::shell_quote;
-use cosigner_core::types::{ChainId, Height};
+use cosigner_core::types::{ChainId, Height, members_and_verb};
 
 use super::{Result, Session};
 use crate::custody::{
@@ -29,10 +30,10 @@ impl Session<'_> {
         let from = self.chain;
         let rename = &Rename { from: from.clone(), to: to.clone() };
         let before = self.check_cosigners(rename).await?;
-        if before.is_finished() && !self.acted_before_restart() {
+        if before.has_worked() && !self.acted_before_restart() {
             return Ok(Unchanged(format!(
-                "all cosigners already have the key of {from} as {to}. `cosigner chain list` \
-                 shows whether it is staged or active\n"
+                "{}`cosigner chain list` shows whether {to} is staged or active\n",
+                served_message(rename, &before)
             )));
         }
 
@@ -44,9 +45,10 @@ impl Session<'_> {
         if needs_approval {
             self.keeper.approve_rename(rename.clone()).await?;
         }
-        if let Some(waiting) = self.wait_until_served(rename).await? {
-            return Ok(Pending(waiting));
-        }
+        let served = match self.wait_until_served(rename).await? {
+            Continue(progress) => served_message(rename, &progress),
+            Break(waiting) => return Ok(Pending(waiting)),
+        };
 
         let is_unused = |report: &HolderReport| {
             report.state == HolderState::Staged
@@ -67,8 +69,7 @@ impl Session<'_> {
             )
         };
         Ok(Changed(format!(
-            "all cosigners have the key of {from} as {to}\n\nNext:\n  \
-             1. Run `cosigner backup` on each cosigner.\n{next}"
+            "{served}\nNext:\n  1. Run `cosigner backup` on each cosigner.\n{next}"
         )))
     }
 
@@ -99,10 +100,14 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until all cosigners serve the new ID. Returns a message if approvals are still
-    /// missing.
-    async fn wait_until_served(&self, rename: &Rename) -> Result<Option<String>> {
+    /// Waits until the rename [has worked](RenameProgress::has_worked). Breaks with a message if
+    /// approvals are still missing.
+    async fn wait_until_served(
+        &self,
+        rename: &Rename,
+    ) -> Result<ControlFlow<String, RenameProgress>> {
         let mut waiting_since = self.now();
+        let mut worked_at = None;
         let mut is_announced = false;
         let mut most_served = 0;
         loop {
@@ -114,11 +119,16 @@ impl Session<'_> {
 
             let is_late = self.has_waited(waiting_since, STEP_TIMEOUT);
             match progress {
-                Some(progress) if progress.is_finished() => return Ok(None),
+                Some(progress) if progress.has_worked() => {
+                    let waited = self.keeper.elapsed(*worked_at.get_or_insert(self.now()));
+                    if progress.is_finished() || waited > RESTART_TIMEOUT {
+                        return Ok(Continue(progress));
+                    }
+                }
                 Some(progress) if !progress.is_agreed() && !progress.has_started() => {
                     let waiting = waiting_message(rename, &progress)?;
                     if !self.keeps_waiting() {
-                        return Ok(Some(waiting));
+                        return Ok(Break(waiting));
                     }
                     if !std::mem::replace(&mut is_announced, true) {
                         self.note(format!("{waiting}Waiting for approvals…"));
@@ -127,18 +137,30 @@ impl Session<'_> {
                 }
                 Some(progress) if is_late => {
                     return Err(Failed(format!(
-                        "some cosigners do not serve chain {} yet:{}\nA cosigner that is offline \
-                         catches up when it is back",
+                        "some cosigners do not serve chain {} yet:{}",
                         rename.to,
                         describe_problems(&progress)
                     )));
                 }
                 None if is_late => return Err(Failed(RECOVERING.into())),
-                _ => {}
+                _ => worked_at = None,
             }
             self.sleep(POLL_INTERVAL).await?;
         }
     }
+}
+
+fn served_message(Rename { from, to }: &Rename, progress: &RenameProgress) -> String {
+    if progress.is_finished() {
+        return format!("all cosigners have the key of {from} as {to}\n");
+    }
+    format!(
+        "{} cosigners have the key of {from} as {to}, but {} offline or in state recovery. A \
+         cosigner catches up by itself once it reaches {} that have the new ID\n",
+        progress.served(),
+        members_and_verb(&progress.unavailable(), "is", "are"),
+        progress.threshold
+    )
 }
 
 fn waiting_message(rename: &Rename, progress: &RenameProgress) -> Result<String> {

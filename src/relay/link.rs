@@ -33,7 +33,7 @@ pub(super) struct Link {
     /// The last signal that the cosigner was sent. `None` means that the relay has since sent it a
     /// request or a plain ping, which tells it that the relay is using it.
     pub(super) told: Option<RelaySignal>,
-    /// From its latest pong. 0.3.0 sends none.
+    /// From its latest pong. A cosigner without a share sends none.
     pub(super) route: Option<RouteReport>,
     /// The other cosigners were told that it is late, and it has sent nothing since.
     pub(super) is_reported_late: bool,

@@ -90,8 +90,7 @@ pub struct HistoryQuery {
     /// Return only the summary: answered or written precommits, and requests that were not signed.
     #[prost(bool, tag = "4")]
     pub only_precommits: bool,
-    /// Ignore the fields above and return a [`LiveReport`]. Older releases that do not support this
-    /// return an empty response.
+    /// Ignore the fields above and return a [`LiveReport`].
     #[prost(bool, tag = "5")]
     pub present: bool,
     /// With `present`: return only the last few seconds, because the caller has the earlier votes.

@@ -109,8 +109,8 @@ impl View {
     }
 
     /// The cosigner that checks the blocks for votes with our key that this cluster did not sign.
-    /// This is the RPC caller, unless it has the check disabled, runs an older release or cannot
-    /// sign. A cosigner with a stale share may not know whom to ask.
+    /// This is the RPC caller, unless it has the check disabled or cannot sign. A cosigner with a
+    /// stale share may not know whom to ask.
     pub fn chain_checker(&self, chain: &str) -> Option<u16> {
         let candidates = self.chain_statuses(chain).filter(|(_, status)| status.checks_blocks());
         candidates

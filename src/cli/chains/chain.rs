@@ -63,12 +63,6 @@ pub(in crate::cli) fn run(home: &Home, command: &ChainCommand) -> Result<Outcome
 
 fn list(home: &Home, args: &ListArgs) -> Result<(), Failure> {
     let status = StatusClient::new(home, &args.running)?.status()?;
-    if status.overview.len() < status.chains.len() {
-        return Err(Failure::failed(
-            "this cosigner is running an older release. Use `cosigner status` instead",
-        ));
-    }
-
     if args.json {
         let rows = serde_json::to_string_pretty(&status.overview).map_err(Failure::failed)?;
         return print(&format!("{rows}\n"));

@@ -2,7 +2,6 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use cosigner_engine::code::join;
 use cosigner_monitor::{ChainRow, Level};
 
 const HEADINGS: [&str; 7] = ["CHAIN", "KEY", "HEIGHT", "CAN SIGN", "NODE", "MISSED", "FINDINGS"];
@@ -31,9 +30,7 @@ impl Display for ChainTable<'_> {
 }
 
 fn cells(row: &ChainRow) -> [String; 7] {
-    // An older release reports no causes.
-    let causes =
-        if row.causes.is_empty() { join(&row.findings, ", ") } else { row.causes.join(", ") };
+    let causes = row.causes.join(", ");
     let findings = match row.level {
         Level::Well => "-".to_owned(),
         Level::Warning => format!("warning: {causes}"),

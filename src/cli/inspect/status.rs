@@ -91,7 +91,6 @@ struct Screen<'s> {
 
 impl Screen<'_> {
     fn is_detailed(&self, chain: &str) -> bool {
-        // An older release reports no overview, so all of its chains are shown in detail.
         let are_few = self.status.overview.len() <= MAX_DETAILED_CHAINS;
         self.chain.map_or(are_few, |requested| requested.as_str() == chain)
     }

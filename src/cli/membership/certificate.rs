@@ -24,10 +24,9 @@ use crate::types::{CertificatePin, MemberId, name_members};
 /// approve` on the others.
 ///
 /// The low-level commands are for cases where `propose` cannot be used, because a cosigner is
-/// offline or is running an older release. Run `renew` on the cosigner, `accept` on each of the
-/// others, and then `use` on the cosigner. Each step can be repeated, and `cancel` aborts the
-/// rotation before `use`. Signing continues, and shares, watermarks and cluster.toml are not
-/// changed.
+/// offline. Run `renew` on the cosigner, `accept` on each of the others, and then `use` on the
+/// cosigner. Each step can be repeated, and `cancel` aborts the rotation before `use`. Signing
+/// continues, and shares, watermarks and cluster.toml are not changed.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner certificate show --home /var/lib/cosigner")]
 pub(in crate::cli) enum CertificateCommand {
@@ -51,8 +50,7 @@ pub(in crate::cli) struct ShowArgs {
 
 /// Create this cosigner's next certificate
 ///
-/// Prefer `cosigner propose --certificate`. Use this command only if another cosigner is offline or
-/// is running an older release.
+/// Prefer `cosigner propose --certificate`. Use this command only if another cosigner is offline.
 ///
 /// Prints the command to run on the other cosigners. The certificate is not used until you run
 /// `cosigner certificate use`. Running this command again prints the same certificate. Works while

@@ -42,7 +42,7 @@ const MAX_INPUT_BYTES: u64 = 1 << 20;
 ///
 /// To add, remove or replace a cosigner later, use `cosigner propose` and `cosigner approve`. The
 /// low-level commands are for cases where `propose` cannot be used, because a remaining cosigner is
-/// offline or is running an older release.
+/// offline.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Example:

@@ -103,15 +103,6 @@ pub(in crate::cli) fn reload(home: &Home, reload: Reload) -> Result<bool, Failur
                     "{reason}\nReload failed. The previous configuration is still active."
                 )));
             }
-            // `ForShares` is the reload after a command has created shares. Do not fail that
-            // command on an older release, whose `/readyz` reports any share that it is not using.
-            Err(CallError::Unsupported) if reload == Reload::ForShares => return Ok(false),
-            Err(CallError::Unsupported) => {
-                return Err(Failure::failed(
-                    "the running cosigner is an older release that cannot reload. Restart it \
-                     instead",
-                ));
-            }
             // The cosigner is restarting.
             Err(CallError::NoAnswer(..)) if has_answered && !is_late => {}
             Err(error) => return Err(request_failure(home, error, "Check its log")),

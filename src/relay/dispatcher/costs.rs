@@ -13,13 +13,9 @@ impl Dispatcher {
     }
 
     /// The cost once placement has followed. A cosigner that does not know its own counts as having
-    /// the highest. While one runs 0.3.0, only the distances can be compared.
+    /// the highest.
     pub(super) fn cost(&self, id: LinkId) -> Option<Duration> {
         let link = self.links.get(&id)?;
-        if self.links.values().any(|link| link.distance().is_some() && link.route.is_none()) {
-            return link.steady_distance();
-        }
-
         let reported = |link: &Link| link.route?.best_cost;
         let onwards = reported(link).or_else(|| self.links.values().filter_map(reported).max());
         Some(link.steady_distance()? + onwards.unwrap_or_default())

@@ -73,7 +73,7 @@ impl Cosigner {
 }
 
 impl Rig {
-    /// Cosigners at these distances in milliseconds, once they have been measured. Like 0.3.0, they
+    /// Cosigners at these distances in milliseconds, once they have been measured. They
     /// report no route.
     fn new(distances: &[u32]) -> Self {
         let cosigner = |distance: &u32| Cosigner {
@@ -237,15 +237,6 @@ fn fastest_route_wins_over_the_nearest_cosigner() {
 }
 
 #[test]
-fn nearest_cosigner_stays_primary_while_only_the_others_are_upgraded() {
-    let mut rig = Rig::new(&[0, 40, 130]).with_routes([40, 40, 130]);
-    rig.cosigners[0].route = None;
-    rig.pass(1500);
-    (0..10).for_each(|number| assert_eq!(rig.ask(number), (Outcome::Success, 40)));
-    assert_eq!(rig.requests(), [10, 0, 0]);
-}
-
-#[test]
 fn cosigners_hear_of_a_late_primary_before_they_are_asked() {
     for quiet_time in [0, 2000] {
         let mut rig = Rig::new(&[0, 20, 30]).with_routes([20, 30, 30]);
@@ -256,7 +247,7 @@ fn cosigners_hear_of_a_late_primary_before_they_are_asked() {
         (0..10).for_each(|number| assert_eq!(rig.ask(number).0, Outcome::Success));
 
         assert_eq!(rig.cosigners[1].late, [(1, 0)]);
-        assert_eq!(rig.cosigners[2].late, [], "0.3.0 does not know the signal");
+        assert_eq!(rig.cosigners[2].late, [], "it holds no share");
     }
 }
 

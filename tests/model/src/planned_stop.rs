@@ -4,7 +4,7 @@
 //! recovery ends, so the waiting process may be restarted.
 //!
 //! That cosigner may crash, reboot, be restored wholly or in part, and run as a copy on a second
-//! machine. Its peers may restart, be restored or removed, run an earlier release, or be malicious.
+//! machine. Its peers may restart, be restored or removed, or be malicious.
 //! Any subset of them answers.
 //!
 //! The model follows one height, round and step of one chain, called "the step". Once it is signed,
@@ -54,8 +54,6 @@ pub enum Condition {
     KeepsRecordWhileWaiting,
     /// Liveness: a peer stores which incarnation the recorded one has replaced.
     StoresPredecessor,
-    /// Liveness: a peer that runs an earlier release is never named.
-    EarlierReleaseNeverNamed,
 }
 
 /// A cluster, and what may happen to it.
@@ -83,8 +81,6 @@ enum Disturbance {
     Limit,
     TrustDisk,
     Removal,
-    /// Peer 0 runs an earlier release.
-    EarlierRelease,
     /// Peer 0 signs and confirms anything.
     Malicious,
 }
@@ -173,7 +169,7 @@ pub struct State {
     /// A restored or copied disk has not finished its state recovery.
     is_faulty: bool,
     was_disturbed: bool,
-    /// The peers that are malicious or run an earlier release.
+    /// The peers that are malicious.
     affected: Peers,
     /// The confirmers whose answers must be enough, whatever the disk holds by now.
     promised: Option<Peers>,

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use cosigner_engine::call::{Call, CallError};
-use cosigner_engine::custody::Shard;
 use cosigner_home::Home;
 use cosigner_home::hooks::Note;
 use cosigner_home::share::CheckedShards;
 
-use super::{ControlCall, CreatedShares, ImportShard, ImportShards, ShareProgress};
+use super::{ControlCall, CreatedShares, ImportShards, ShareProgress};
 
 /// The longest wait between two replies of the cosigner. In one step, every cosigner may write to
 /// its disk and query all of its peers.
@@ -32,26 +31,14 @@ pub fn request_shares(
 }
 
 /// A request to import shards, which can be sent but not read.
-pub struct ImportRequest(Shards);
-
-enum Shards {
-    One(Box<ImportShard>),
-    Several(ImportShards),
-}
+pub struct ImportRequest(ImportShards);
 
 impl ImportRequest {
     pub fn new(shards: CheckedShards) -> Self {
-        // Earlier releases know only the request for one shard.
-        Self(match <[Shard; 1]>::try_from(shards.into_shards()) {
-            Ok([shard]) => Shards::One(Box::new(ImportShard(shard))),
-            Err(shards) => Shards::Several(ImportShards(shards)),
-        })
+        Self(ImportShards(shards.into_shards()))
     }
 
     pub fn send(&self, home: &Home, note: Note) -> Result<Vec<CreatedShares>, CallError> {
-        match &self.0 {
-            Shards::One(request) => request_shares(home, &**request, note),
-            Shards::Several(request) => request_shares(home, request, note),
-        }
+        request_shares(home, &self.0, note)
     }
 }

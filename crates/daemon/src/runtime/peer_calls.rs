@@ -52,7 +52,6 @@ impl PeerTransport for RaftChannels {
     ) -> Result<Bytes, CallError> {
         self.call_peer(to, call, limit).await.map_err(|error| {
             CallError::no_answer(match error {
-                RaftCallError::UnknownCall { .. } => return CallError::Unsupported,
                 RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
                 RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
                 RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),

@@ -46,7 +46,7 @@ pub struct ImportExtras {
     pub last: Option<LastSigned>,
 }
 
-/// The public data of a shard. Releases up to 0.2.0 refuse it if `past` or `whole` is set.
+/// The public data of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublicShard {

@@ -23,8 +23,7 @@ pub enum Call {
     Look { chain: ChainId },
     /// Report the shard of this chain's key that the local operator has imported.
     Shard { chain: ChainId },
-    /// Add this chain's whole key to the member list, if all cosigners have imported it. Releases
-    /// up to 0.2.0 do not support this call.
+    /// Add this chain's whole key to the member list, if all cosigners have imported it.
     ListWhole { chain: ChainId },
     /// Check the proposal, and deal if it names the receiver as a dealer.
     Deal(Proposal),
@@ -54,11 +53,9 @@ pub enum Call {
     Forget { chain: ChainId, generation: Generation },
     /// Return the watermark record of this chain's key.
     Marks { chain: ChainId },
-    /// Apply these lines of `cosigner.toml` if the chain is new to the receiver. Releases up to
-    /// 0.2.0 do not support this call.
+    /// Apply these lines of `cosigner.toml` if the chain is new to the receiver.
     Settings { chain: ChainId, lines: String },
-    /// Return the chain's settings that peers may copy. Releases up to 0.2.0 do not support this
-    /// call.
+    /// Return the chain's settings that peers may copy.
     TellSettings { chain: ChainId },
     /// Learn from the other holders what was signed with the retired shares.
     Settle { chain: ChainId, generation: Generation },
@@ -121,7 +118,7 @@ pub struct Proposal {
     /// The cosigners that deal their shares of the existing key, with their verifying shares.
     /// `None` for a new key, to which all holders contribute.
     pub dealers: Option<BTreeMap<MemberId, Bytes>>,
-    /// Whether a new key uses BLS12-381. Releases up to 0.2.0 refuse a proposal that sets this.
+    /// Whether a new key uses BLS12-381.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_bls: bool,
 }

@@ -47,8 +47,7 @@ pub enum CustodyError {
     )]
     DifferentDealings,
     #[error(
-        "{} and this cosigner have different member lists (cluster.toml). With several chains, an \
-         older release always appears to differ, so upgrade it first. Otherwise, run the same \
+        "{} and this cosigner have different member lists (cluster.toml). Run the same \
          `cosigner member add` or `cosigner member remove` on all cosigners, or finish the \
          interrupted command for the chains that differ. If a cosigner was restored from before \
          another chain was added, replace it with `cosigner propose --replace`, using an empty \

@@ -27,7 +27,7 @@ pub struct Hello {
     pub software: String,
     /// The version of the sender's member list.
     pub serial: u64,
-    /// The IDs in that list. Empty if the sender is an older release that does not report them.
+    /// The IDs in that list.
     pub member_ids: BTreeSet<MemberId>,
     pub members_hash: SetupHash,
     /// The sender's incarnation. It is not signed, so the receiver does not record it as the
@@ -186,8 +186,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The report of a cosigner that can sign and knows of no signature. It sets only the fields
-    /// that 0.2.0 sent.
+    /// The report of a cosigner that can sign and knows of no signature.
     pub const fn new(chain: ChainId, key: KeyId) -> Self {
         Self {
             chain,
@@ -224,8 +223,6 @@ pub struct Standing {
     /// current. Each is signed by the cosigner that it belongs to. They are sent when a link comes
     /// up, and when a state recovery restarts or completes.
     pub recorded: Vec<SignedIncarnation>,
-    /// Whether the sender's release can confirm a planned stop.
-    pub confirms_stops: bool,
 }
 
 impl Message {

@@ -30,7 +30,7 @@ impl PlacementReport {
     pub const MAX_NODES: usize = 16;
 }
 
-/// What the sender's machine and links add to a vote, beyond the distances. 0.3.0 reports none.
+/// What the sender's machine and links add to a vote, beyond the distances.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delays {
     /// The time of a watermark write, if there was one recently.
@@ -38,7 +38,7 @@ pub struct Delays {
     /// The wait for a CPU, including the wait behind the sender's own work.
     pub cpu: Duration,
     /// The length of the recurring periods in which the sender does not run at all.
-    pub stall: Option<Duration>,
+    pub stall: Duration,
     pub links: BTreeMap<MemberId, LinkTimes>,
 }
 

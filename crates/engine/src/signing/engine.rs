@@ -39,7 +39,7 @@ use rand_core::TryCryptoRng;
 use crate::log::error;
 use crate::protocol::{
     ApprovalRequest, Declined, Forward, Forwarded, LinkId, Message, Misbehaviour, RawShareRequest,
-    RecoveryBody, Report, ShareRequest, SignVerdict, SigningSet,
+    Report, ShareRequest, SignVerdict, SigningSet,
 };
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
@@ -491,24 +491,12 @@ impl<R: TryCryptoRng> Engine<R> {
             Message::AskRecovery(signed) => {
                 self.recovery.on_recovery_request(cx, peer, link, signed)
             }
-            Message::RecoveryAnswer(answer) => {
-                let is_legacy = cx
-                    .peers
-                    .get(&peer)
-                    .is_some_and(|known| !known.status.has_ledger && known.status.state_current);
-                if is_legacy && let RecoveryBody::Given { watermarks, .. } = &answer.body {
-                    self.key_states.on_report(cx, peer, watermarks.clone());
-                }
-                self.recovery.on_recovery_answer(cx, peer, answer);
-            }
+            Message::RecoveryAnswer(answer) => self.recovery.on_recovery_answer(cx, peer, answer),
             Message::Standing(standing) => {
                 self.recovery.on_standing(cx, peer, standing);
                 self.key_states.converge_all(cx);
             }
-            Message::KeyStates(keys) => {
-                cx.peers.entry(peer).and_modify(|known| known.status.has_ledger = true);
-                self.key_states.on_report(cx, peer, keys);
-            }
+            Message::KeyStates(keys) => self.key_states.on_report(cx, peer, keys),
             Message::Superseded(signed) => self.recovery.on_superseded(cx, signed),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
             Message::Pong(number) => self.on_pong(peer, number),
@@ -839,9 +827,6 @@ impl<R: TryCryptoRng> Engine<R> {
         self.recovery.ask_again(cx, None);
         self.recovery.stop_waiting_if_due(cx);
         self.key_states.retry_deferred(cx);
-        for peer in key_states::legacy_peers_to_ask(cx) {
-            self.recovery.repeat_request(cx, peer);
-        }
 
         for peer in cx.peers.values_mut() {
             peer.ping = Some((self.pings, cx.now));

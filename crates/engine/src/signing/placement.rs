@@ -316,7 +316,7 @@ impl Placement {
             delays: Delays {
                 disk: cx.delays.disk(cx.now),
                 cpu: cx.delays.cpu(),
-                stall: Some(cx.delays.stall()),
+                stall: cx.delays.stall(),
                 links: cx
                     .peers
                     .iter()

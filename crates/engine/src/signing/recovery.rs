@@ -210,12 +210,11 @@ impl StateRecovery {
     /// confirm it, it names those from the beginning of the shutdown, because this machine's own
     /// network may have stopped since.
     pub(crate) fn plan_stop(&self, cx: &Context) -> Option<PlannedStop> {
-        let online = || cx.peers.iter().filter(|(_, peer)| peer.status.state_current);
-        let able = online().filter(|(_, peer)| peer.confirms_stops).map(|(member, _)| *member);
-        let online = online().map(|(member, _)| *member).collect();
+        let online = cx.peers.iter().filter(|(_, peer)| peer.status.state_current);
+        let online = online.map(|(member, _)| *member).collect();
 
-        let naming = |able| plan_stop(&cx.participant, &self.unserved, &online, &able);
-        naming(able.collect()).or_else(|| naming(self.stop_at_signal?.confirmers()))
+        let naming = |able: &_| plan_stop(&cx.participant, &self.unserved, &online, able);
+        naming(&online).or_else(|| naming(&self.stop_at_signal?.confirmers()))
     }
 
     const fn is_state_current(&self) -> bool {
@@ -249,14 +248,7 @@ impl StateRecovery {
     /// Announces this incarnation to a peer that may have missed the recovery. The peer records it,
     /// or replies with a later one.
     fn announce_incarnation(&mut self, cx: &mut Context, peer: MemberId) {
-        if self.announces_incarnation {
-            self.repeat_request(cx, peer);
-        }
-    }
-
-    /// Sends a peer the request of the finished recovery again.
-    pub(crate) fn repeat_request(&self, cx: &mut Context, peer: MemberId) {
-        if self.has_finished_asking() {
+        if self.announces_incarnation && self.has_finished_asking() {
             let standing = self.standing();
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
             // Send this last: a peer that receives a recovery request assumes that the sender's
@@ -273,7 +265,6 @@ impl StateRecovery {
             state_current,
             raft_generation: *raft_generation,
             recorded: Vec::new(),
-            confirms_stops: true,
         }
     }
 
@@ -284,13 +275,7 @@ impl StateRecovery {
         peer: MemberId,
         standing: protocol::Standing,
     ) {
-        let protocol::Standing {
-            incarnation,
-            state_current,
-            raft_generation,
-            recorded,
-            confirms_stops,
-        } = standing;
+        let protocol::Standing { incarnation, state_current, raft_generation, recorded } = standing;
         recorded.into_iter().for_each(|signed| self.on_superseded(cx, signed));
 
         // Inform a superseded process at once, not only when it takes part in a request.
@@ -301,16 +286,13 @@ impl StateRecovery {
 
         cx.effects.push(Effect::RaftGeneration { member: peer, raft_generation });
         cx.coordinator.record_standing(peer, incarnation, state_current);
-        if !confirms_stops {
-            cx.participant.saw_earlier_release(peer);
-        } else if state_current {
+        if state_current {
             cx.participant.saw_running(peer, incarnation);
         }
 
         // A peer that has lost its state answers only after its own recovery, so ask it again at
         // that point.
         let changed = cx.peers.get_mut(&peer).is_some_and(|known| {
-            known.confirms_stops = confirms_stops;
             let was_proven = std::mem::replace(&mut known.status.state_current, state_current);
             known.status.incarnation.replace(incarnation) != Some(incarnation)
                 || (state_current && !was_proven)
@@ -681,8 +663,7 @@ impl StateRecovery {
             return cx.send_on(link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
 
-        // If the peer has reused an incarnation number, report that but still answer. Release 0.2.0
-        // and earlier would wait forever after a refusal.
+        // If the peer has reused an incarnation number, report that but still answer.
         let forgotten =
             cx.incarnations.get(&peer).filter(|known| is_number_reused(known.incarnation(), asked));
         if let Some(forgotten) = forgotten.cloned() {

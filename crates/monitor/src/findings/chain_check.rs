@@ -165,17 +165,13 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
 
     let chain = own.id.as_str();
     view.chain_checker(chain)?;
-    let has_no_check = |(member, status): (u16, &ChainStatus)| {
-        own.able.contains(&member) && status.chain_check_mode().is_none()
-    };
-    let older = view.chain_statuses(chain).filter(|status| has_no_check(*status)).count();
-    // Judging a vote takes answers from a threshold of cosigners. Older releases do not answer. A
-    // suspended cosigner cannot sign, but still answers.
+    // Judging a vote takes answers from a threshold of cosigners. A suspended cosigner cannot sign,
+    // but still answers.
     let is_suspended = |(member, status): &(u16, &ChainStatus)| {
         !own.able.contains(member) && status.suspended_height.is_some()
     };
     let suspended = view.chain_statuses(chain).filter(is_suspended).count();
-    let judges = own.able.len().saturating_sub(older) + suspended;
+    let judges = own.able.len() + suspended;
 
     let (reason, remedy) = if let Some(height) =
         highest(view, chain, |status| status.chain_check.stalled_height)
@@ -196,8 +192,7 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
             format!("{judges} of the required {} cosigners can judge a vote", own.threshold);
         (
             reason,
-            "make sure that no other signer uses this key, then bring the other cosigners online \
-             or upgrade them",
+            "make sure that no other signer uses this key, then bring the other cosigners online",
         )
     } else {
         let height = highest(view, chain, |status| status.chain_check.unread_height)?;

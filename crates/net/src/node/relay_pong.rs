@@ -1,5 +1,5 @@
 //! A cosigner's answer to a relay's ping. It carries a [`RouteReport`] in extra fields of the
-//! `PingResponse`, which 0.3.0 neither sends nor reads.
+//! `PingResponse`, which a relay of 0.3.0 ignores.
 
 use std::time::Duration;
 

@@ -19,8 +19,7 @@ pub enum RelaySignal {
     NoNode,
     /// Another cosigner has denied the request that follows, or is still working on it.
     SecondOpinion,
-    /// The relay has stopped waiting for this cosigner. 0.3.0 would take the signal for a plain
-    /// ping, so it goes only to cosigners that report their route.
+    /// The relay has stopped waiting for this cosigner. It goes only to the other share holders.
     Late(MemberId),
 }
 

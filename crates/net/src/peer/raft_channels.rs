@@ -58,8 +58,6 @@ pub enum RaftCallError {
     Deadline { to: MemberId, deadline: Duration },
     #[error("the message has {bytes} bytes, but the limit is {MAX_RAFT_BYTES}")]
     TooLong { bytes: usize },
-    #[error("cosigner {to} is running an older release that does not support this request")]
-    UnknownCall { to: MemberId },
     #[error(transparent)]
     Release(UnsupportedRelease),
     /// The peer refused the call because it exceeds a limit.
@@ -178,7 +176,6 @@ async fn await_reply(
         Ok(Err(status)) => Err(match status.code() {
             // tonic has its own timer, which reports a timeout as a cancellation.
             Code::DeadlineExceeded | Code::Cancelled => RaftCallError::Deadline { to, deadline },
-            Code::Unimplemented => RaftCallError::UnknownCall { to },
             Code::FailedPrecondition => RaftCallError::OtherList { to, reason: describe(&status) },
             Code::OutOfRange | Code::ResourceExhausted => {
                 RaftCallError::Refused { to, reason: describe(&status) }

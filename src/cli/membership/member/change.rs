@@ -23,7 +23,7 @@ use crate::types::MemberId;
 /// Add cosigners to this cosigner's member list
 ///
 /// Prefer `cosigner invite`, `cosigner join` and `cosigner propose --add`. Use this command only if
-/// an existing cosigner is offline or is running an older release.
+/// an existing cosigner is offline.
 ///
 /// Run it on every existing cosigner, one at a time, with the same join requests. Then compare the
 /// verification code (`number`). A running cosigner keeps signing. A new cosigner has no share
@@ -60,9 +60,8 @@ pub(in crate::cli) struct JoinArgs {}
 
 /// Remove cosigners without shares from this cosigner's member list
 ///
-/// Prefer `cosigner propose --remove`. Use this command only if a remaining cosigner is offline or
-/// is running an older release, or to finish a removal that was started with `cosigner reshare
-/// --remove`.
+/// Prefer `cosigner propose --remove`. Use this command only if a remaining cosigner is offline, or
+/// to finish a removal that was started with `cosigner reshare --remove`.
 ///
 /// First revoke the shares with `cosigner reshare --remove`. Then run this command on every
 /// remaining cosigner. A running cosigner keeps signing.

@@ -18,8 +18,8 @@ const CONFIRMATION_WORD: &str = "replace";
 /// Set up this machine to replace a lost cosigner that has no backup
 ///
 /// Prefer `cosigner invite`, `cosigner join` and `cosigner propose --replace`. Use this command
-/// only if a remaining cosigner is offline or is running an older release. If you have a backup,
-/// use `cosigner restore` instead, or `cosigner state rejoin` for a copy of keys/.
+/// only if a remaining cosigner is offline. If you have a backup, use `cosigner restore` instead,
+/// or `cosigner state rejoin` for a copy of keys/.
 ///
 /// If the lost cosigner is still running, stop and disable it first. Copy cluster.toml from another
 /// cosigner into an empty home directory, along with certificates.toml if it exists. This command

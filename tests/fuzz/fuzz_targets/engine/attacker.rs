@@ -90,7 +90,6 @@ impl Attacker {
                 incarnation: incarnation(id(ATTACKER), number),
                 state_current: bits & 1 == 0,
                 raft_generation: number,
-                confirms_stops: true,
             }),
         };
         world.send_from_attacker(to, message);

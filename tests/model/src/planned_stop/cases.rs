@@ -40,8 +40,6 @@ const LIMIT: Case<PlannedStop> =
     with("2-of-3, stops, restores and a limit", TWO_OF_THREE, Disturbance::Limit);
 const TRUSTED: Case<PlannedStop> =
     with("2-of-3, stops, a trusted disk, restores", TWO_OF_THREE, Disturbance::TrustDisk);
-const MIXED_RELEASES: Case<PlannedStop> =
-    with("2-of-3, stops, restores, an earlier release", TWO_OF_THREE, Disturbance::EarlierRelease);
 
 impl Cases for PlannedStop {
     type Condition = Condition;
@@ -54,7 +52,6 @@ impl Cases for PlannedStop {
             PEER_RESTORED,
             LIMIT,
             TRUSTED,
-            MIXED_RELEASES,
             case("3-of-5, stops and a copy", Self { copies: true, ..THREE_OF_FIVE }),
             PEER_RESTARTED,
             with("2-of-3, stops, a copy, a peer is removed", WITH_COPY, Disturbance::Removal),
@@ -95,7 +92,6 @@ impl Cases for PlannedStop {
             (Condition::ProofEndsWithBootRecord, LIMIT),
             (Condition::KeepsRecordWhileWaiting, RESTORED),
             (Condition::StoresPredecessor, PEER_RESTARTED),
-            (Condition::EarlierReleaseNeverNamed, MIXED_RELEASES),
         ]
     }
 

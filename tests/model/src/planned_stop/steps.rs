@@ -160,16 +160,10 @@ impl PlannedStop {
 
     /// The confirmers may be chosen some time before the stop, so their present state is ignored.
     fn stop_steps(&self, at: usize, disk: Disk, steps: &mut Vec<Step>) {
-        let can_confirm = |peer: usize| {
-            !self.is_affected_peer(peer, Disturbance::EarlierRelease)
-                || !self.enforces(Condition::EarlierReleaseNeverNamed)
-        };
         // With an even number of members, any peers that can sign are also enough for a recovery.
         if size(disk.peers).is_multiple_of(2) {
             let sets = subsets(disk.peers, self.confirmers_needed(disk.peers));
-            steps.extend(
-                sets.filter(|set| members(*set).all(can_confirm)).map(|set| Step::Stop(at, set)),
-            );
+            steps.extend(sets.map(|set| Step::Stop(at, set)));
         }
     }
 
@@ -285,7 +279,6 @@ impl PlannedStop {
             let was_running = peer.seen_running == stop.incarnation || recovery.has_boot_record;
             (is_next || !self.enforces(Condition::OnlyNextIncarnation))
                 && (was_running || !self.enforces(Condition::ConfirmerRunningSinceStop))
-                && !self.is_affected_peer(from, Disturbance::EarlierRelease)
         });
         let confirms = confirms || self.is_affected_peer(from, Disturbance::Malicious);
 
@@ -492,11 +485,7 @@ impl Model for PlannedStop {
             disk_faults: 0,
             is_faulty: false,
             was_disturbed: false,
-            affected: matches!(
-                self.disturbance,
-                Some(Disturbance::EarlierRelease | Disturbance::Malicious)
-            )
-            .into(),
+            affected: (self.disturbance == Some(Disturbance::Malicious)).into(),
             promised: None,
         }]
     }

@@ -4,7 +4,7 @@ use cosigner_core::participant::{Checkpoint, CommandError, KeyCommand};
 use cosigner_core::types::ChainId;
 use cosigner_core::watermark::Record;
 
-use super::key_states::{KeyStates, forget_legacy_records, peer_reports};
+use super::key_states::{KeyStates, peer_reports};
 use super::{Context, Effect};
 
 /// The replies that are waiting for a watermark write.
@@ -27,13 +27,6 @@ impl Commands {
         chain: ChainId,
         command: KeyCommand,
     ) {
-        if matches!(
-            command,
-            KeyCommand::Pause { .. } | KeyCommand::Unpause { .. } | KeyCommand::HandOver { .. }
-        ) {
-            forget_legacy_records(cx);
-        }
-
         let peers = peer_reports(cx, &chain);
         let executed = cx.participant.command(&chain, command, &peers, cx.wall).and_then(|write| {
             if let Some(transition) = write {

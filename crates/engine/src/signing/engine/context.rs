@@ -15,10 +15,9 @@ use cosigner_core::watermark::{KeyState, Mark, Record};
 
 use super::faults::{Faults, misbehaviour_from_answer, misbehaviour_from_raw_answer};
 use super::io::{Cause, Effect, PeerSnapshot, Replica};
-use super::key_states::PeerKeyStates;
 use super::quorum_shortfall::QuorumShortfall;
 use super::reports::SettingsMismatches;
-use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
+use crate::protocol::{KnownWatermark, LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, EventContext, REQUEST_TIMEOUT};
 use crate::signing::distance::RoundTrips;
@@ -89,8 +88,8 @@ pub(crate) struct Peer {
     /// The number and send time of the unanswered ping, if there is one.
     pub(crate) ping: Option<(u64, Instant)>,
     pub(crate) round_trips: RoundTrips,
-    pub(crate) confirms_stops: bool,
-    pub(super) key_states: PeerKeyStates,
+    /// The latest record of each key that the peer has sent on this link.
+    pub(super) key_states: BTreeMap<ChainId, KnownWatermark>,
     pub(crate) status: PeerSnapshot,
 }
 
@@ -101,8 +100,7 @@ impl Peer {
             forwarded: 0,
             ping: None,
             round_trips: RoundTrips::resume(last_distance),
-            confirms_stops: false,
-            key_states: PeerKeyStates::default(),
+            key_states: BTreeMap::new(),
             status: PeerSnapshot::default(),
         }
     }

@@ -352,8 +352,6 @@ pub struct PeerSnapshot {
     pub incarnation: Option<Incarnation>,
     /// Whether its disk is proven to be current, as it reports.
     pub state_current: bool,
-    /// Whether its release announces the state of its keys.
-    pub has_ledger: bool,
     pub rtt: Option<Duration>,
     /// How far the peer's clock is ahead of the local one, in milliseconds. This is not corrected
     /// for the transit time of its last report.

@@ -4,7 +4,7 @@
 //! disk. An idle cluster therefore sends nothing. Each link's latest records are kept for as long
 //! as it lasts, because adopting a stop or a lifting can take several peers' reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use cosigner_core::types::{ChainId, MemberId};
 use cosigner_core::watermark::{PeerReport, Record};
@@ -14,22 +14,12 @@ use super::{Context, Effect};
 use crate::log::warn;
 use crate::protocol::{KnownWatermark, Message};
 
-/// What a peer has reported on its current link.
-#[derive(Default)]
-pub(crate) struct PeerKeyStates(Option<BTreeMap<ChainId, KnownWatermark>>);
-
 #[derive(Default)]
 pub(super) struct KeyStates {
     /// The chains whose current record the peers do not have yet.
     unsent: BTreeSet<ChainId>,
     /// The chains with a report that does not count yet, because it is beyond the height limit.
     deferred: BTreeSet<ChainId>,
-}
-
-impl PeerKeyStates {
-    fn get(&self, chain: &ChainId) -> Option<&KnownWatermark> {
-        self.0.as_ref()?.get(chain)
-    }
 }
 
 /// The records of a key on the connected share holders whose disks are proven (I8).
@@ -108,14 +98,13 @@ impl KeyStates {
         let chains: BTreeSet<ChainId> = keys.iter().map(|known| known.chain.clone()).collect();
 
         let Some(peer) = cx.peers.get_mut(&from) else { return };
-        let states = peer.key_states.0.get_or_insert_default();
         for known in keys {
             if known.elsewhere.is_none() {
                 peer.status.active_chains.insert(known.chain.clone());
             } else {
                 peer.status.active_chains.remove(&known.chain);
             }
-            states.insert(known.chain.clone(), known);
+            peer.key_states.insert(known.chain.clone(), known);
         }
         chains.iter().for_each(|chain| self.converge(cx, chain));
     }
@@ -148,30 +137,5 @@ impl KeyStates {
 
         cx.effects.push(Effect::Write { chain: chain.clone(), transition });
         self.announce_later(chain);
-    }
-}
-
-/// The peers of version 0.3.0 whose records are needed. That version announces nothing, but lists
-/// its records in each answer to a recovery request.
-pub(super) fn legacy_peers_to_ask(cx: &Context) -> Vec<MemberId> {
-    let is_needed = |peer: &Peer, chain: &ChainId| {
-        let was_active = peer.key_states.get(chain).is_some_and(|known| known.elsewhere.is_none());
-        let own = cx.participant.record(chain).map(Record::ledger).unwrap_or_default();
-        was_active != peer.status.active_chains.contains(chain)
-            || own.pauses.is_undecided()
-            || own.handovers.is_undecided()
-    };
-    let is_due = |peer: &Peer| {
-        !peer.status.has_ledger
-            && peer.status.state_current
-            && (peer.key_states.0.is_none() || cx.keys.keys().any(|chain| is_needed(peer, chain)))
-    };
-    cx.peers.iter().filter(|(_, peer)| is_due(peer)).map(|(member, _)| *member).collect()
-}
-
-/// Drops the records of those peers, because they are running a command too. They are asked again.
-pub(super) fn forget_legacy_records(cx: &mut Context) {
-    for peer in cx.peers.values_mut().filter(|peer| !peer.status.has_ledger) {
-        peer.key_states = PeerKeyStates::default();
     }
 }

@@ -114,7 +114,7 @@ mod tests {
     /// The bottleneck after a minute of votes, whose best route is 20 ms from cosigner 1 to 2.
     fn blamed(vote: u32, member: u64, [cpu, disk, link]: [u32; 3]) -> Option<Bottleneck> {
         let links = [(id(1), LinkTimes { best: MS * 20, typical: MS * (20 + link) })].into();
-        let delays = Delays { cpu: MS * cpu, stall: None, disk: Some(MS * disk), links };
+        let delays = Delays { cpu: MS * cpu, stall: Duration::ZERO, disk: Some(MS * disk), links };
         let report = PlacementReport { delays, ..PlacementReport::default() };
         let survey = Survey([(id(member), &report)].into());
         let best = || {

@@ -105,13 +105,11 @@ impl Survey<'_> {
         costs
     }
 
-    /// The cosigners whose stalls are long, and far longer than another's. None counts while a peer
-    /// runs 0.3.0, which would undo the move.
+    /// The cosigners whose stalls are long, and far longer than another's.
     fn starved(&self) -> impl Iterator<Item = (MemberId, Duration)> {
-        let lowest = self.0.values().map(|report| report.delays.stall).min().flatten();
-        let limit = lowest.map(|lowest| MAX_NORMAL_DELAY.max(lowest * MIN_STALL_RATIO));
-        let stalls = self.0.iter().filter_map(|(&id, report)| Some((id, report.delays.stall?)));
-        stalls.filter(move |(_, stall)| limit.is_some_and(|limit| *stall >= limit))
+        let stalls = self.0.iter().map(|(&id, report)| (id, report.delays.stall));
+        let lowest = stalls.clone().map(|(_, stall)| stall).min().unwrap_or_default();
+        stalls.filter(move |(_, stall)| *stall >= MAX_NORMAL_DELAY.max(lowest * MIN_STALL_RATIO))
     }
 
     /// The distances if no link were congested.
@@ -181,7 +179,8 @@ mod tests {
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let report = |peer, cpu, disk| {
             let links = [(peer, LinkTimes { best: ms(1), typical: ms(200) })].into();
-            let delays = Delays { disk: Some(ms(disk)), cpu: ms(cpu), stall: None, links };
+            let delays =
+                Delays { disk: Some(ms(disk)), cpu: ms(cpu), stall: Duration::ZERO, links };
             PlacementReport { distances: [(peer, ms(1))].into(), delays, ..Default::default() }
         };
 
@@ -197,14 +196,14 @@ mod tests {
     fn stalls_count_only_if_a_peer_reports_far_shorter_ones() {
         let ms = Duration::from_millis;
         let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
-        let report = |peer, stall: Option<u64>| PlacementReport {
+        let report = |peer, stall| PlacementReport {
             distances: [(peer, ms(20))].into(),
-            delays: Delays { stall: stall.map(ms), ..Delays::default() },
+            delays: Delays { stall: ms(stall), ..Delays::default() },
             ..Default::default()
         };
 
-        for (other_stall, link_cost) in [(Some(9), 170), (Some(30), 20), (None, 20)] {
-            let (first, second) = (report(two, Some(150)), report(one, other_stall));
+        for (other_stall, link_cost) in [(9, 170), (30, 20)] {
+            let (first, second) = (report(two, 150), report(one, other_stall));
             let survey = Survey([(one, &first), (two, &second)].into());
             assert_eq!(survey.link_costs().between(one, two), Some(ms(link_cost)));
         }

@@ -271,7 +271,6 @@ impl Walk {
                 state_current: self.random_below(2) == 0,
                 raft_generation: u64::from(self.random_below(9)),
                 recorded: Vec::new(),
-                confirms_stops: true,
             }),
             // It cannot forge a peer's incarnation, so it can only present one that the peer
             // signed.

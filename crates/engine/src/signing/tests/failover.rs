@@ -155,7 +155,6 @@ fn approval_session_does_not_wait_for_a_superseded_peer() {
                 state_current,
                 raft_generation,
                 recorded: Vec::new(),
-                confirms_stops: true,
             });
             cluster.deliver(id(3), id(1), standing);
         }

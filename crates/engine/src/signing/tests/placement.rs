@@ -328,7 +328,7 @@ fn false_placement_reports_neither_crash_nor_stop_signing() {
             delays: Delays {
                 disk: Some(distance),
                 cpu: distance,
-                stall: Some(distance),
+                stall: distance,
                 links: [(id(1), LinkTimes { best: distance, typical: Duration::ZERO })].into(),
             },
             holds_leader: true,

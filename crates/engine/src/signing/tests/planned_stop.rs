@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use cosigner_core::participant::KeyCommand;
-use cosigner_core::types::{Height, Incarnation, MemberId};
+use cosigner_core::types::{Height, MemberId};
 
 use super::cluster::{Cluster, chain, id, prevote};
 use super::process::{Disk, clone_of};
 use super::starts;
-use crate::protocol::{Message, Standing};
+use crate::protocol::Message;
 use crate::signing::{Input, StopRecord};
 
 /// A, B and C.
@@ -49,18 +49,6 @@ impl Cluster {
         self.start_process(seat, image.member, image.disk.clone(), true, start);
         self.join(seat, peers);
         self.is_state_current(seat)
-    }
-
-    /// Makes `seat` hear that `peer` is signing with an earlier release.
-    fn hear_earlier_release(&mut self, seat: MemberId, peer: MemberId, incarnation: Incarnation) {
-        let standing = Standing {
-            incarnation,
-            state_current: true,
-            raft_generation: 1,
-            recorded: Vec::new(),
-            confirms_stops: false,
-        };
-        self.deliver(peer, seat, Message::Standing(standing));
     }
 
     fn restart(&mut self, seat: MemberId) {
@@ -100,12 +88,6 @@ fn stop_record_is_planned_only_if_it_is_needed_and_can_be_confirmed() {
     assert_eq!(confirmers((3, 5), &[3, 4, 5]), None, "a recovery could miss the only confirmer");
     assert_eq!(confirmers((3, 4), &[3, 4]), None);
     assert_eq!(confirmers((4, 5), &[4, 5]), None, "it tolerates a malicious cosigner");
-
-    let [a, b, c] = members();
-    let mut cluster = Cluster::all_leaders(2, 3);
-    cluster.hear_earlier_release(b, a, cluster.incarnation_of(a));
-    cluster.cut(b, c);
-    assert_eq!(cluster.stop(b), None);
 }
 
 #[test]
@@ -222,19 +204,6 @@ fn peer_whose_disk_may_be_stale_confirms_no_stop() {
     cluster.crash(a);
     cluster.start_with_recovery(a, a, old);
     assert!(!cluster.resumes(b, &image, After::Restart, &[a]));
-}
-
-#[test]
-fn stop_is_not_confirmed_after_an_earlier_release_has_continued_its_incarnation() {
-    let [a, b, c] = members();
-    let mut cluster = Cluster::all_leaders(2, 3);
-    let image = cluster.stop_without(b, &[c]);
-
-    cluster.start_without_recovery(b, image.disk.clone());
-    cluster.join(b, &[a]);
-    cluster.hear_earlier_release(a, b, image.record.incarnation());
-    cluster.crash(b);
-    assert!(!cluster.resumes(b, &image, After::Reboot, &[a]));
 }
 
 #[test]

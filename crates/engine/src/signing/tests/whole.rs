@@ -748,7 +748,6 @@ fn flapping_link_restarts_an_approval_session_only_once() {
             state_current: true,
             raft_generation: 1,
             recorded: Vec::new(),
-            confirms_stops: true,
         });
         cluster.deliver(peer, id(1), standing);
         cluster.run();

@@ -30,7 +30,7 @@ pub(super) fn encode(report: PlacementReport) -> pb::Placement {
         holds_leader: report.holds_leader,
         disk_delay: report.delays.disk.map(short_micros),
         cpu_delay: short_micros(report.delays.cpu),
-        stall: report.delays.stall.map(short_micros),
+        stall: Some(short_micros(report.delays.stall)),
         links: report.delays.links.into_iter().map(encode_link).collect(),
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn decode(report: pb::Placement) -> Result<PlacementReport, WireError
         delays: Delays {
             disk: report.disk_delay.map(|delay| Duration::from_micros(delay.into())),
             cpu: Duration::from_micros(report.cpu_delay.into()),
-            stall: report.stall.map(|stall| Duration::from_micros(stall.into())),
+            stall: Duration::from_micros(report.stall.unwrap_or_default().into()),
             links: decode_map("links", MAX_SIGNERS, report.links, decode_link)?,
         },
         chains: decode_map("chains", PlacementReport::MAX_CHAINS, report.chains, chain)?,
@@ -148,7 +148,7 @@ mod tests {
         let times = LinkTimes { best: distance / 5, typical: distance };
         let links = members().map(|member| (member, times)).collect();
         PlacementReport {
-            delays: Delays { disk: Some(distance), cpu: distance, stall: Some(distance), links },
+            delays: Delays { disk: Some(distance), cpu: distance, stall: distance, links },
             distances: members().map(|member| (member, distance)).collect(),
             chains: (0..PlacementReport::MAX_CHAINS).map(|n| (name(n), chain.clone())).collect(),
             holds_leader: true,

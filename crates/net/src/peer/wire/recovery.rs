@@ -203,8 +203,8 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
     pb::KnownWatermark {
         chain: known.chain.as_str().to_owned(),
         key: known.key.as_bytes().to_vec(),
-        // `elsewhere` marks an inactive key, and carries its real ceiling. An older release ignores
-        // that field, but obeys this ceiling of 1.
+        // `elsewhere` marks an inactive key, and carries its real ceiling. The released format
+        // then has a ceiling of 1 here.
         ceiling: if known.elsewhere.is_some() { Height::FIRST.get() } else { ceiling },
         elsewhere: known
             .elsewhere
@@ -254,14 +254,14 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
 }
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {
-    let Standing { incarnation, state_current, raft_generation, recorded, confirms_stops } =
-        standing;
+    let Standing { incarnation, state_current, raft_generation, recorded } = standing;
     check_limit("incarnations", MAX_SIGNERS, recorded.len())?;
     Ok(pb::Standing {
         incarnation: Some(encode_incarnation(*incarnation)),
         proven: *state_current,
         birth: *raft_generation,
-        confirms_stops: *confirms_stops,
+        // Without this, 0.4.0 confirms none of our planned stops.
+        confirms_stops: true,
         incarnations: recorded.iter().map(encode_signed_incarnation).collect::<Result<_, _>>()?,
     })
 }
@@ -275,9 +275,9 @@ pub(super) fn decode_standing(
         proven: state_current,
         birth: raft_generation,
         incarnations,
-        confirms_stops,
+        ..
     } = standing;
     let incarnation = decode_incarnation(incarnation)?;
     let (recorded, _) = reported_incarnations(incarnations, certificates)?;
-    Ok(Standing { incarnation, state_current, raft_generation, recorded, confirms_stops })
+    Ok(Standing { incarnation, state_current, raft_generation, recorded })
 }

@@ -53,7 +53,6 @@ static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
             state_current,
             raft_generation,
             recorded: Vec::new(),
-            confirms_stops: true,
         })
     }));
     all
@@ -399,12 +398,6 @@ fn refuses_invalid_recovery_answers() {
 
 #[test]
 fn refuses_a_standing_message_without_an_incarnation() {
-    let standing = pb::Standing {
-        incarnation: None,
-        proven: true,
-        birth: 1,
-        incarnations: vec![],
-        confirms_stops: true,
-    };
+    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, incarnations: vec![] };
     assert_eq!(bad(Body::Standing(standing)), WireError::Missing("incarnation"));
 }

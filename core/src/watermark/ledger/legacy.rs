@@ -1,4 +1,4 @@
-//! Translates the files and reports of version 0.3.0 and earlier, which have [`Epochs`] instead of
+//! Translates the records that version 0.3.0 and earlier stored, which have [`Epochs`] instead of
 //! a ledger. Only such records are ever ordered by a clock.
 //!
 //! - A ceiling or handover is a leftover if a threshold of cosigners have lifted it later.
@@ -7,9 +7,9 @@
 //! - A record without it approves lifting the stops that are dated earlier. Later
 //!   stops are numbered above that date.
 //!
-//! A running peer of that version does not announce its changes, so its last report may be out of
-//! date. Its stops are therefore adopted only in a state recovery or a reshare. Otherwise a
-//! peer with such a stop counts as not having answered.
+//! No peer runs those versions, but one whose disk was upgraded or restored reports such a record
+//! until it has numbered it. Its stops are adopted only in a state recovery or a reshare. Otherwise
+//! it counts as not having answered, because it announces the result itself.
 
 mod epoch;
 mod handover;
@@ -67,11 +67,13 @@ pub(super) const PAUSES: Kind<i64> = Kind(|record| Dated {
     stops: record.ledger().pauses,
     epoch: record.epochs().ceiling,
     may_have_lifted: true,
+    is_served: true,
 });
 pub(super) const HANDOVERS: Kind<InactiveReason> = Kind(|record| Dated {
     stops: record.ledger().handovers,
     epoch: record.epochs().handover,
     may_have_lifted: record.state().is_active() || record.suspended_at().is_some(),
+    is_served: true,
 });
 
 /// One cosigner's stops of one kind, with their date.
@@ -79,6 +81,7 @@ struct Dated<L> {
     stops: Stops<L>,
     epoch: Epoch,
     may_have_lifted: bool,
+    is_served: bool,
 }
 
 #[derive(PartialEq, Eq)]
@@ -94,7 +97,7 @@ impl<L: Copy + Ord> Kind<L> {
         let peers = round.peers.iter().map(|peer| (&peer.record, peer.is_served));
         let date = |(record, is_served): (&Record, bool)| {
             let dated = self.0(record);
-            Dated { may_have_lifted: is_served && dated.may_have_lifted, ..dated }
+            Dated { may_have_lifted: is_served && dated.may_have_lifted, is_served, ..dated }
         };
         std::iter::once((own, true)).chain(peers).map(date).collect()
     }
@@ -140,6 +143,13 @@ impl<L: Copy + Ord> Dated<L> {
             && is_laxer(self.stops.strictest(), other.stops.strictest())
     }
 
+    /// Whether this cosigner has missed a lifting that `peer` has, and will adopt it.
+    fn will_follow(&self, peer: &Self) -> bool {
+        let is_confirmed = self.is_served && !self.stops.is_legacy && !self.stops.is_provisional;
+        let lifted = peer.stops.lifted;
+        is_confirmed && self.stops.lifted < lifted && self.stops.latest() <= Some(lifted)
+    }
+
     /// The number and date of the latest stop of `other` whose lifting this legacy record approves.
     fn approval_for(&self, other: &Self) -> Option<(u64, u64)> {
         let Stops { approved, approved_date, is_legacy, .. } = other.stops;
@@ -157,7 +167,12 @@ impl<L: Copy + Ord> Dated<L> {
             return Verdict::InForce;
         }
 
-        let lifters = all.iter().filter(|other| other.has_lifted(self)).count();
+        // A cosigner that was offline for the lifting counts as it will once it has caught up.
+        let informed = || all.iter().filter(|other| other.has_lifted(self));
+        let is_catching_up = |other: &Self| {
+            informed().filter(|peer| other.will_follow(peer)).count() >= round.quorums.witnesses
+        };
+        let lifters = all.iter().filter(|it| it.has_lifted(self) || is_catching_up(it)).count();
         let unanswered = round.quorums.peers.saturating_sub(round.peers.len());
         if lifters >= round.quorums.approvals {
             Verdict::Leftover

@@ -1,4 +1,4 @@
-//! Dates each change of a ceiling or a handover, because version 0.3.0 orders them by these times.
+//! Dates each change of a ceiling or a handover, so that a disk of version 0.3.0 can be compared.
 
 use crate::types::UnixMillis;
 use crate::watermark::{KeyEvent, Record};
@@ -17,7 +17,7 @@ pub struct Epochs {
 }
 
 impl Epoch {
-    /// The limit has never changed, or an older release wrote or reported it.
+    /// The limit has never changed, or a release before 0.3.0 stored it.
     pub const NONE: Self = Self(0);
 
     /// The epoch of a local change. It increases even if the clock does not.

@@ -5,8 +5,8 @@ use crate::watermark::Record;
 /// A cosigner's place in the sequence of a key's handovers and activations.
 #[derive(Clone, Copy)]
 pub struct HandoverPosition {
-    /// 2n − 1 during handover n, and 2n once the cosigner has agreed to lift it. `None` for a peer
-    /// or a record of version 0.3.0, which has no [ledger](crate::watermark::ledger).
+    /// 2n − 1 during handover n, and 2n once the cosigner has agreed to lift it. `None` for a
+    /// record of version 0.3.0, which has no [ledger](crate::watermark::ledger).
     pub rank: Option<u64>,
     /// The time by which that version orders them.
     pub epoch: u64,

@@ -262,3 +262,68 @@ fn handed_over_cosigners_still_know_that_a_ceiling_was_lifted() {
         None
     );
 }
+
+/// A disk of version 0.3.0 with a stop, and its two peers after all have been upgraded.
+fn image_and_upgraded_peers(set: KeyEvent<'_>) -> [Record; 3] {
+    let [image, b, c] = [10, 11, 12].map(|time| after_event(&never_limited(), set, time));
+    let upgraded_b = upgraded_recovery(Some(&b), &[&image, &c], 15);
+    let upgraded_c = upgraded_recovery(Some(&c), &[&image, &upgraded_b], 16);
+    [image, upgraded_b, upgraded_c]
+}
+
+/// The record of a cosigner that has lifted its stop together with an equal peer.
+fn lifted_with_a_peer(own: &Record, lift: KeyEvent<'_>, offline: &Record, time: u64) -> Record {
+    let approver = upgraded(Some(own), lift, time);
+    upgraded_recovery(Some(&approver), &[&approver, offline], time)
+}
+
+#[test]
+fn restored_legacy_disk_brings_no_stop_back_beside_a_peer_that_missed_the_lifting() {
+    for (set, lift) in limits().into_iter().take(2) {
+        let [image, b, c] = image_and_upgraded_peers(set);
+        let b = lifted_with_a_peer(&b, lift, &c, 20);
+
+        for (own, peers) in [(&image, [&b, &c]), (&b, [&image, &c]), (&c, [&image, &b])] {
+            let ledger = upgraded_recovery(Some(own), &peers, 30).ledger();
+            assert!(ledger.pauses.held.is_empty() && ledger.handovers.held.is_empty(), "{set:?}");
+        }
+    }
+}
+
+#[test]
+fn legacy_stop_stays_unless_the_lifting_covers_the_peer_that_holds_it() {
+    for (set, lift) in limits().into_iter().take(2) {
+        // B lifts the first stop while its clock is ahead, and then misses the second.
+        let [image, b, c] = image_and_upgraded_peers(set);
+        let b = lifted_with_a_peer(&b, lift, &c, 90);
+        let image = after_event(&image, set, 30);
+
+        let approver = upgraded(Some(&c), lift, 20);
+        let later = upgraded(Some(&approver), set, 30);
+        let confirmed = upgraded_recovery(Some(&later), &[&later, &later], 31);
+        let provisional = upgraded(Some(&c), set, 30);
+        let legacy = after_event(&never_limited(), set, 30);
+        let idle = PeerReport { record: c, is_served: false };
+
+        for holder in [confirmed.into(), provisional.into(), legacy.into(), idle] {
+            assert!(!signs(&image, &[b.clone().into(), holder]), "{set:?}");
+        }
+    }
+}
+
+#[test]
+fn one_peer_that_may_be_malicious_does_not_make_a_legacy_stop_a_leftover() {
+    for (set, lift) in limits().into_iter().take(2) {
+        let [image, b, c] = image_and_upgraded_peers(set);
+        let b = lifted_with_a_peer(&b, lift, &c, 20);
+
+        let number = |record: &Record| {
+            let ledger = record.ledger();
+            ledger.pauses.latest().or(ledger.handovers.latest())
+        };
+        let peer_reports = &reports_from(&[&b, &c, &c]);
+        let threshold = Threshold::new(3, 4).unwrap();
+        let reports = Reports { peer_reports, threshold, min_generation: 0 };
+        assert!(number(&upgraded(Some(&image), KeyEvent::Recover(reports), 30)) > number(&c));
+    }
+}

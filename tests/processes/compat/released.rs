@@ -6,7 +6,11 @@
 //! Each set has a threshold cluster (chains `old-a` and `old-b`, with share files for `old-e`), a
 //! standalone signer (`alone`, chain `old-c`) and a cluster with a whole key (chain `old-d`).
 //! `c318bd4-stopped` has only a threshold cluster, whose chains are named after their states.
+//! So has `e6280be-recovered`, which was left after a cluster recovery. It also has the backups that
+//! were made last, and share files for the chain `unknown`. `activated` and `shared` have one key,
+//! and `new` was imported with `--new-since-recovery`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,13 +24,13 @@ use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use support::process::{Process, tail};
 use support::script::at_once_on;
 use support::wait::TIMEOUT;
-use support::{cli, cluster, ports, wait};
+use support::{cli, cluster, disk, ports, wait};
 use tempfile::TempDir;
 
 /// The commit of each release, oldest first.
-const RELEASES: [&str; 5] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07", "c318bd4"];
+const RELEASES: [&str; 6] = ["f7afe86", "fbaa0c1", "0a6145b", "2e82c07", "c318bd4", "e6280be"];
 /// The releases that have `cosigner backup`.
-const RELEASES_WITH_BACKUPS: [&str; 2] = ["2e82c07", "c318bd4"];
+const RELEASES_WITH_BACKUPS: [&str; 3] = ["2e82c07", "c318bd4", "e6280be"];
 /// The last height that the archived homes have signed. In all but the oldest release, chain
 /// `old-a` has signed five more.
 const LAST_HEIGHT: i64 = 149;
@@ -51,8 +55,7 @@ impl ReleaseFixture {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
         redirect_boot_records(directory.path(), &directory.path().join("gone-with-a-reboot"));
-        let memory = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");
-        Self { directory, memory: memory.unwrap(), running: Vec::new() }
+        Self { directory, memory: boot_records(), running: Vec::new() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -120,6 +123,11 @@ impl ReleaseFixture {
     }
 }
 
+/// An empty directory for boot records, as after a reboot.
+fn boot_records() -> TempDir {
+    tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm").unwrap()
+}
+
 /// The archived homes name a machine-wide directory for their boot records. A cosigner would use it
 /// if it existed on this machine, and would find the records of other runs there.
 fn redirect_boot_records(dir: &Path, place: &Path) {
@@ -175,6 +183,11 @@ fn threshold_cluster_from_2e82c07_signs_and_imports_its_share_files() {
 #[test]
 fn threshold_cluster_from_c318bd4_signs_and_imports_its_share_files() {
     assert_threshold_cluster_signs("c318bd4", LAST_HEIGHT + 5);
+}
+
+#[test]
+fn threshold_cluster_from_e6280be_signs_and_imports_its_share_files() {
+    assert_threshold_cluster_signs("e6280be", LAST_HEIGHT + 5);
 }
 
 /// Cosigner 1 is needed for every signature, because cosigner 3 stops after the state recovery.
@@ -276,39 +289,144 @@ fn settled_status(home: &Path) -> Option<Value> {
     (is_connected && !status["leader_id"].is_null()).then_some(status)
 }
 
+/// A chain's ID, its state and ceiling in the status, and the command that lifts its stop.
+type StoredChain = (&'static str, &'static str, Option<i64>, Option<&'static str>);
+
+const STOPPED_CHAINS: [StoredChain; 6] = [
+    ("resumed", "active", None, None),
+    ("paused", "active", Some(120), Some("resume --height")),
+    ("suspended", "suspended", Some(1), Some("resume --height")),
+    ("staged", "staged", Some(1), Some("begin --state-height")),
+    ("renamed", "staged", Some(1), Some("begin --state-height")),
+    ("exported", "handed_over", Some(1), Some("begin --state-height")),
+];
+
+/// The ID of the cluster recovery in `e6280be-recovered`.
+const RECOVERY_ID: &str = "564481315";
+const RECOVERED_CHAINS: [StoredChain; 5] = [
+    ("activated", "active", None, None),
+    ("shared", "active", None, None),
+    ("new", "active", None, None),
+    ("paused", "active", Some(120), Some("resume --height")),
+    (
+        "stopped",
+        "recovered",
+        Some(1),
+        Some("begin --recovery 564481315 --skip-chain-check --state-height"),
+    ),
+];
+
+impl ReleaseFixture {
+    /// Starts the threshold cluster, with a node for each chain.
+    fn start_with_nodes(&mut self, chains: &[StoredChain]) -> BTreeMap<&'static str, MockNode> {
+        let homes = member_homes(self, "threshold");
+        let listen =
+            |&(chain, ..): &StoredChain| (chain, listening_node(chain, key_of(&homes[0], chain)));
+        let nodes: BTreeMap<_, _> = chains.iter().map(listen).collect();
+        self.move_to_free_ports(
+            &homes,
+            &Vec::from_iter(nodes.iter().map(|(id, node)| (*id, node))),
+        );
+        self.start(&homes);
+        nodes
+    }
+
+    /// Asserts that each chain has its stop on every cosigner, and signs once that is lifted.
+    fn assert_stops_hold_until_lifted(
+        &self,
+        chains: &[StoredChain],
+        nodes: &mut BTreeMap<&str, MockNode>,
+    ) {
+        let homes = member_homes(self, "threshold");
+        for &(chain, state, ceiling, lifting) in chains {
+            assert_state(&homes, chain, state, ceiling);
+            lifting.into_iter().for_each(|command| lift(&homes, chain, command));
+            self.assert_signs_after(nodes.get_mut(chain).unwrap(), LAST_HEIGHT);
+        }
+    }
+
+    /// Asserts that no cosigner imports the chain `unknown` without a flag for the recovery.
+    fn assert_import_needs_a_flag(&self) {
+        let [shares, passphrase] = ["shares-unknown", "passphrase"].map(|name| self.path(name));
+        let (shares, passphrase) = (shares.display(), passphrase.display());
+        let line =
+            format!("share import {shares}/cosigner-{{}}.share --passphrase-file {passphrase}");
+
+        let homes = member_homes(self, "threshold");
+        let advice = format!("--recovery {RECOVERY_ID}");
+        for report in at_once_on((1..).zip(homes.iter().map(PathBuf::as_path)), &line) {
+            assert!(report.code == 3 && report.message.contains(&advice), "{report:#?}");
+        }
+    }
+}
+
+#[track_caller]
+fn assert_state(homes: &[PathBuf], chain: &str, state: &str, ceiling: Option<i64>) {
+    for home in homes {
+        let status = wait::some(TIMEOUT, || "state recovery".into(), || settled_status(home));
+        let own =
+            status["chains"].as_array().unwrap().iter().find(|own| own["id"] == chain).unwrap();
+        let found = (own["key_state"].as_str(), own["ceiling"].as_i64());
+        assert_eq!(found, (Some(state), ceiling), "{chain} in {}", home.display());
+    }
+}
+
+/// Runs a command that lifts a stop above [`LAST_HEIGHT`] on cosigners 1 and 2.
+fn lift(homes: &[PathBuf], chain: &str, command: &str) {
+    let line = format!("{command} {LAST_HEIGHT} --chain-id {chain} --wait 60");
+    let reports = at_once_on([1, 2].map(|id| (id, homes[id - 1].as_path())), &line);
+    assert!(reports.iter().all(|report| report.code == 0), "{line}: {reports:#?}");
+}
+
 #[test]
 fn stops_from_c318bd4_hold_until_they_are_lifted() {
-    // The chain ID, its state and ceiling in the status, and the command that lifts its stop.
-    let chains = [
-        ("resumed", "active", None, None),
-        ("paused", "active", Some(120), Some("resume --height")),
-        ("suspended", "suspended", Some(1), Some("resume --height")),
-        ("staged", "staged", Some(1), Some("begin --state-height")),
-        ("renamed", "staged", Some(1), Some("begin --state-height")),
-        ("exported", "handed_over", Some(1), Some("begin --state-height")),
-    ];
     let mut released = ReleaseFixture::unpack("c318bd4-stopped");
-    let homes = member_homes(&released, "threshold");
-    let nodes = chains.map(|(chain, ..)| (chain, listening_node(chain, key_of(&homes[0], chain))));
-    released.move_to_free_ports(&homes, &nodes.each_ref().map(|(chain, node)| (*chain, node)));
+    let mut nodes = released.start_with_nodes(&STOPPED_CHAINS);
+    released.assert_stops_hold_until_lifted(&STOPPED_CHAINS, &mut nodes);
+}
+
+/// Cosigner 3 misses the resume, and learns of it only when the restored cosigner does.
+#[test]
+fn restored_disk_of_c318bd4_does_not_bring_a_lifted_pause_back() {
+    let mut released = ReleaseFixture::unpack("c318bd4-stopped");
+    let (homes, image) = (member_homes(&released, "threshold"), released.path("image"));
+    disk::copy(&homes[0], &image);
+    let mut nodes = released.start_with_nodes(&STOPPED_CHAINS);
+    assert_state(&homes, "paused", "active", Some(120));
+
+    released.running.pop();
+    lift(&homes, "paused", "resume --height");
+
+    released.running.clear();
+    released.memory = boot_records();
+    fs::copy(homes[0].join("cosigner.toml"), image.join("cosigner.toml")).unwrap();
+    disk::copy(&image, &homes[0]);
     released.start(&homes);
 
-    for ((chain, state, ceiling, lifting), (_, mut node)) in chains.into_iter().zip(nodes) {
-        for home in &homes {
-            let status = wait::some(TIMEOUT, || "state recovery".into(), || settled_status(home));
-            let own =
-                status["chains"].as_array().unwrap().iter().find(|own| own["id"] == chain).unwrap();
-            assert_eq!(
-                (own["key_state"].as_str(), own["ceiling"].as_i64()),
-                (Some(state), ceiling)
-            );
-        }
+    assert_state(&homes, "paused", "active", None);
+    assert_state(&homes, "exported", "handed_over", Some(1));
+    released.assert_signs_after(nodes.get_mut("paused").unwrap(), LAST_HEIGHT);
+}
 
-        if let Some(lifting) = lifting {
-            let line = format!("{lifting} {LAST_HEIGHT} --chain-id {chain} --wait 60");
-            let reports = at_once_on([1, 2].map(|id| (id, homes[id - 1].as_path())), &line);
-            assert!(reports.iter().all(|report| report.code == 0), "{line}: {reports:#?}");
-        }
-        released.assert_signs_after(&mut node, LAST_HEIGHT);
-    }
+#[test]
+fn cluster_that_e6280be_recovered_keeps_its_stops_and_its_signing_keys() {
+    let mut released = ReleaseFixture::unpack("e6280be-recovered");
+    let mut nodes = released.start_with_nodes(&RECOVERED_CHAINS);
+    released.assert_stops_hold_until_lifted(&RECOVERED_CHAINS, &mut nodes);
+    released.assert_import_needs_a_flag();
+}
+
+/// The backup does not record the recovery, so cosigner 1 must learn of it from its peers.
+#[test]
+fn cosigner_restored_from_a_backup_of_a_cluster_that_e6280be_recovered_signs() {
+    let mut released = ReleaseFixture::unpack("e6280be-recovered");
+    let homes = member_homes(&released, "threshold");
+    released.restore("cosigner-1.backup", &homes[0], &[]);
+    let mut nodes = released.start_with_nodes(&RECOVERED_CHAINS);
+    released.assert_stops_hold_until_lifted(&RECOVERED_CHAINS, &mut nodes);
+    released.assert_import_needs_a_flag();
+
+    // Every signature now needs cosigner 1.
+    released.running.pop();
+    nodes.values_mut().for_each(|node| released.assert_signs_after(node, LAST_HEIGHT + 1));
 }

@@ -222,22 +222,31 @@ fn whole_key_cluster_signs_every_vote_during_upgrade_and_downgrade() {
     upgrade_and_downgrade(ClusterSpec::file(3), Program::Present);
 }
 
-/// Each cosigner's commands come from its own binary.
 #[test]
 #[ignore = "needs the binary of the previous release; step: upgrade"]
 fn cluster_with_one_older_cosigner_cuts_over_pauses_and_reshares() {
+    cut_over_pause_and_reshare(&[3]);
+}
+
+#[test]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
+fn cluster_with_one_upgraded_cosigner_cuts_over_pauses_and_reshares() {
+    cut_over_pause_and_reshare(&[1, 2]);
+}
+
+/// The cosigners in `older` run the previous release. Each one's commands come from its own binary.
+fn cut_over_pause_and_reshare(older: &[usize]) {
+    let program = |id| if older.contains(&id) { Program::Released } else { Program::Present };
     let released = Program::Released.path();
     let mut node = MockNode::listen();
     let spec = ClusterSpec::new(2, 3).made_by(&released).with_state_recovery().state_later();
     let mut cluster = Cluster::new(spec.shared_node(&node.address()));
     node.verify_with(cluster.public_key());
-    [1, 2].into_iter().for_each(|id| cluster.start(id));
-    cluster.start_as(3, &released);
+    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &program(id).path()));
     cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
 
     let run_on = |id: usize, line: &str| {
-        let program = if id == 3 { Program::Released } else { Program::Present };
-        let mut command = command_of(&program.path());
+        let mut command = command_of(&program(id).path());
         let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
         let output = output.unwrap();
         assert!(output.status.success(), "cosigner {id}: {line}: {output:?}");

@@ -398,6 +398,14 @@ fn refuses_invalid_recovery_answers() {
 
 #[test]
 fn refuses_a_standing_message_without_an_incarnation() {
-    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, incarnations: vec![] };
+    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, ..Default::default() };
     assert_eq!(bad(Body::Standing(standing)), WireError::Missing("incarnation"));
+}
+
+#[test]
+fn standing_message_lets_0_4_0_confirm_planned_stops() {
+    let incarnation = signed_incarnation(1, 7).incarnation();
+    let standing =
+        Standing { incarnation, state_current: true, raft_generation: 1, recorded: vec![] };
+    assert!(crate::peer::wire::recovery::encode_standing(&standing).unwrap().confirms_stops);
 }

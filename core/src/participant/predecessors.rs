@@ -55,9 +55,13 @@ impl Participant {
     /// Forgets all predecessors, because this cosigner begins a state recovery. With a boot record,
     /// it may note new ones before that ends. Otherwise two cosigners that have named each other as
     /// confirmers could not confirm each other's stops.
+    ///
+    /// What this process has seen running does not come from its disk, and is kept. A restored
+    /// cosigner begins a second recovery on the same links, so its peers would not report it again.
     pub fn begin_recovery(&mut self, plan: RecoveryPlan) {
-        let has_boot_record = plan.resumption.is_some_and(|resumption| resumption.has_boot_record);
-        self.predecessors = Predecessors { has_boot_record, ..Predecessors::default() };
+        self.predecessors.replaced.clear();
+        self.predecessors.has_boot_record =
+            plan.resumption.is_some_and(|resumption| resumption.has_boot_record);
     }
 
     /// Takes the predecessor that an earlier process has stored with a peer's recorded incarnation.

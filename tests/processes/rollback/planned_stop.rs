@@ -18,6 +18,8 @@ use support::second_chain::add_chains;
 use support::votes::{signs, started};
 use support::wait::{self, TIMEOUT};
 
+use super::backups::{backup, lose_machine, restore};
+
 fn spec() -> ClusterSpec {
     ClusterSpec::new(2, 3).give_up_after("never")
 }
@@ -62,6 +64,30 @@ fn machines_reboot_in_turn_with_several_chains_while_a_cosigner_is_offline() {
         nodes.iter_mut().for_each(|node| signs(node, height));
     }
     assert!(cluster.log(2).contains("Keep cosigner 1 running"));
+}
+
+#[test]
+fn cosigner_restored_from_a_backup_confirms_a_later_reboot() {
+    let (mut cluster, mut node) = started(spec());
+    // Its peers must know an incarnation above the first one of a restored home directory.
+    cluster.kill(1);
+    cluster.reboot(1);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+
+    backup(&cluster, 1, "1.backup");
+    lose_machine(&mut cluster, 1);
+    assert_eq!(restore(&cluster, 1, "1.backup", &[]).0, 0);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+    lose_third(&mut cluster);
+    signs(&mut node, 2);
+
+    cluster.terminate(2);
+    cluster.reboot(2);
+    cluster.start(2);
+    wait_recovered(&cluster, 2);
+    signs(&mut node, 3);
 }
 
 #[test]

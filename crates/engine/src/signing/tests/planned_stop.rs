@@ -164,6 +164,26 @@ fn restarted_peer_confirms_a_stop_only_with_the_boot_record() {
 }
 
 #[test]
+fn restored_peer_confirms_a_later_stop() {
+    let [a, b, c] = members();
+    let mut cluster = Cluster::all_leaders(2, 3);
+    let old = cluster.disk(a);
+    for _ in 0..2 {
+        cluster.reboot(a);
+        cluster.join(a, &[b, c]);
+    }
+
+    // The peers refuse its first incarnation, so the process begins a second recovery.
+    cluster.crash(a);
+    cluster.start_with_recovery(a, a, old);
+    cluster.join(a, &[b, c]);
+    cluster.cut(a, c);
+
+    let image = cluster.stop_without(b, &[c]);
+    assert!(cluster.resumes(b, &image, After::Reboot, &[a]));
+}
+
+#[test]
 fn peer_whose_answer_was_lost_confirms_again_only_from_a_current_disk() {
     for (after, expected) in [(After::Restart, true), (After::Reboot, false)] {
         let [a, b, c] = members();

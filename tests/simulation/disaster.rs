@@ -5,14 +5,14 @@
 //! image or a backup, or is destroyed. The chain then advances past every watermark, and nothing
 //! may be signed at the heights that it has passed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cosigner::types::{CertificatePin, Height, MemberId};
 use cosigner::watermark::{BootRecord, Opened, Record, Tag, WatermarkFile};
 use cosigner_engine::custody::Generation;
 use cosigner_engine::custody::cluster_recovery::{
-    KeyOffer, KeyPlan, Offer, OfferedShares, Plan, PlanError, ShareState,
+    KeyOffer, KeyPlan, Machine, Offer, OfferedShares, Plan, PlanError, ShareState,
 };
 use cosigner_engine::key_state::{Command, Request, SignedSince, StartingPoint};
 use futures_util::future::join_all;
@@ -166,21 +166,19 @@ impl World {
                 home.keys.is_chain_configured,
             );
             let participants = participants.clone();
-            (
-                *member,
-                Offer {
-                    participants,
-                    certificate,
-                    previous_certificates: [].into(),
-                    keys: vec![key],
-                    member_list: String::new(),
-                    drops_unmatched: false,
-                },
-            )
+            let offer = Offer {
+                participants,
+                certificate,
+                previous_certificates: [].into(),
+                keys: vec![key],
+                member_list: String::new(),
+                drops_unmatched: false,
+            };
+            (*member, Machine { offer, identity: None, is_verified: true })
         };
-        let offers: BTreeMap<MemberId, Offer> = participants.iter().map(offer).collect();
+        let machines = participants.iter().map(offer).collect();
 
-        match Plan::new(*participants.first().unwrap(), &offers) {
+        match Plan::new(*participants.first().unwrap(), &machines) {
             Err(PlanError::UnmatchedShares(member, _)) => {
                 participants.remove(&member);
                 self.agree(participants)

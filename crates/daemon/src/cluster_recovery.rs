@@ -55,12 +55,14 @@ pub enum RecoveryError {
     NotDestroyed(MemberId),
     #[error(
         "the machine at the address of cosigner {0} is running, but it and this cosigner do not \
-         know each other's certificates. It may be signing with newer shares. Restore a newer \
-         backup, or stop that machine permanently and pass --destroyed {0}"
+         accept each other's certificates. It may be signing with other shares. Stop it, and run \
+         this command on all cosigners at once, without --destroyed {0}. If you have done that, one \
+         of the two machines no longer belongs to the cluster, and must stay off"
     )]
     UnknownMachine(MemberId),
-    #[error(transparent)]
-    Plan(#[from] PlanError),
+    /// Also has the lines that say who holds which shares.
+    #[error("{0}")]
+    Plan(PlanError, String),
     #[error(transparent)]
     Home(#[from] LoadError),
     #[error(transparent)]
@@ -86,8 +88,8 @@ impl From<RecoveryError> for Failure {
             RecoveryError::NoBootRecord
             | RecoveryError::PeerIsRunning(_)
             | RecoveryError::NotDestroyed(_)
-            | RecoveryError::UnknownMachine(_)
-            | RecoveryError::Plan(_) => Self::refused(message),
+            | RecoveryError::UnknownMachine(_) => Self::refused(message),
+            RecoveryError::Plan(_, shares) => Self::refused(message + &shares),
         }
     }
 }
@@ -158,7 +160,8 @@ impl<'h> ClusterRecovery<'h> {
     }
 
     /// Has the operator `confirm` the recovery of the participants, then agrees on the plan and
-    /// writes it. `keeps_waiting` is called while participants are missing.
+    /// writes it, unless this cosigner is left out. `keeps_waiting` is called while participants
+    /// are missing.
     pub fn run(
         self,
         confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
@@ -174,9 +177,12 @@ impl<'h> ClusterRecovery<'h> {
         let KnownMembers { me, cluster, mut certificates } = members;
 
         let accepted = certificates.clone().for_cluster_recovery();
-        let setup =
-            command_setup(&cluster, me, &identity, accepted).map_err(RecoveryError::Failed)?;
-        let plan = exchange::agree(listener, setup, offer, keeps_waiting)?;
+        let setup = |it| command_setup(&cluster, me, &identity, it).map_err(RecoveryError::Failed);
+        let (listening, dialling) = (setup(accepted.clone().with_visitors(me))?, setup(accepted)?);
+        let plan = exchange::agree(listener, listening, dialling, offer, keeps_waiting)?;
+        if plan.left_out.contains_key(&me) {
+            return Ok(plan);
+        }
 
         for member in cluster.members().keys().copied() {
             let (current, previous) =

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use cosigner_daemon::cluster_recovery::{ClusterRecovery, Missing};
-use cosigner_engine::custody::cluster_recovery::{KeyPlan, Plan, ShareState};
+use cosigner_engine::custody::cluster_recovery::{KeyOffer, KeyPlan, Offer, Plan, ShareState};
 use cosigner_home::{Home, lock_state};
 
 use super::confirm;
@@ -41,7 +41,8 @@ pub(in crate::cli) struct Args {
     #[arg(long, value_name = "ID", value_parser = member)]
     destroyed: Vec<MemberId>,
     /// Continue without shares that too few cosigners have. Their chain uses older shares if a
-    /// threshold of those exists, and is removed otherwise
+    /// threshold of those exists, and is removed otherwise. Also leave out any cosigner that
+    /// cannot take part because the members have changed since a backup
     #[arg(long)]
     drop_unmatched_shares: bool,
 }
@@ -60,7 +61,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         reported.clone_from(missing);
         keeps_waiting(true)
     })?;
-    Outcome::Changed.report(&next_steps(&plan, &destroyed))
+    let is_left_out = locked.settings.node.iter().any(|own| plan.left_out.contains_key(&own.id));
+    Outcome::from_changed(!is_left_out).report(&next_steps(&plan))
 }
 
 fn confirm_recovery(
@@ -87,37 +89,70 @@ fn confirm_recovery(
     )
 }
 
-fn next_steps(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
-    let chains: String = plan.keys.iter().map(describe_key).collect();
-    let repair = repair_step(plan, destroyed);
+fn next_steps(plan: &Plan) -> String {
+    let left_out: String = plan.left_out.iter().map(describe_left_out).collect();
+    let chains: String = plan.keys.iter().map(|key| describe_key(key, plan)).collect();
     format!(
         "The cluster is recovered. Recovery ID: {}\n\
-         Check that all cosigners show this ID, and start them.\n\
-         Then activate each chain that no other signer has. Run its command on each cosigner:\n\
-         {chains}{repair}\
+         {left_out}\
+         Check that all cosigners show this ID, and start {}.\n\
+         Then activate each chain that no other signer has. Run its command on each of them:\n\
+         {chains}{}\
          Finally, run `cosigner backup` on each cosigner.\n",
-        plan.id
+        plan.id,
+        name_members(&(&plan.participants() - &plan.mismatched())),
+        repair_steps(plan)
     )
 }
 
-/// The step that gives every member current shares.
-fn repair_step(plan: &Plan, destroyed: &BTreeSet<MemberId>) -> String {
+/// The plan cannot rely on this machine's state, so the operator must apply it.
+fn describe_left_out((member, offer): (&MemberId, &Offer)) -> String {
+    let mut text = format!(
+        "WARNING: cosigner {member} was left out, and is unchanged. Its watermarks and stops no \
+         longer apply.\n"
+    );
+    for KeyOffer { chain, surviving, .. } in &offer.keys {
+        let facts = [
+            surviving.watermark.map(|it| format!("has signed up to height {}", it.height)),
+            surviving.ceiling.map(|it| format!("was paused at height {it}, so pause it again")),
+            surviving.is_stopped.then(|| "was stopped, so another signer may have it".to_owned()),
+        ];
+        text.extend(facts.iter().flatten().map(|fact| format!("  # chain {chain} {fact}\n")));
+    }
+    text
+}
+
+/// The steps that give every member current shares.
+fn repair_steps(plan: &Plan) -> String {
+    let (members, mismatched) = (plan.members(), plan.mismatched());
+    let usable = &plan.participants() - &mismatched;
+    let (replaced, unlisted) = (&members - &usable, &mismatched - &members);
+
     let recovered = || plan.keys.iter().filter(|key| key.generation.is_some());
     let has_all =
         |member: &MemberId| recovered().all(|key| key.share_of(*member) == ShareState::Current);
 
-    if !destroyed.is_empty() {
-        format!("Then replace {} (see docs/membership.md).\n", name_members(destroyed))
-    } else if plan.participants().iter().all(has_all) {
-        String::new()
-    } else if let Some(leader) = plan.participants().into_iter().find(has_all) {
-        format!("Then run `cosigner reshare` on cosigner {leader}.\n")
-    } else {
-        "Then run `cosigner reshare --chain-id CHAIN` where the share is current.\n".to_owned()
+    let mut steps = Vec::new();
+    if !mismatched.is_empty() {
+        let machines = name_members(&mismatched);
+        steps.push(format!("Once the chains are signing, empty the home directory of {machines}"));
     }
+    if !replaced.is_empty() {
+        steps.push(format!("Then replace {} (see docs/membership.md)", name_members(&replaced)));
+    } else if !usable.iter().all(has_all) {
+        steps.push(usable.into_iter().find(has_all).map_or_else(
+            || "Then run `cosigner reshare --chain-id CHAIN` where the share is current".to_owned(),
+            |leader| format!("Then run `cosigner reshare` on cosigner {leader}"),
+        ));
+    }
+    if !unlisted.is_empty() {
+        let machines = name_members(&unlisted);
+        steps.push(format!("Then add {machines} again, if needed (see docs/membership.md)"));
+    }
+    steps.into_iter().map(|step| step + ".\n").collect()
 }
 
-fn describe_key(key: &KeyPlan) -> String {
+fn describe_key(key: &KeyPlan, plan: &Plan) -> String {
     let (chain, stop) = (shell_quote(&key.chain), key.stop());
     let is_anywhere = |state| key.shares.values().any(|it| *it == state);
     match key.generation {
@@ -135,7 +170,9 @@ fn describe_key(key: &KeyPlan) -> String {
 
     // An operator may paste all these lines into a shell.
     let command = format!("cosigner begin --chain-id {chain} --recovery {} --from-chain", stop.id);
-    let mut lines = vec![if stop.was_stopped {
+    let mut left_out = plan.left_out.values().flat_map(|offer| &offer.keys);
+    let is_stopped_elsewhere = left_out.any(|it| it.chain == key.chain && it.surviving.is_stopped);
+    let mut lines = vec![if stop.was_stopped || is_stopped_elsewhere {
         format!(
             "# WARNING: chain {chain} was staged, handed over, suspended or removed. Only if no \
              other signer has it: {command}"
@@ -149,7 +186,7 @@ fn describe_key(key: &KeyPlan) -> String {
         ));
     }
     let lacking = key.shares.iter().filter(|(_, state)| **state != ShareState::Current);
-    let lacking = BTreeSet::from_iter(lacking.map(|(member, _)| *member));
+    let lacking = &BTreeSet::from_iter(lacking.map(|(member, _)| *member)) - &plan.mismatched();
     if !lacking.is_empty() {
         let subject = members_and_verb(&lacking, "has", "have");
         lines.push(format!("# {subject} no current share of chain {chain} yet, so skip it there"));

@@ -44,17 +44,22 @@ fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, Strin
         .collect()
 }
 
-/// Recovers and starts these cosigners, and returns the recovery ID.
+/// The ID that all commands have printed.
 #[track_caller]
-fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
-    let results = try_recover(cluster, ids, &format!("--wait 60 {flags}"));
+fn recovery_id(results: &[(i32, String)]) -> u64 {
     let id_in = |text: &str| text.split_once("Recovery ID: ")?.1.lines().next()?.parse().ok();
     let id = id_in(&results[0].1);
     assert!(results.iter().all(|(code, text)| *code == 0 && id_in(text) == id), "{results:#?}");
+    id.unwrap()
+}
 
+/// Recovers and starts these cosigners, and returns the recovery ID.
+#[track_caller]
+fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
+    let id = recovery_id(&try_recover(cluster, ids, &format!("--wait 60 {flags}")));
     ids.iter().for_each(|id| cluster.start(*id));
     cluster.wait_leader();
-    id.unwrap()
+    id
 }
 
 #[track_caller]
@@ -211,6 +216,34 @@ fn recovery_is_refused_beside_a_running_or_missing_peer_or_newer_shares() {
     let unchecked = script(cluster.home(1), &format!("begin --recovery {id} --state-height 20"));
     assert!(unchecked.code == 2 && unchecked.message.contains("--rpc"), "{unchecked:?}");
     changes_all(&cluster, &begin(CHAIN, id, 20));
+    signs(&mut node, 21);
+}
+
+#[test]
+fn replacement_that_the_backups_do_not_know_is_left_out_and_reports_its_pause() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
+    back_up(&cluster, &[1, 2]);
+    lose_machine(&mut cluster, 3);
+    replace(&mut cluster, 3);
+    wait_change_complete(&cluster, &ALL);
+    wait_nodes_added(&cluster, 3);
+    changes_all(&cluster, &format!("chain pause --chain-id {CHAIN} --at-height 30"));
+    lose_and_restore(&mut cluster, &[1, 2]);
+
+    cluster.kill(3);
+    let certificate = fs::read(cluster.home(3).join("certificate.key")).unwrap();
+    let usable = "generation 1: cosigners 1 and 2 (usable)";
+    assert_refused(&try_recover(&cluster, &ALL, "--wait 60"), 3, usable);
+    let results = try_recover(&cluster, &ALL, "--drop-unmatched-shares --wait 60");
+    for step in ["cosigner 3 was left out", "paused at height 30", "Then replace cosigner 3"] {
+        assert_refused(&results, 0, step);
+    }
+    assert!(fs::read(cluster.home(3).join("certificate.key")).unwrap() == certificate);
+
+    let id = recovery_id(&results);
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_leader();
+    begin_on(&cluster, [1, 2], CHAIN, id);
     signs(&mut node, 21);
 }
 

@@ -10,6 +10,7 @@
 //!
 //! Nothing here can stop a threshold of previous machines from signing among themselves.
 
+mod participants;
 mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,8 +21,10 @@ use cosigner_core::watermark::{Record, Transition, recover_key};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use self::participants::{by_current_shares, divide, offers_of};
 use self::shares::choose_generation;
 use super::Generation;
+pub use participants::{Machine, Machines, add_visitors, describe_shares, expected_members};
 pub use shares::{OfferedShares, ShareState};
 
 /// How many values the random part of a recovery ID can have.
@@ -40,16 +43,24 @@ pub struct Offer {
     pub keys: Vec<KeyOffer>,
     /// The text of its `cluster.toml`, from which the others copy the keys that they lack.
     pub member_list: String,
-    /// Whether its operator agrees to drop its [unmatched](ShareState::Unmatched) shares.
+    /// Whether its operator agrees to drop its [unmatched](ShareState::Unmatched) shares, and to
+    /// leave machines out.
     pub drops_unmatched: bool,
+}
+
+impl Offer {
+    /// The IDs in its member list.
+    fn members(&self) -> BTreeSet<MemberId> {
+        self.previous_certificates.iter().map(|(member, _)| *member).collect()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyOffer {
-    chain: ChainId,
+    pub chain: ChainId,
     key: [u8; 32],
-    surviving: SurvivingState,
+    pub surviving: SurvivingState,
     shares: OfferedShares,
 }
 
@@ -77,11 +88,13 @@ impl KeyOffer {
 /// What all participants write.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The hash of all offers. Participants with the same hash have the same plan.
+    /// The hash of the participants' offers. Machines with the same hash have the same plan.
     pub hash: [u8; 32],
     /// The recovery ID, which `begin` must name.
     pub id: u64,
     pub keys: Vec<KeyPlan>,
+    /// The offers of the machines that cannot take part. They may be unauthenticated.
+    pub left_out: BTreeMap<MemberId, Offer>,
     offers: BTreeMap<MemberId, Offer>,
 }
 
@@ -100,51 +113,64 @@ pub struct KeyPlan {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     #[error(
-        "cosigner {0} is recovering with {expected}. On each cosigner, pass --destroyed for every \
-         member in its cluster.toml that does not take part",
-        expected = name_members(.1)
+        "cosigner {0} was given --destroyed {1}, but another cosigner was not. If cosigner {1} has \
+         a disk or a backup, omit the flag, and run this command there too. Otherwise pass the flag \
+         on every cosigner whose cluster.toml lists cosigner {1}"
     )]
-    OtherParticipants(MemberId, BTreeSet<MemberId>),
+    OtherParticipants(MemberId, MemberId),
     #[error(
         "cosigner {0} holds newer shares than the others, or shares that too few of them have \
          ({chains}). Restore more backups, or newer ones. If there are none, run this command on \
-         all cosigners again with --drop-unmatched-shares (see docs/recovery.md)",
+         all cosigners again with --drop-unmatched-shares. Each chain then continues with its \
+         usable generation, and is removed if it has none",
         chains = Vec::from_iter(.1.iter().map(ChainId::as_str)).join(", ")
     )]
     UnmatchedShares(MemberId, Vec<ChainId>),
     #[error(
+        "{members} cannot take part, because the cluster's members have changed since a backup was \
+         made. Restore newer backups. If there are none, run this command on all cosigners again \
+         with --drop-unmatched-shares. The others then recover the usable shares, and print how to \
+         bring {members} back. A chain without usable shares is removed",
+        members = name_members(.0)
+    )]
+    LeftOut(BTreeSet<MemberId>),
+    #[error(
+        "{members} have another member list than the others, and enough shares to be a second \
+         signer. Shut them down permanently. Then run this command on the others, with --destroyed \
+         for each of them that cluster.toml lists",
+        members = name_members(.0)
+    )]
+    SecondSigner(BTreeSet<MemberId>),
+    #[error(
         "these cosigners have fewer matching shares of every key than its threshold. Restore more \
-         backups, or newer ones. If there are none, split the key again (see docs/recovery.md)"
+         backups of one generation, even an older one. If there are none, split the key again (see \
+         docs/recovery.md)"
     )]
     TooFewShares,
 }
 
 impl Plan {
-    /// Derives the plan from the offers so far, which must include that of `me`. Returns `None`
-    /// while an offer is missing.
-    pub fn new(
-        me: MemberId,
-        offers: &BTreeMap<MemberId, Offer>,
-    ) -> Result<Option<Self>, PlanError> {
-        let Some(Offer { participants, .. }) = offers.get(&me) else { return Ok(None) };
-        if let Some((member, other)) =
-            offers.iter().find(|(_, it)| it.participants != *participants)
-        {
-            return Err(PlanError::OtherParticipants(*member, other.participants.clone()));
-        }
-        if !offers.keys().eq(participants) {
+    /// Derives the plan from the machines that have answered so far, which must include `me`.
+    /// Returns `None` while one is missing, or while `me` takes part with one that is unverified.
+    pub fn new(me: MemberId, machines: &Machines) -> Result<Option<Self>, PlanError> {
+        let Some((participants, left_out)) = divide(machines)? else { return Ok(None) };
+        if participants.contains_key(&me) && !participants.values().all(|it| it.is_verified) {
             return Ok(None);
         }
+        let offers = offers_of(&participants);
 
         // The new certificates make the hash random, even if the same backups are restored again.
-        let hash: [u8; 32] = Sha256::digest(serde_json::to_vec(offers).unwrap_or_default()).into();
+        let hash: [u8; 32] = Sha256::digest(serde_json::to_vec(&offers).unwrap_or_default()).into();
         let random = hash.first_chunk().copied().map_or(0, u64::from_be_bytes) % ID_RANGE;
         let numbers = offers.values().flat_map(|it| &it.keys).map(|key| key.surviving.last_number);
         let id = numbers.max().unwrap_or(0).saturating_add(random + 1);
 
-        let keys = plan_keys(offers, id);
+        let keys = plan_keys(&offers, id);
         if keys.iter().all(|key| key.generation.is_none()) {
             return Err(PlanError::TooFewShares);
+        }
+        if !left_out.is_empty() && !machines.values().all(|it| it.offer.drops_unmatched) {
+            return Err(PlanError::LeftOut(left_out.into_keys().collect()));
         }
         for (member, _) in offers.iter().filter(|(_, offer)| !offer.drops_unmatched) {
             let unmatched =
@@ -154,7 +180,24 @@ impl Plan {
                 return Err(PlanError::UnmatchedShares(*member, chains));
             }
         }
-        Ok(Some(Self { hash, id, keys, offers: offers.clone() }))
+        Ok(Some(Self { hash, id, keys, left_out: offers_of(&left_out), offers }))
+    }
+
+    /// The members of the recovered cluster: those in the list that belongs to its shares.
+    pub fn members(&self) -> BTreeSet<MemberId> {
+        let ranked = by_current_shares(self.offers.keys(), &self.keys);
+        ranked.first().and_then(|it| self.offers.get(it)).map(Offer::members).unwrap_or_default()
+    }
+
+    /// The machines that must join again with an empty home directory. A reshare cannot repair a
+    /// participant whose list has other members.
+    pub fn mismatched(&self) -> BTreeSet<MemberId> {
+        let members = self.members();
+        let can_sign =
+            |member| self.keys.iter().any(|it| it.share_of(member) == ShareState::Current);
+        let unusable =
+            self.offers.iter().filter(|(it, offer)| offer.members() != members && !can_sign(**it));
+        unusable.chain(&self.left_out).map(|(member, _)| *member).collect()
     }
 
     pub fn participants(&self) -> BTreeSet<MemberId> {
@@ -202,15 +245,23 @@ impl KeyPlan {
     }
 }
 
-/// Plans every key that any participant knows. One that has left only its watermark behind gets a
-/// stop too, because it may be imported again.
-fn plan_keys(offers: &BTreeMap<MemberId, Offer>, id: u64) -> Vec<KeyPlan> {
-    let mut by_key: BTreeMap<_, BTreeMap<MemberId, &KeyOffer>> = BTreeMap::new();
+/// The offers of each chain and key.
+fn offers_by_key(
+    offers: &BTreeMap<MemberId, Offer>,
+) -> BTreeMap<(&ChainId, [u8; 32]), BTreeMap<MemberId, &KeyOffer>> {
+    let mut by_key: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for (member, offer) in offers {
         for key in &offer.keys {
             by_key.entry((&key.chain, key.key)).or_default().insert(*member, key);
         }
     }
+    by_key
+}
+
+/// Plans every key that any participant knows. One that has left only its watermark behind gets a
+/// stop too, because it may be imported again.
+fn plan_keys(offers: &BTreeMap<MemberId, Offer>, id: u64) -> Vec<KeyPlan> {
+    let by_key = offers_by_key(offers);
     let choose = |offered: &BTreeMap<MemberId, &KeyOffer>| {
         choose_generation(&Vec::from_iter(offered.values().map(|key| &key.shares)))
     };

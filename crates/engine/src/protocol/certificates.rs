@@ -35,6 +35,8 @@ pub struct Certificates {
     departed: BTreeMap<CertificatePin, MemberId>,
     /// See [`Self::for_cluster_recovery`].
     accepts_previous: bool,
+    /// See [`Self::with_visitors`].
+    visitor_id: Option<MemberId>,
 }
 
 /// Why a certificate is not accepted as a member's.
@@ -101,7 +103,8 @@ impl Certificates {
     pub fn from_cluster(cluster: &Cluster) -> Self {
         let members = cluster.members().values();
         let first = members.map(|member| (member.id, MemberCertificates::new(member.certificate)));
-        Self { members: first.collect(), departed: BTreeMap::new(), accepts_previous: false }
+        let members = first.collect();
+        Self { members, departed: BTreeMap::new(), accepts_previous: false, visitor_id: None }
     }
 
     /// Also accepts each member's previous certificates, because a backup may predate a rotation
@@ -109,6 +112,17 @@ impl Certificates {
     #[must_use]
     pub fn for_cluster_recovery(self) -> Self {
         Self { accepts_previous: true, ..self }
+    }
+
+    /// Also accepts any certificate that is no peer's, under this cosigner's own ID. This is only
+    /// for the listener of a cluster recovery, which trusts none of its callers.
+    #[must_use]
+    pub fn with_visitors(self, me: MemberId) -> Self {
+        Self { visitor_id: Some(me), departed: BTreeMap::new(), ..self }
+    }
+
+    pub const fn accepts_visitors(&self) -> bool {
+        self.visitor_id.is_some()
     }
 
     /// Accepts only `current` for a member from now on. `previous` are further certificates that
@@ -202,14 +216,16 @@ impl Certificates {
     }
 
     pub fn accepts(&self, member: MemberId, certificate: CertificatePin) -> bool {
-        self.get(member).is_some_and(|known| {
+        let is_own = |known: &MemberCertificates| {
             known.accepts(certificate) || (self.accepts_previous && known.has_had(certificate))
-        })
+        };
+        self.get(member).is_some_and(is_own) || self.visitor_id == Some(member)
     }
 
     /// The member for which this certificate is currently accepted.
     pub fn member_by_pin(&self, certificate: CertificatePin) -> Option<MemberId> {
-        self.members.keys().copied().find(|member| self.accepts(*member, certificate))
+        let mut members = self.members.keys().copied().filter(|it| self.visitor_id != Some(*it));
+        members.find(|member| self.accepts(*member, certificate)).or(self.visitor_id)
     }
 
     /// The member that had this certificate before it rotated it or left the cluster.
@@ -339,6 +355,16 @@ mod tests {
         assert_eq!(certificates.previous_owner(OLD), Some(id(2)));
         assert_eq!(certificates.current(id(2)), Some(NEW));
         assert!(!certificates.record_use(id(2), NEW), "once");
+    }
+
+    #[test]
+    fn visitor_of_a_cluster_recovery_is_never_taken_for_a_peer() {
+        let dialling = three().for_cluster_recovery();
+        assert_eq!(dialling.member_by_pin(NEW), None);
+
+        let listening = dialling.with_visitors(id(1));
+        assert_eq!([OLD, NEW].map(|pin| listening.member_by_pin(pin)), [Some(id(2)), Some(id(1))]);
+        assert!(!listening.accepts(id(2), NEW));
     }
 
     #[test]

@@ -193,7 +193,7 @@ impl CallerPolicy for PinnedCertificates {
                 None => PinError::UnknownPeer(found),
             }),
             ExpectedPeer::OtherThan(me) => match certificates.member_by_pin(found) {
-                Some(caller) if caller != me => Ok(()),
+                Some(caller) if caller != me || certificates.accepts_visitors() => Ok(()),
                 _ => Err(PinError::UnknownPeer(found)),
             },
         }

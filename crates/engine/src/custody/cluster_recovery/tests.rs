@@ -40,27 +40,55 @@ fn key(chain: &str, generations: &[u32], record: Option<Record>) -> KeyOffer {
     )
 }
 
-fn offers<const N: usize>(keys: [Vec<KeyOffer>; N]) -> BTreeMap<MemberId, Offer> {
-    let offer = |(id, keys): (u8, _)| {
-        let participants = (1..=N as u64).map(member).collect();
-        let certificate = CertificatePin([id; 32]);
-        (
-            member(id.into()),
-            Offer {
-                participants,
-                certificate,
-                previous_certificates: BTreeSet::new(),
-                keys,
-                member_list: String::new(),
-                drops_unmatched: false,
-            },
-        )
+/// A machine whose list has the members up to `size`. Each member's certificate is its ID.
+fn machine(id: u8, size: u8, keys: Vec<KeyOffer>) -> (MemberId, Machine) {
+    let members = (1..=size).map(|id| (member(id.into()), CertificatePin([id; 32])));
+    let offer = Offer {
+        participants: members.clone().map(|(member, _)| member).collect(),
+        certificate: CertificatePin([id + 100; 32]),
+        previous_certificates: members.collect(),
+        keys,
+        member_list: String::new(),
+        drops_unmatched: false,
     };
-    (1..).zip(keys).map(offer).collect()
+    let identity = Some(CertificatePin([id; 32]));
+    (member(id.into()), Machine { offer, identity, is_verified: true })
 }
 
-fn plan(offers: &BTreeMap<MemberId, Offer>) -> Result<Plan, PlanError> {
-    Plan::new(member(1), offers).map(Option::unwrap)
+fn offers<const N: usize>(keys: [Vec<KeyOffer>; N]) -> Machines {
+    (1..).zip(keys).map(|(id, keys)| machine(id, N.try_into().unwrap(), keys)).collect()
+}
+
+/// Machines with these list sizes and generations, whose operators agree to drop shares.
+fn of_mixed_ages<const N: usize>(ages: [(u8, u32); N]) -> Machines {
+    let with_age =
+        |(id, (size, generation))| machine(id, size, vec![key("a", &[generation], None)]);
+    let mut all: Machines = (1..).zip(ages).map(with_age).collect();
+    all.values_mut().for_each(|machine| machine.offer.drops_unmatched = true);
+    all
+}
+
+/// Three machines with these generations. Those with generation 1 do not know the new cosigner 3.
+fn across_a_replacement(generations: [u32; 3]) -> Machines {
+    let new = CertificatePin([33; 32]);
+    let mut all = of_mixed_ages(generations.map(|generation| (3, generation)));
+    for (machine, _) in all.values_mut().zip(generations).filter(|(_, number)| *number > 1) {
+        machine.offer.previous_certificates.insert((member(3), new));
+    }
+    all.get_mut(&member(3)).unwrap().identity = Some(new);
+    all
+}
+
+fn offer_of(all: &mut Machines, id: u64) -> &mut Offer {
+    &mut all.get_mut(&member(id)).unwrap().offer
+}
+
+fn members<const N: usize>(ids: [u64; N]) -> BTreeSet<MemberId> {
+    ids.map(member).into()
+}
+
+fn plan(machines: &Machines) -> Result<Plan, PlanError> {
+    Plan::new(member(1), machines).map(Option::unwrap)
 }
 
 /// The recovery ID, and the record that results from these.
@@ -83,8 +111,79 @@ fn plan_needs_the_offers_of_the_same_participants() {
     all.remove(&member(3));
     assert!(Plan::new(member(1), &all).unwrap().is_none());
 
-    all.get_mut(&member(2)).unwrap().participants.remove(&member(3));
-    assert!(matches!(plan(&all), Err(PlanError::OtherParticipants(..))));
+    offer_of(&mut all, 2).participants.remove(&member(3));
+    let result = Plan::new(member(1), &all);
+    assert_eq!(result.unwrap_err(), PlanError::OtherParticipants(member(2), member(3)));
+}
+
+#[test]
+fn holders_of_the_usable_shares_recover_without_a_machine_that_they_do_not_know() {
+    for (generations, holders, left_out) in [([1, 1, 2], [1, 2], 3), ([1, 2, 2], [2, 3], 1)] {
+        let all = across_a_replacement(generations);
+        let plans = [1, 2, 3].map(|id| Plan::new(member(id), &all).unwrap().unwrap());
+        assert!(plans.iter().all(|plan| plan.hash == plans[0].hash));
+        assert_eq!(plans[0].participants(), members(holders));
+        assert_eq!(plans[0].mismatched(), members([left_out]));
+    }
+
+    assert_eq!(
+        describe_shares(&across_a_replacement([1, 1, 2])),
+        "\n  chain a, generation 1: cosigners 1 and 2 (usable)\
+         \n  chain a, generation 2: cosigner 3 (too few, 2 are needed)"
+    );
+}
+
+#[test]
+fn machine_is_left_out_only_if_all_operators_agree() {
+    for id in 1..=3 {
+        let mut all = across_a_replacement([1, 1, 2]);
+        offer_of(&mut all, id).drops_unmatched = false;
+        assert_eq!(plan(&all).unwrap_err(), PlanError::LeftOut(members([3])));
+    }
+}
+
+#[test]
+fn unverified_machine_has_no_part_in_the_plan() {
+    let mut all = across_a_replacement([1, 1, 2]);
+    all.get_mut(&member(3)).unwrap().is_verified = false;
+    let before = plan(&all).unwrap();
+    offer_of(&mut all, 3).keys = vec![key("a", &[2], Some(floor(9))), key("b", &[1], None)];
+    let after = plan(&all).unwrap();
+    assert_eq!((after.hash, after.keys.len()), (before.hash, 1));
+    assert_eq!(after.keys[0].surviving, before.keys[0].surviving);
+    assert_ne!(after.certificate(member(3)), all[&member(3)].offer.certificate);
+
+    // It claims the certificate that the others know.
+    all.get_mut(&member(3)).unwrap().identity = Some(CertificatePin([3; 32]));
+    assert!(Plan::new(member(1), &all).unwrap().is_none());
+}
+
+#[test]
+fn visitor_counts_only_for_a_member_that_is_missing() {
+    let visitors = Machines::from_iter([2, 3, 4, 5].map(|id| machine(id, 4, Vec::new())));
+    let mut all = of_mixed_ages([(3, 1); 3]);
+    add_visitors(&mut all, visitors.clone());
+    assert!(all.values().all(|machine| !machine.offer.keys.is_empty()));
+
+    all.remove(&member(3));
+    add_visitors(&mut all, visitors);
+    assert!(all.keys().eq(&members([1, 2, 3, 4])) && !all[&member(2)].offer.keys.is_empty());
+}
+
+#[test]
+fn machines_that_could_sign_together_are_never_left_out() {
+    let all = of_mixed_ages([(3, 1), (3, 1), (5, 2), (5, 2), (5, 2)]);
+    assert_eq!(plan(&all).unwrap_err(), PlanError::SecondSigner(members([1, 2])));
+}
+
+#[test]
+fn survivor_with_a_longer_list_adds_its_stops_and_must_join_again() {
+    let mut all = of_mixed_ages([(3, 1), (3, 1), (4, 2), (4, 3)]);
+    offer_of(&mut all, 3).keys = vec![key("a", &[2], Some(floor(9)))];
+    let plan = plan(&all).unwrap();
+
+    assert_eq!(plan.keys[0].surviving.watermark, floor(9).hrs());
+    assert_eq!((plan.members(), plan.mismatched()), (members([1, 2, 3]), members([3, 4])));
 }
 
 #[test]
@@ -110,10 +209,10 @@ fn chain_with_too_few_shares_is_dropped_only_if_its_holder_agrees() {
     let old = key("a", &[1], None);
     let new = KeyOffer { key: [8; 32], ..key("b", &[1], Some(floor(9))) };
     let mut all = offers([vec![old.clone(), new.clone()], vec![old]]);
-    all.get_mut(&member(2)).unwrap().drops_unmatched = true;
+    offer_of(&mut all, 2).drops_unmatched = true;
     assert_eq!(plan(&all).unwrap_err(), PlanError::UnmatchedShares(member(1), vec![new.chain]));
 
-    all.get_mut(&member(1)).unwrap().drops_unmatched = true;
+    offer_of(&mut all, 1).drops_unmatched = true;
     let Plan { keys, .. } = plan(&all).unwrap();
     assert_eq!((keys[0].generation.is_some(), keys[1].generation), (true, None));
     assert!(keys[1].record(NOW).record().recovery_stop().is_some());
@@ -150,7 +249,7 @@ fn dropped_key_is_stopped_and_returns_only_if_a_participant_still_lists_it() {
 fn same_backups_get_another_recovery_id_each_time() {
     let mut all = offers([(); 2].map(|()| vec![key("a", &[1], None)]));
     let first = plan(&all).unwrap();
-    all.get_mut(&member(2)).unwrap().certificate = CertificatePin([9; 32]);
+    offer_of(&mut all, 2).certificate = CertificatePin([9; 32]);
 
     assert_ne!(plan(&all).unwrap().id, first.id);
 }

@@ -133,6 +133,7 @@ mod rollback {
 mod scripts {
     pub mod at_once;
     pub mod files;
+    pub mod last_approval;
     pub mod many_keys;
     pub mod one_home;
     pub mod repeats;

@@ -124,6 +124,7 @@ pub fn control_request(request: &[u8], reply: &[u8]) {
             ReportChain,
             Request,
             Reshare,
+            ShowMissed,
             ShowReload,
             TransferLeadership,
             Withdraw,

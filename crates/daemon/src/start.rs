@@ -252,8 +252,8 @@ impl RunningCosigner {
         if let Ok(Some(next)) = &outcome
             && !signals.is_stop_requested(&mut drain_calls).await
         {
-            let renames = handler.keepers.keys.rename_approvals();
-            return Err(DaemonError::ReexecFailed(origin.restart_with(next, &renames)));
+            let keeper = handler.keepers.keys.handoff();
+            return Err(DaemonError::ReexecFailed(origin.restart_with(next, &keeper)));
         }
 
         // Remove the socket while the home directory is still locked, because the next process

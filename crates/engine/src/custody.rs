@@ -30,6 +30,7 @@ mod ceremony;
 mod chain_action;
 mod change;
 pub mod cluster_recovery;
+mod completion;
 mod error;
 mod holders;
 mod last_signed;
@@ -47,6 +48,7 @@ pub use chain_action::{
     HolderReports, HolderState,
 };
 pub use change::{Change, ChangeError, Machine, Role, Roster};
+pub use completion::{Completions, Goal};
 pub use error::CustodyError;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;

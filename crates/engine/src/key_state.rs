@@ -28,6 +28,7 @@ pub use host::{
     VoteEvidence,
 };
 pub use keeper::{
-    Activation, ActivationProgress, CutoverRpc, KeyKeeper, KeyReports, Withdrawal, not_served,
+    Activation, ActivationProgress, CutoverRpc, KeeperHandoff, KeyKeeper, KeyReports, Withdrawal,
+    not_served,
 };
 pub use session::unresponsive_warning;

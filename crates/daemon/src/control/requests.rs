@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use cosigner_core::types::{CertificatePin, ChainId, MemberId};
 use cosigner_engine::call;
 use cosigner_engine::chain::RpcUrls;
-use cosigner_engine::custody::{Change, Pending, Shard};
+use cosigner_engine::custody::{Change, Goal, Pending, Shard};
 use cosigner_engine::key_state::Withdrawal;
 use cosigner_engine::protocol::Certificates;
 use cosigner_home::MemberChange;
@@ -93,6 +93,11 @@ call!(AnnounceAddress: "change.address" => Changed: "changed");
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListProposals;
 call!(ListProposals: "proposals" => Vec<Pending>: "proposals");
+
+/// Name the action that has just completed without this cosigner's approval, on this chain or on any.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ShowMissed(pub Option<ChainId>);
+call!(ShowMissed: "missed" => Option<(ChainId, Goal)>: "missed");
 
 /// Withdraw all approvals of this cosigner.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -5,7 +5,7 @@
 use cosigner_core::fs::shell_quote;
 use cosigner_core::types::ChainId;
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{Action, Pending};
+use cosigner_engine::custody::{Action, Goal, Pending};
 use cosigner_engine::key_state::Withdrawal;
 use cosigner_monitor::PendingAction;
 
@@ -25,6 +25,19 @@ impl Keepers {
             tokio::join!(self.keys.proposed_activations(), changes, self.keys.proposed_actions());
         // `approve` offers the first one.
         Ok([activations, changes, actions].concat())
+    }
+
+    /// The action that has just completed without this cosigner's approval, unless a proposal is
+    /// pending by now, here or on a peer.
+    pub(crate) async fn missed(
+        &self,
+        chain: Option<ChainId>,
+    ) -> Result<Option<(ChainId, Goal)>, CallError> {
+        let Some(missed) = self.keys.missed_action(chain.as_ref()).await else { return Ok(None) };
+        let others = self.proposals().await?.into_iter().map(|pending| pending.action);
+        let mut pending = others.chain(self.keys.open_approvals()).chain(self.cluster_approvals());
+        let is_pending = pending.any(|action| chain.is_none() || action.chain() == chain.as_ref());
+        Ok((!is_pending).then_some(missed))
     }
 
     /// The unfinished membership change and reshares that this cosigner's operator has approved.

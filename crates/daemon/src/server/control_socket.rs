@@ -35,7 +35,7 @@ use crate::control::{
     AnnounceAddress, ApproveChange, Caller, CertificateChange, ChainReports, ChangeMembers, Drain,
     DrainProgress, GenerateKey, ImportShard, ImportShards, LeaderAddress, Leadership,
     ListProposals, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Reload, ReportChain, Reshare, ShareProgress,
-    ShortSocketPath, ShowReload, TAG_GROUPS, TransferLeadership, Withdraw, to_line,
+    ShortSocketPath, ShowMissed, ShowReload, TAG_GROUPS, TransferLeadership, Withdraw, to_line,
 };
 use crate::keepers::Keepers;
 use crate::lifecycle::drain::{give_up_leadership, lasting_obstacle};
@@ -272,6 +272,7 @@ impl ControlHandler {
             ShowReload::TAG => reply(call, |ShowReload| ready(reloader.outcome())).await,
 
             ListProposals::TAG => reply(call, |ListProposals| self.keepers.proposals()).await,
+            ShowMissed::TAG => reply(call, |ShowMissed(chain)| self.keepers.missed(chain)).await,
             Withdraw::TAG => reply(call, |Withdraw| self.keepers.withdraw(caller)).await,
 
             Request::TAG => {

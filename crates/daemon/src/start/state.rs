@@ -152,7 +152,7 @@ impl StartupState {
         };
         let chains = chains.map(|own| (&own.key.chain, &own.key.public_key, own.record.as_ref()));
         let keys = Arc::new(KeyKeeper::new(me, Box::new(host), chains));
-        keys.restore_rename_approvals(origin.renames.clone());
+        keys.restore(origin.keeper.clone());
         tokio::spawn(Arc::clone(&keys).run());
 
         let Some((member, maker)) = self.member.as_mut().zip(maker) else {

@@ -6,6 +6,7 @@
 mod activation;
 mod cutover_watch;
 mod first_uses;
+mod missed;
 mod proposals;
 mod removal;
 mod rename;
@@ -31,12 +32,13 @@ use super::calls::{
 };
 use crate::call;
 use crate::call::{Call, CallError, Channel, Incoming, PeerCall};
-use crate::custody::{Action, ApprovedStates, ChainApprovals, RenameApprovals};
+use crate::custody::{Action, ApprovedStates, ChainApprovals, Completions, RenameApprovals};
 use crate::log::info;
 use crate::signing::ChainSnapshot;
 pub use activation::{Activation, ActivationProgress};
 pub use cutover_watch::CutoverRpc;
 use cutover_watch::CutoverWatch;
+pub use missed::KeeperHandoff;
 pub use suspension::KeyReports;
 pub use withdrawal::Withdrawal;
 
@@ -62,6 +64,7 @@ pub struct KeyKeeper {
 
     proposals: Mutex<ChainApprovals>,
     renames: Mutex<RenameApprovals>,
+    completions: Mutex<Completions>,
     /// The highest [`Requester::number`](super::Requester::number) of a withdrawal.
     withdrawn_by: AtomicU64,
     /// Has a receiver for each running command. A withdrawal waits until all have dropped theirs.
@@ -86,8 +89,12 @@ impl KeyKeeper {
         let mut keys = BTreeMap::new();
         let mut inactive_at_start = BTreeSet::new();
         let mut not_dialled = BTreeSet::new();
+        let mut completions = Completions::default();
         for (chain, key, record) in chains {
             keys.insert(chain.clone(), key.clone());
+            if let Some(record) = record {
+                completions.observe(chain, record.state(), host.now());
+            }
             if record.is_some_and(|record| !record.state().is_active()) {
                 inactive_at_start.insert(chain.clone());
             }
@@ -111,6 +118,7 @@ impl KeyKeeper {
             not_dialled: watch::Sender::new(not_dialled),
             proposals: Mutex::default(),
             renames: Mutex::default(),
+            completions: Mutex::new(completions),
             withdrawn_by: AtomicU64::new(0),
             running: Mutex::default(),
             applying: AsyncMutex::default(),
@@ -161,13 +169,7 @@ impl KeyKeeper {
                 )
                 .await
             }
-            RemoveHere::TAG => {
-                reply(
-                    call,
-                    |RemoveHere(chain)| async move { self.try_to_remove(&chain, false).await },
-                )
-                .await
-            }
+            RemoveHere::TAG => reply(call, |call| self.remove_for_peer(call)).await,
 
             OpenRenames::TAG => {
                 reply(call, |OpenRenames| async { Ok(lock(&self.renames).open(now)) }).await
@@ -178,12 +180,12 @@ impl KeyKeeper {
                 })
                 .await
             }
-            ApplyRename::TAG => reply(call, |call| self.apply_rename(call)).await,
+            ApplyRename::TAG => reply(call, |call| self.rename_for_peer(call)).await,
             _ => return None,
         })
     }
 
-    /// The served chains. Fails unless the disk is proven to be current (I8).
+    /// The served chains, whose changes of state are noted. Fails unless the disk is proven to be current (I8).
     pub(super) async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
         let snapshot = self.host.snapshot().await?;
         if snapshot.recovery.is_some() {
@@ -192,6 +194,14 @@ impl KeyKeeper {
                  cosigners it is waiting for",
             ));
         }
+
+        let (mut completions, now) = (lock(&self.completions), self.host.now());
+        for (chain, own) in &snapshot.chains {
+            if let Some(record) = &own.record {
+                completions.observe(chain, record.state(), now);
+            }
+        }
+        drop(completions);
         Ok(snapshot.chains)
     }
 

@@ -7,9 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cosigner_daemon::commands::verify_change;
-use cosigner_daemon::control::{ListProposals, Withdraw};
+use cosigner_daemon::control::{ListProposals, ShowMissed, Withdraw};
 use cosigner_daemon::roster_of;
-use cosigner_engine::custody::{Action, Change, Machine, Pending, Role, Selection, choose};
+use cosigner_engine::custody::{
+    Action, Change, ChoiceError, Machine, Pending, Role, Selection, choose,
+};
 use cosigner_engine::key_state::{
     Command, Request, StartingPoint, Withdrawal, unresponsive_warning,
 };
@@ -22,7 +24,7 @@ use crate::cli::chains::request::Client;
 use crate::cli::common::approval::confirm;
 use crate::cli::common::prompt::prompt;
 use crate::cli::common::rpc::chosen_rpc;
-use crate::cli::common::running::ask;
+use crate::cli::common::running::{ask, ask_across_restarts};
 use crate::cli::common::script::wait_for;
 use crate::cli::{Failure, Outcome, note, print};
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
@@ -40,15 +42,16 @@ use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 /// not a reboot.
 ///
 /// A script cannot review a proposal. In a script, prefer running the proposing command on each
-/// cosigner to `approve --yes`.
+/// cosigner to `approve --yes`. If nothing is pending, `--yes` still succeeds if the last action has
+/// completed without this cosigner within ten minutes, its goal holds, and all cosigners are online.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner approve --home /var/lib/cosigner
   cosigner approve --withdraw
 
-Exit codes: 0 approved; 1 the cosigner is not running; 2 there is nothing to approve, or the
-proposal is invalid; 3 a verification code is wrong, or you answered no.
+Exit codes: 0 approved, or no longer needed; 1 the cosigner is not running; 2 there is nothing to
+approve, or the proposal is invalid; 3 a verification code is wrong, or you answered no.
 
 With --withdraw, exit code 3 means that a cutover cannot be aborted. Exit code 0 does not mean that
 it is safe to restart the old signer. Check the message for that chain.")]
@@ -100,9 +103,22 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         None => Selection::Reviewed,
     };
     let known = members(home)?;
-    let pending = ask(home, &ListProposals)?;
-    let Pending { action, by, unresponsive, .. } =
-        choose(&pending, selection).map_err(Failure::usage)?;
+    // An action that has completed without this cosigner may be reloading it.
+    let pending = if *yes { ask_across_restarts } else { ask }(home, &ListProposals)?;
+    let chosen = choose(&pending, selection);
+
+    // An older release does not know the call, which leaves the original error.
+    if *yes
+        && number.is_empty()
+        && matches!(chosen, Err(ChoiceError::Nothing | ChoiceError::NothingFor(_)))
+        && let Ok(Some((chain, goal))) =
+            ask_across_restarts(home, &ShowMissed(args.chain_id.clone()))
+    {
+        return Outcome::Unchanged.report(&format!(
+            "nothing was approved: chain {chain} has just been {goal} without this cosigner\n"
+        ));
+    }
+    let Pending { action, by, unresponsive, .. } = chosen.map_err(Failure::usage)?;
 
     note(format_args!("{} approved {action}:", members_and_verb(by, "has", "have")));
     if let Some(warning) = unresponsive_warning(unresponsive) {

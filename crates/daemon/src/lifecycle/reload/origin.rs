@@ -11,7 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use cosigner_engine::custody::Rename;
+use cosigner_engine::key_state::KeeperHandoff;
 use cosigner_engine::log::{info, warn};
 use cosigner_home::Home;
 use cosigner_home::config::{ConfigError, Overrides, Settings};
@@ -23,7 +23,7 @@ use super::stamps::{FileStamps, stamps};
 
 /// The name of the in-memory file that the next process gets as its standard input. It holds five
 /// texts, separated by zero bytes: the process name, the settings, the settings to fall back to,
-/// the reason for a fallback that has happened, and the approved renames as JSON.
+/// the reason for a fallback that has happened, and the [`KeeperHandoff`] as JSON.
 const HANDOFF_FILE_NAME: &str = "cosigner-settings";
 
 /// The running binary, even if an upgrade has replaced its file. A reload thus never changes the
@@ -49,8 +49,7 @@ pub struct Origin {
     previous: Option<SettingsText>,
     /// Why the reload failed, if this process has fallen back to the previous settings.
     refusal: Option<String>,
-    /// The renames that the previous process had approved, with the time that each had left.
-    pub(crate) renames: Vec<(Rename, Duration)>,
+    pub(crate) keeper: KeeperHandoff,
 }
 
 impl Origin {
@@ -59,7 +58,7 @@ impl Origin {
         let handoff = read_handoff().unwrap_or_default();
         let mut parts =
             handoff.splitn(5, '\0').map(|part| Some(part).filter(|text| !text.is_empty()));
-        let [name, text, previous, refusal, renames] =
+        let [name, text, previous, refusal, keeper] =
             std::array::from_fn(|_| parts.next().flatten());
 
         if let Some(name) = name {
@@ -78,7 +77,7 @@ impl Origin {
             files: FileStamps::new(),
             previous,
             refusal,
-            renames: renames.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
+            keeper: keeper.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default(),
         })
     }
 
@@ -94,7 +93,7 @@ impl Origin {
     /// previous settings, and this function does not return.
     pub fn fall_back(&self, reason: &str) {
         if let Some(previous) = &self.previous {
-            let error = reexec(previous, "", reason, &self.renames);
+            let error = reexec(previous, "", reason, &self.keeper);
             warn!(why = %error,
                 "cannot return to the previous configuration after the failed reload");
         }
@@ -119,17 +118,17 @@ impl Origin {
     }
 
     /// Re-executes the process with the `next` settings. Returns only if that fails.
-    pub(crate) fn restart_with(&self, next: &str, renames: &[(Rename, Duration)]) -> io::Error {
-        reexec(next, &self.text, "", renames)
+    pub(crate) fn restart_with(&self, next: &str, keeper: &KeeperHandoff) -> io::Error {
+        reexec(next, &self.text, "", keeper)
     }
 }
 
 /// Replaces this process. Its threads end as if it were killed, and its files, locks and sockets
 /// are closed.
-fn reexec(text: &str, previous: &str, refusal: &str, renames: &[(Rename, Duration)]) -> io::Error {
-    let renames = serde_json::to_string(renames).unwrap_or_default();
+fn reexec(text: &str, previous: &str, refusal: &str, keeper: &KeeperHandoff) -> io::Error {
+    let keeper = serde_json::to_string(keeper).unwrap_or_default();
     let name = fs::read_to_string(PROCESS_NAME_PATH).unwrap_or_default();
-    let input = match write_handoff([&name, text, previous, refusal, &renames]) {
+    let input = match write_handoff([&name, text, previous, refusal, &keeper]) {
         Ok(input) => input,
         Err(error) => return error,
     };

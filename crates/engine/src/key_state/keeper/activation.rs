@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 
 use super::{KeyKeeper, is_inactive, lock, required_approvals};
 use crate::call::CallError;
-use crate::custody::{Action, BeginReplies, BeginReply, LastSigned, LateState, Pending};
+use crate::custody::{Action, BeginReplies, BeginReply, Goal, LastSigned, LateState, Pending};
 use crate::key_state::Requester;
 use crate::key_state::calls::ReportActivation;
 use crate::log::{info, warn};
@@ -251,6 +251,7 @@ impl KeyKeeper {
             )
             .map_err(|error| CallError::Rejected(format!("{given} is not approved: {error}")))?;
         info!(%chain, last = %last.hrs, "approved the old signer's state");
+        lock(&self.completions).approve(&chain, Goal::Active, self.host.now());
         self.activation_approved.notify_one();
 
         let mut progress = self.activation_progress(chain, last, &own, &replies);

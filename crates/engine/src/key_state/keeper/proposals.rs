@@ -29,6 +29,7 @@ impl KeyKeeper {
             occasion.unwrap_or(current),
             self.host.now(),
         );
+        lock(&self.completions).approve(&proposal.chain, proposal.action.into(), self.host.now());
         info!(chain = %proposal.chain, action = ?proposal.action, "approved a chain action");
 
         let _permit = self.nested_calls.acquire().await;

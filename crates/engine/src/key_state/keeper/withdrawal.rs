@@ -90,6 +90,7 @@ impl KeyKeeper {
         withdrawn.extend(lock(&self.proposals).withdraw(now).into_iter().map(Action::Chain));
         let renames = std::mem::take(&mut *lock(&self.renames));
         withdrawn.extend(renames.open(now).into_iter().map(Action::Rename));
+        lock(&self.completions).withdraw();
 
         let check_abort = async |chain: &ChainId| {
             (chain.clone(), self.check_abort(chain, chains.get(chain)).await)

@@ -97,9 +97,8 @@ fn send(
             return sent;
         }
 
-        // A clean stop removes the socket, whereas a reload or a crash leaves it in place.
         match home.lock().map(drop) {
-            Ok(()) if kind == NotFound || locked_at.elapsed() > RESTART_GAP => return Ok(None),
+            Ok(()) if locked_at.elapsed() > RESTART_GAP => return Ok(None),
             Ok(()) => {}
             Err(HomeError::InUse { .. }) if started_at.elapsed() < 2 * RESTART_GAP => {
                 locked_at = Instant::now();

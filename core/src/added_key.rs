@@ -10,7 +10,10 @@ mod after_recovery;
 
 use crate::types::{ChainId, Cluster, ClusterKey};
 use crate::watermark::Stored;
-pub use after_recovery::{KeyOrigin, OriginError, check_origin, latest_recovery, lost_key};
+pub use after_recovery::{
+    AddedBy, Admission, FirstRecord, KeyOrigin, KnownRecovery, NewKey, OriginError, admit, confirm,
+    latest_recovery, lost_key,
+};
 
 /// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such
 /// a file behind, and may be repeated.

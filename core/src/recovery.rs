@@ -24,6 +24,7 @@ mod unserved;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::added_key::latest_recovery;
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
@@ -214,17 +215,24 @@ impl Recovery {
             });
         }
 
+        let mut reported = answers.reported_chains();
+        let recovery_in = |(chain, key): &(ChainId, KeyId)| {
+            let peers = reports(chain, key);
+            let records = peers.iter().map(|peer| &peer.record);
+            latest_recovery(records, participant.required_limit_reports())
+        };
+        let latest = reported.iter().filter_map(recovery_in).max();
+
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
             participant
-                .merge(&chain, &reports(&chain, &key), 0, now)
+                .merge(&chain, &reports(&chain, &key), 0, latest, now)
                 .map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
 
-        let mut reported = answers.reported_chains();
         reported.retain(|(chain, key)| participant.key_id(chain) != Some(*key));
-        let unserved = unserved.merge(reported, reports, now);
+        let unserved = unserved.merge(reported, reports, latest, now);
 
         for (member, incarnation) in answers.incarnations() {
             participant.record_incarnation(member, incarnation);

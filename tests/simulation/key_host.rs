@@ -13,6 +13,7 @@ use cosigner::privval::Fields;
 use cosigner::types::{ChainId, Height, Hrs, MemberId, Threshold, UnixMillis};
 use cosigner::watermark::ledger::Binding;
 use cosigner::watermark::{KeyState, Record};
+use cosigner_core::added_key::AddedBy;
 use cosigner_engine::call::{CallError, Incoming};
 use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
 use cosigner_engine::custody::{Bytes, Form, Rename};
@@ -271,17 +272,18 @@ impl HomeFiles for SimulatedHost {
         None
     }
 
-    async fn plan_rename(&self, _: &Rename) -> Result<RenamePlan, CallError> {
+    async fn plan_rename(&self, _: &Rename, _: AddedBy) -> Result<RenamePlan, CallError> {
         let setup = self.handle.with(|world| world.plan.key_setup).await;
         let threshold = Threshold::new(setup.t(), setup.n()).unwrap();
         Ok(RenamePlan {
             is_added: self.with_files(|files| files.has_new_id).await,
             threshold,
             setup: [0; 32],
+            origin: Ok(None),
         })
     }
 
-    async fn add_renamed(&self, _: &Rename, _: [u8; 32]) -> Result<bool, CallError> {
+    async fn add_renamed(&self, _: &Rename, _: [u8; 32], _: AddedBy) -> Result<bool, CallError> {
         Ok(self.with_files(|files| !std::mem::replace(&mut files.has_new_id, true)).await)
     }
 

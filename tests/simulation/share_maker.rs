@@ -99,7 +99,7 @@ impl ShareStore for HomeShareStore {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        _: SigningHistory,
+        _: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }

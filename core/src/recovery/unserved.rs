@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::added_key::confirm;
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
@@ -118,6 +119,7 @@ impl UnservedChains {
         &mut self,
         reported: BTreeSet<(ChainId, KeyId)>,
         reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
+        latest_recovery: Option<u64>,
         now: UnixMillis,
     ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
@@ -125,9 +127,11 @@ impl UnservedChains {
         for id in all {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
-            let reports =
-                Reports { peer_reports: &reports_for(&id.0, &id.1), threshold, min_generation: 0 };
-            if let Ok(next) = transition(own, KeyEvent::RecoverUnserved(reports), now)
+            let peer_reports = &reports_for(&id.0, &id.1);
+            let confirmed = own.and_then(|own| confirm(own, latest_recovery, peer_reports, now));
+            let event =
+                KeyEvent::RecoverUnserved(Reports { peer_reports, threshold, min_generation: 0 });
+            if let Ok(next) = transition(confirmed.as_ref().or(own), event, now)
                 && own != Some(next.record())
             {
                 self.records.insert(id.clone(), next.record().clone());
@@ -144,6 +148,20 @@ mod tests {
     use super::*;
     use crate::types::Height;
     use crate::watermark::InactiveReason;
+    use crate::watermark::ledger::Unchecked;
+
+    #[test]
+    fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {
+        let (chain, key, now) =
+            (ChainId::new("c").unwrap(), KeyId::from_bytes([7; 32]), UnixMillis(1));
+        let record = Record::staged(now).with_unchecked(Some(Unchecked::Imported));
+        let files = vec![UnservedWatermark { chain: chain.clone(), key, record }];
+        let mut unserved = UnservedChains::new(files, Vec::new(), 3);
+
+        unserved.merge(BTreeSet::new(), |_, _| Vec::new(), Some(20), now);
+
+        assert_eq!(unserved.record(&chain, &key).unwrap().recovery_stop().unwrap().id, 20);
+    }
 
     #[test]
     fn chain_unknown_to_the_local_disk_is_recorded_as_left_out() {
@@ -152,7 +170,8 @@ mod tests {
         let mut unserved = UnservedChains::new(Vec::new(), Vec::new(), 3);
         let reports_for = |_: &ChainId, _: &KeyId| vec![PeerReport::from(reported.clone()); 2];
 
-        let changed = unserved.merge(BTreeSet::from([id.clone()]), reports_for, UnixMillis(1));
+        let changed =
+            unserved.merge(BTreeSet::from([id.clone()]), reports_for, None, UnixMillis(1));
 
         let expected = reported.clone().with_inactive_reason(Some(InactiveReason::LeftOut));
         let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };

@@ -28,7 +28,7 @@ use super::peer_report::PeerReport;
 use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};
-pub use cluster_recovery::{recover_key, renamed_key};
+pub use cluster_recovery::recover_key;
 pub use connected::{bind, converge, execute};
 
 /// Something that can change the state of a key on one cosigner.

@@ -193,6 +193,7 @@ impl RunningCosigner {
         let start = startup.options.start;
         let watermarks = startup.watermarks;
         let (incarnations, boot_record) = start_incarnation_keeper(
+            home.clone(),
             incarnations,
             startup.boot_record,
             watermarks,
@@ -450,6 +451,7 @@ fn deferred_work(
 /// A standalone signer has no such thread. Its boot record begins here, and stays locked until the
 /// returned writer is dropped.
 fn start_incarnation_keeper(
+    home: Home,
     incarnations: Option<(Arc<Setup>, IncarnationStore)>,
     mut boot_record: BootRecordWriter,
     watermarks: Watermarks,
@@ -464,6 +466,6 @@ fn start_incarnation_keeper(
         return Ok((None, Some(boot_record)));
     };
 
-    let storage = KeeperStorage { setup, incarnation_store, boot_record, watermarks };
+    let storage = KeeperStorage { home, setup, incarnation_store, boot_record, watermarks };
     Ok((Some(IncarnationKeeper::start(storage, start, events.clone(), report)?), None))
 }

@@ -54,7 +54,9 @@ pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;
 pub use member::{LocalKeyState, Member, Peers, ShareStore};
 pub use proposal::{Action, ChoiceError, Pending, Selection, choose};
-pub use rename::{Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage};
+pub use rename::{
+    ApprovedRename, Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage,
+};
 pub use repeat::{FirstUse, Form, RepeatError, Stop, check_repeat, is_spent};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};

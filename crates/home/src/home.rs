@@ -19,6 +19,7 @@ mod load;
 mod member_list;
 mod noise_identity;
 pub mod provision;
+mod recovery_file;
 pub mod rotation;
 mod seen_votes;
 mod service_identity;
@@ -28,7 +29,6 @@ pub mod share;
 mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
-pub(crate) use addition::check_key_origin;
 pub use addition::{
     AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
 };
@@ -56,6 +56,7 @@ pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
+pub use recovery_file::{Arrival, store_recovery};
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};

@@ -11,11 +11,11 @@ use crate::watermark::peek;
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[group(id = "origin", multiple = false)]
 pub(in crate::cli) struct OriginArgs {
-    /// Add a key that the cluster may have had before this cluster recovery. Its state is ignored,
-    /// and it signs nothing until `cosigner begin --recovery ID`
+    /// The cluster may have had the key for this chain before this cluster recovery. Any given state
+    /// is ignored, and the key signs nothing until `cosigner begin --recovery ID`
     #[arg(long, value_name = "ID")]
     recovery: Option<u64>,
-    /// Declare that the cluster never had the key before this cluster recovery
+    /// Declare that the cluster never had the key for this chain before this cluster recovery
     #[arg(long, value_name = "ID")]
     new_since_recovery: Option<u64>,
 }

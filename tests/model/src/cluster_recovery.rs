@@ -6,6 +6,9 @@
 //!
 //! The records and their transitions are the product's. An *era* stands for the certificates that
 //! one recovery creates. Any subset of the participants may complete a recovery.
+//!
+//! If the backups lack the modelled chain, playbooks import its key again, or copy it from another
+//! chain with a rename. That other chain shares the key, and may keep signing under its own ID.
 
 mod steps;
 
@@ -41,6 +44,10 @@ pub enum Condition {
     ImportNamesRecovery,
     /// A lost key gets the stop instead of the imported state.
     LostKeyIsStopped,
+    /// So does a rename need that ID, even if the key has signed for another chain since.
+    RenameNamesRecovery,
+    /// A restored cosigner checks its import against the recovery that its peers report.
+    RestoredImportIsChecked,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -57,6 +64,10 @@ pub struct ClusterRecovery {
     pub stops: u8,
     /// The backups are older than the key, which playbooks can import again.
     pub backups_lack_key: bool,
+    /// The backups have the same key for another chain, from which playbooks can rename it.
+    pub shares_key: bool,
+    /// How often one machine is restored from a backup that is newer than the recovery.
+    pub restores: u8,
     pub without: Option<Condition>,
 }
 
@@ -75,6 +86,8 @@ const TWO_OF_THREE: ClusterRecovery = ClusterRecovery {
     stray_machines: 0,
     stops: 0,
     backups_lack_key: false,
+    shares_key: false,
+    restores: 0,
     without: None,
 };
 
@@ -94,6 +107,14 @@ const NEWER_KEY: Case<ClusterRecovery> = Case {
     name: "2-of-3, key newer than the backups",
     protocol: ClusterRecovery { backups_lack_key: true, ..TWICE.protocol },
 };
+const SHARED_KEY: Case<ClusterRecovery> = Case {
+    name: "2-of-3, a shared key is renamed",
+    protocol: ClusterRecovery { backups_lack_key: true, shares_key: true, ..TWO_OF_THREE },
+};
+const RESTORED: Case<ClusterRecovery> = Case {
+    name: "2-of-3, restored cosigners import",
+    protocol: ClusterRecovery { restores: 2, ..SHARED_KEY.protocol },
+};
 
 impl Cases for ClusterRecovery {
     type Condition = Condition;
@@ -101,7 +122,8 @@ impl Cases for ClusterRecovery {
     fn cases() -> Vec<Case<Self>> {
         let larger =
             |name, members| Case { name, protocol: Self { threshold: 3, members, ..TWO_OF_THREE } };
-        vec![STRAYS, STOPS, TWICE, NEWER_KEY, larger("3-of-4", 4), larger("3-of-5", 5)]
+        let small = [STRAYS, STOPS, TWICE, NEWER_KEY, SHARED_KEY, RESTORED];
+        small.into_iter().chain([larger("3-of-4", 4), larger("3-of-5", 5)]).collect()
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -119,6 +141,8 @@ impl Cases for ClusterRecovery {
             (Condition::NoOtherSigner, STOPS),
             (Condition::ImportNamesRecovery, NEWER_KEY),
             (Condition::LostKeyIsStopped, NEWER_KEY),
+            (Condition::RenameNamesRecovery, SHARED_KEY),
+            (Condition::RestoredImportIsChecked, RESTORED),
         ]
     }
 

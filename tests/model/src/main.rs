@@ -198,6 +198,7 @@ fn main() -> ExitCode {
                 PlannedStop::check(runner);
                 Repeat::check(runner);
                 Rename::check(runner);
+                ClusterRecovery::check(runner);
             }))
         }
         "deep" => check(&arguments, Suite::Deep),

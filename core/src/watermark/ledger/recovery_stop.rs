@@ -26,6 +26,17 @@ impl RecoveryStop {
     }
 }
 
+/// How a stopped cosigner came to create a watermark. Its peers may know of a recovery that it did
+/// not (see [`crate::added_key::confirm`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unchecked {
+    /// The operator has supplied the key's state.
+    Imported,
+    /// The operator has also declared the key new since this recovery.
+    NewSince(u64),
+}
+
 /// What the surviving records of a key show. The default is that of a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SurvivingState {
@@ -81,6 +92,7 @@ impl SurvivingState {
             // Any command may have been used before.
             first_uses: [Some(Binding { occasion: Occasion::default(), at_unix_ms: 0 }); 3],
             recovery: Some(stop),
+            unchecked: None,
         }
     }
 
@@ -91,6 +103,15 @@ impl SurvivingState {
 }
 
 impl Record {
+    /// The same record with another [`Ledger::unchecked`].
+    pub(crate) fn with_unchecked(self, unchecked: Option<Unchecked>) -> Self {
+        let ledger = self.ledger();
+        if ledger.unchecked == unchecked {
+            return self;
+        }
+        self.with_ledger(Some(Ledger { unchecked, ..ledger }.into()))
+    }
+
     /// The stop of a cluster recovery, until this cosigner has approved or adopted its lifting.
     /// The watermark then says nothing about what the key has signed.
     #[doc(hidden)]

@@ -250,8 +250,9 @@ fn ledger_is_bounded() {
     }
     let (pauses, handovers) = (largest(i64::MAX), largest(InactiveReason::HandedOver));
     let recovery = Some(super::RecoveryStop { id: u64::MAX, was_stopped: false });
+    let (left_out, unchecked) = (Some(u64::MAX), Some(super::Unchecked::NewSince(u64::MAX)));
     let mut ledger =
-        Ledger { pauses, handovers, left_out: Some(u64::MAX), first_uses: [None; 3], recovery };
+        Ledger { pauses, handovers, left_out, first_uses: [None; 3], recovery, unchecked };
     let record = ledger
         .clone()
         .applied_to(Record::never_signed(NOW))

@@ -1,7 +1,7 @@
 //! Stops a key in a cluster recovery, and keeps every command but `begin` from activating it.
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
-use crate::types::{Round, UnixMillis};
+use crate::types::UnixMillis;
 use crate::watermark::ledger::SurvivingState;
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
@@ -25,28 +25,6 @@ pub fn recover_key(
     let record = record.with_min_generation(min_generation).with_epochs(epochs);
     let record = surviving.ledger(id).applied_to(record);
     Transition { record, lifts: LiftedLimits::Generation, revision: 0 }
-}
-
-/// The first record of a chain's new ID. `old` is that of its previous ID.
-///
-/// The backups may predate the same rename, and the key may then have signed for the new ID. So a
-/// recovery stop passes to the new ID (I2). If it is already lifted, height 0 stays unavailable until
-/// a signature shows that the previous ID is still in use.
-pub fn renamed_key(old: Option<&Record>, now: UnixMillis) -> Record {
-    if let Some(stop) = old.and_then(Record::recovery_stop) {
-        let surviving =
-            SurvivingState { is_stopped: stop.was_stopped, ..SurvivingState::default() };
-        return recover_key(surviving, stop.base_id(), 0, now).record;
-    }
-
-    let is_idle_since_recovery = |old: &Record| {
-        old.ledger().recovery.is_some() && old.hrs().is_none_or(|hrs| hrs.round == Round::MAX)
-    };
-    if old.is_some_and(is_idle_since_recovery) {
-        Record::staged(now)
-    } else {
-        Record::staged_at_genesis(now)
-    }
 }
 
 /// Checks `next`, the result of a local event, against the recovery stop of `own`.

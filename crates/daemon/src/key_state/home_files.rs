@@ -1,6 +1,7 @@
 //! Reads and edits the home directory for the commands.
 
 use async_trait::async_trait;
+use cosigner_core::added_key::AddedBy;
 use cosigner_core::fs::sync;
 use cosigner_core::types::{ChainId, Threshold};
 use cosigner_core::watermark::ledger::Binding;
@@ -58,16 +59,21 @@ impl HomeFiles for RunningHost {
         Some(ExportedKey { public_key, record, seen, settled_setup, holders, threshold })
     }
 
-    async fn plan_rename(&self, rename: &Rename) -> Result<RenamePlan, CallError> {
-        Ok(self.plan(rename).await?.0)
+    async fn plan_rename(&self, rename: &Rename, by: AddedBy) -> Result<RenamePlan, CallError> {
+        Ok(self.plan(rename, by).await?.0)
     }
 
-    async fn add_renamed(&self, rename: &Rename, setup: [u8; 32]) -> Result<bool, CallError> {
-        let (plan, key) = self.plan(rename).await?;
+    async fn add_renamed(
+        &self,
+        rename: &Rename,
+        setup: [u8; 32],
+        by: AddedBy,
+    ) -> Result<bool, CallError> {
+        let (plan, key) = self.plan(rename, by).await?;
         if plan.is_added || plan.setup != setup {
             return Ok(false);
         }
-        self.add_new_id(rename, key).await.map(|()| true)
+        self.add_new_id(rename, key, by).await.map(|()| true)
     }
 
     async fn serve_new_chains(&self) {

@@ -4,13 +4,14 @@
 //! order. Until the last write, a restart does not load the new ID, and an interrupted rename can
 //! be repeated.
 
+use cosigner_core::added_key::{AddedBy, Admission};
 use cosigner_core::types::{ChainId, ClusterKey, KeyId, Threshold};
 use cosigner_core::watermark::{Fault, Record, peek};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Rename, ShareStore as _};
 use cosigner_engine::key_state::{RenamePlan, not_served};
-use cosigner_home::Home;
 use cosigner_home::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
+use cosigner_home::{Arrival, Home};
 use zeroize::Zeroizing;
 
 use super::RunningHost;
@@ -24,23 +25,48 @@ pub(super) enum NewKey {
     Standalone(KeyId),
 }
 
+impl NewKey {
+    fn id(&self) -> KeyId {
+        match self {
+            Self::InCluster(key) => key.public_key.id(),
+            Self::Standalone(key) => *key,
+        }
+    }
+}
+
 impl RunningHost {
-    pub(super) async fn plan(&self, rename: &Rename) -> Result<(RenamePlan, NewKey), CallError> {
+    pub(super) async fn plan(
+        &self,
+        rename: &Rename,
+        by: AddedBy,
+    ) -> Result<(RenamePlan, NewKey), CallError> {
         let is_added = self.is_added(rename).await?;
         let (key, threshold, setup) = match &self.shares {
             Some(shares) => key_in_cluster(shares.share_store(), rename, is_added).await?,
             None => (self.standalone_key(rename, is_added)?, Threshold::STANDALONE, [0; 32]),
         };
-        Ok((RenamePlan { is_added, threshold, setup }, key))
+
+        let (home, Rename { from, to }, id) = (self.home.clone(), rename.clone(), key.id());
+        let admit = move || {
+            let arrival = Arrival { renamed_from: Some(&from), ..Arrival::running(&to, id, by) };
+            Ok(arrival.admit(&home).map(Admission::origin).map_err(|error| error.to_string()))
+        };
+        let origin = run_blocking(admit).await?;
+        Ok((RenamePlan { is_added, threshold, setup, origin }, key))
     }
 
-    pub(super) async fn add_new_id(&self, rename: &Rename, key: NewKey) -> Result<(), CallError> {
+    pub(super) async fn add_new_id(
+        &self,
+        rename: &Rename,
+        key: NewKey,
+        by: AddedBy,
+    ) -> Result<(), CallError> {
         match key {
             NewKey::InCluster(key) => {
                 let shares = self.shares.as_ref().ok_or(CallError::NotReady)?;
-                shares.share_store().copy_key(&rename.from, key).await?;
+                shares.share_store().copy_key(&rename.from, key, by).await?;
             }
-            NewKey::Standalone(key) => self.stage_standalone(&rename.to, key).await?,
+            NewKey::Standalone(key) => self.stage_standalone(&rename.to, key, by).await?,
         }
 
         let (overrides, rename) = (self.reloader.overrides(), rename.clone());
@@ -82,13 +108,23 @@ impl RunningHost {
     ///
     /// A backup has no watermark of a removed chain. After a restore, only the commented-out table
     /// in the settings shows that the ID was used before, and so must not start from height 0.
-    async fn stage_standalone(&self, chain: &ChainId, key: KeyId) -> Result<(), CallError> {
+    async fn stage_standalone(
+        &self,
+        chain: &ChainId,
+        key: KeyId,
+        by: AddedBy,
+    ) -> Result<(), CallError> {
         let (home, watermarks, chain) = (self.home.clone(), self.watermarks.clone(), chain.clone());
         let stage = move || match peek(&home.watermarks(), &chain, &key) {
             Err(error) if matches!(error.fault, Fault::Missing) => {
                 let was_removed = commented_out_chains(&home.settings_text()?).contains(&chain);
                 let staged = if was_removed { Record::staged } else { Record::staged_at_genesis };
-                Ok(watermarks.create(&chain, &key, &staged(wall()))?)
+                let admission = Arrival::running(&chain, key, by).admit(&home)?;
+                Ok(watermarks.create(
+                    &chain,
+                    &key,
+                    &admission.first_record(staged(wall()), wall()),
+                )?)
             }
             existing => existing.map(drop).map_err(CallError::from),
         };

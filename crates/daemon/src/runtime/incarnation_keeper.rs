@@ -18,8 +18,8 @@ use cosigner_core::watermark::{Tag, Transition};
 use cosigner_engine::log::{error, warn};
 use cosigner_engine::protocol::{Identity, SignedIncarnation};
 use cosigner_engine::signing::{Input, PlannedStop, Start};
-use cosigner_home::IncarnationStore;
 use cosigner_home::rollback::{BootRecordWriter, PersistError, Watermarks, next_incarnation};
+use cosigner_home::{Home, IncarnationStore, store_recovery};
 use cosigner_net::peer::Setup;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -51,6 +51,7 @@ pub(crate) enum Task {
 
 /// The storage that the thread owns.
 pub(crate) struct KeeperStorage {
+    pub(crate) home: Home,
     pub(crate) setup: Arc<Setup>,
     pub(crate) incarnation_store: IncarnationStore,
     pub(crate) boot_record: BootRecordWriter,
@@ -230,6 +231,11 @@ impl KeeperStorage {
     /// boot record with the same tag for every state file. A process that was waiting for
     /// confirmers keeps its tag, so that a kill between the two writes loses nothing.
     fn prove(&mut self) -> Result<(), PersistError> {
+        // The watermarks now show the latest cluster recovery. A backup does not rely on this write.
+        if let Err(error) = store_recovery(&self.home) {
+            warn!(why = %error, "could not write recovery.json");
+        }
+
         let tag = self.boot_record.waiting_tag().map_or_else(Tag::random, Ok).map_err(|error| {
             format!("cannot get random numbers from the operating system: {error}")
         })?;

@@ -10,7 +10,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Stored};
@@ -39,6 +41,10 @@ use crate::shares::unserved_key::unserved_key;
 const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
      from that state. Finish the import with the earlier state. Then pass the later state to \
      `cosigner begin` on each cosigner before the validator's node starts";
+
+/// How long an import waits for this cosigner's state recovery. All peers are online by then.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const NO_SHARE: &str = "it has no share of this key";
 
@@ -116,11 +122,14 @@ impl ShareStore for HomeShareStore {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        history: SigningHistory,
+        history: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
         let chain = key.chain.clone();
-        let initial_record = self.first_record(&key, history);
-        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &initial_record, wall());
+        let first = match history {
+            Some(history) => self.imported_state(&key, history).await?,
+            None => (Record::never_signed(wall()), AddedBy::Dkg),
+        };
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, first, wall());
         self.change(&chain, hold).await
     }
 
@@ -243,7 +252,6 @@ impl ShareStore for HomeShareStore {
         history: SigningHistory,
     ) -> Result<Option<String>, CallError> {
         let chain = &key.chain.clone();
-        let initial_record = self.first_record(&key, history);
 
         // I2: an interrupted run may already have listed the key here. Its watermark may be in use,
         // so it is not raised from here.
@@ -256,10 +264,10 @@ impl ShareStore for HomeShareStore {
             return Ok(None);
         }
 
+        let first = self.imported_state(&key, history).await?;
         let tables = self.imported(&key).map(|imported| imported.tables);
-        let list = move |shares: &KeyShares<'_>| {
-            shares.list_whole(key, &initial_record, tables.as_deref(), wall())
-        };
+        let list =
+            move |shares: &KeyShares<'_>| shares.list_whole(key, first, tables.as_deref(), wall());
         let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
 
         info!(%chain, "added the whole key to the member list");
@@ -324,18 +332,39 @@ impl HomeShareStore {
         Ok(self.record(key).await?.is_some_and(is_unused).then(|| settings.render().to_string()))
     }
 
-    /// The watermark record that a new key starts with.
-    fn first_record(&self, key: &ClusterKey, history: SigningHistory) -> Record {
-        history.record(
-            self.imported(key).and_then(|imported| Some(imported.last?.mark(&key.chain))),
-            wall(),
-        )
+    /// The state that came with an imported key. Until its state recovery ends, a restored cosigner
+    /// may not know of a cluster recovery.
+    async fn imported_state(
+        &self,
+        key: &ClusterKey,
+        history: SigningHistory,
+    ) -> Result<(Record, AddedBy), CallError> {
+        let started = Instant::now();
+        while self.status().await?.snapshot.recovery.is_some() {
+            if started.elapsed() > RECOVERY_TIMEOUT {
+                return Err(CallError::failed("it is still in state recovery"));
+            }
+            tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
+        }
+
+        let (last, origin) = self.imported(key).map_or((None, None), |own| (own.last, own.origin));
+        let origin = match history {
+            SigningHistory::Lost(id) => Some(KeyOrigin::LostIn(id)),
+            _ => origin,
+        };
+        let record = history.record(last.map(|last| last.mark(&key.chain)), wall());
+        Ok((record, AddedBy::Operator(origin)))
     }
 
     /// Adds `key`, which is the key of chain `from` under an ID that this process does not serve.
-    pub(crate) async fn copy_key(&self, from: &ChainId, key: ClusterKey) -> Result<(), CallError> {
+    pub(crate) async fn copy_key(
+        &self,
+        from: &ChainId,
+        key: ClusterKey,
+        by: AddedBy,
+    ) -> Result<(), CallError> {
         let (from, to) = (from.clone(), key.chain.clone());
-        self.change(&to, move |shares| shares.copy_key(&from, &key, wall())).await
+        self.change(&to, move |shares| shares.copy_key(&from, &key, by, wall())).await
     }
 
     /// Applies a membership change. Returns the member list that this cosigner uses from now on.

@@ -11,12 +11,13 @@
 
 use std::collections::BTreeSet;
 
+use cosigner_core::added_key::AddedBy;
 use cosigner_core::fs::{read_text, replace};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, quorums_intersect,
 };
-use cosigner_core::watermark::{Fault, KeyEvent, Record, Stored, peek, renamed_key, transition};
+use cosigner_core::watermark::{Fault, KeyEvent, Record, Stored, peek, transition};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::Generation;
 use cosigner_home::config::{
@@ -25,8 +26,8 @@ use cosigner_home::config::{
 use cosigner_home::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
 use cosigner_home::rollback::Watermarks;
 use cosigner_home::{
-    Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, SettingsFile, WatermarkWrite,
-    generation_of, known_shares, settings_with_chain,
+    Arrival, Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, SettingsFile,
+    WatermarkWrite, generation_of, known_shares, settings_with_chain,
 };
 
 /// This cosigner's shares of one chain's key.
@@ -161,13 +162,13 @@ impl KeyShares<'_> {
         &self,
         key: ClusterKey,
         share: &KeyShare,
-        first: &Record,
+        first: (Record, AddedBy),
         now: UnixMillis,
     ) -> Result<Generation, CallError> {
         let cluster = self.home.cluster()?;
         let chain = key.chain.clone();
         if !cluster.keys().contains_key(&chain) {
-            self.init_watermark(&cluster, &key, first, now)?;
+            self.init_watermark(&cluster, &key, first, None, now)?;
         }
 
         // I1: any two signing sets must have a member in common, across all generations that this
@@ -201,7 +202,7 @@ impl KeyShares<'_> {
     pub(crate) fn list_whole(
         &self,
         key: ClusterKey,
-        first: &Record,
+        first: (Record, AddedBy),
         tables: Option<&str>,
         now: UnixMillis,
     ) -> Result<Option<CallError>, CallError> {
@@ -217,7 +218,7 @@ impl KeyShares<'_> {
             }
             None => {
                 Self::check_all_sign(&cluster)?;
-                self.init_watermark(&cluster, &key, first, now)?;
+                self.init_watermark(&cluster, &key, first, None, now)?;
                 let list = render_cluster(&cluster.with_key(key)?);
                 replace(&self.home.cluster_toml(), list.as_bytes())?;
             }
@@ -234,13 +235,13 @@ impl KeyShares<'_> {
         &self,
         from: &ChainId,
         key: &ClusterKey,
+        by: AddedBy,
         now: UnixMillis,
     ) -> Result<(), CallError> {
         let cluster = self.home.cluster()?;
         let next = cluster.with_key(key.clone())?;
         let to = &key.chain;
-        let read = |chain| read_watermark(self.home, chain, &key.public_key.id());
-        let own = read(to)?;
+        let own = read_watermark(self.home, to, &key.public_key.id())?;
         let public_share = key.verifying_shares.get(&self.keystore.me());
         let source_share =
             |public: &Vec<u8>| self.share(from, public)?.ok_or_else(|| no_share_error(to));
@@ -253,9 +254,7 @@ impl KeyShares<'_> {
             self.keystore.forget_key(to, key.public_key.id())?;
         }
 
-        let old = if own.is_none() { read(from)? } else { None };
-        let first = renamed_key(old.as_ref().map(|stored| &stored.record), now);
-        self.init_watermark(&cluster, key, &first, now)?;
+        self.init_watermark(&cluster, key, (Record::staged_at_genesis(now), by), Some(from), now)?;
 
         if let Some(public_share) = public_share
             && self.keystore.keys(&next, [to]).is_err()
@@ -388,10 +387,15 @@ impl KeyShares<'_> {
         let event = KeyEvent::JoinHolders { records, threshold, min_generation, has_share };
         let next = transition(own.as_ref(), event, now)?;
 
-        match own {
-            Some(_) => self.watermarks.commit(chain, &key, &next).map_err(CallError::failed),
-            None => self.watermarks.create(chain, &key, next.record()).map_err(CallError::failed),
+        if own.is_some() {
+            return Ok(self.watermarks.commit(chain, &key, &next)?);
         }
+        let admission = Arrival::running(chain, key, AddedBy::Peers).admit(self.home)?;
+        Ok(self.watermarks.create(
+            chain,
+            &key,
+            &admission.first_record(next.record().clone(), now),
+        )?)
     }
 
     /// Records that this cosigner knows everything that the previous holders have signed.
@@ -404,13 +408,15 @@ impl KeyShares<'_> {
         &self,
         list: &Cluster,
         key: &ClusterKey,
-        first: &Record,
+        (first, by): (Record, AddedBy),
+        renamed_from: Option<&ChainId>,
         now: UnixMillis,
     ) -> Result<(), CallError> {
         let Self { home, keystore, watermarks, .. } = self;
-        let addition = KeyAddition { home, keystore, list, key, has_share: false };
+        let addition =
+            KeyAddition { home, keystore, list, key, has_share: false, by, renamed_from };
         let (chain, id) = (&key.chain, &key.public_key.id());
-        match addition.plan(InitialWatermark::Agreed(first.clone()), now)? {
+        match addition.plan(InitialWatermark::Agreed(first), now)? {
             Some(WatermarkWrite::Create(record)) => Ok(watermarks.create(chain, id, &record)?),
             Some(WatermarkWrite::Change(next)) => Ok(watermarks.commit(chain, id, &next)?),
             None => Ok(()),

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use cosigner_core::added_key::lost_key;
+use cosigner_core::added_key::{KeyOrigin, lost_key};
 use cosigner_core::key_share::{KeyShare, threshold_of};
 use cosigner_core::types::{
     Algorithm, ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, UnixMillis,
@@ -44,6 +44,8 @@ pub struct ImportExtras {
     pub tables: String,
     /// The last signature, including its content.
     pub last: Option<LastSigned>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<KeyOrigin>,
 }
 
 /// The public data of a shard.

@@ -24,8 +24,8 @@ pub(super) struct Ceremony {
     pub(super) run: Bytes,
     pub(super) chain: ChainId,
     pub(super) holders: Holders,
-    /// What an imported key has signed.
-    pub(super) past: SigningHistory,
+    /// What an imported key has signed. `None` unless the key is imported.
+    pub(super) past: Option<SigningHistory>,
     pub(super) dealings: Box<dyn Dealings>,
 }
 
@@ -93,7 +93,7 @@ impl Ceremony {
             Box::new(CurveDealings::<Ed25519>::new(me, proposal, existing_key, share)?)
         };
 
-        let past = imported.map_or(SigningHistory::Nothing, |(_, past)| past);
+        let past = imported.map(|(_, past)| past);
         Ok(Self { run: proposal.run.clone(), chain, holders, past, dealings })
     }
 }

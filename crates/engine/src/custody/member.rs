@@ -59,12 +59,13 @@ pub trait ShareStore: Send + Sync {
     ) -> impl Future<Output = Result<KeyShare, CallError>> + Send;
 
     /// Stores an additional generation. On return, it is durable and this cosigner signs with it on
-    /// request. For a key that is new here, the watermark is created first, above `past`.
+    /// request. For a key that is new here, the watermark is created first. Only an imported
+    /// key has a `past`.
     fn hold(
         &self,
         key: ClusterKey,
         share: KeyShare,
-        past: SigningHistory,
+        past: Option<SigningHistory>,
     ) -> impl Future<Output = Result<Generation, CallError>> + Send;
 
     /// Activates a generation in version `serial` of the member list. It never activates a

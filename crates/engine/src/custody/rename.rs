@@ -6,11 +6,13 @@
 //! that have the same shares, and that either approve the rename or already have the new ID.
 //!
 //! A rename activates nothing and lowers no watermark. Repeating one is therefore harmless, and its
-//! approvals need no ID.
+//! approvals need no ID. After a cluster recovery, the cluster may have lost the new ID's watermark,
+//! so one of the approvals must name the recovery.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::types::{ChainId, MemberId};
 use serde::{Deserialize, Serialize};
 
@@ -22,37 +24,47 @@ pub struct Rename {
     pub to: ChainId,
 }
 
+/// A rename with the operator's `--recovery` or `--new-since-recovery`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ApprovedRename {
+    #[serde(flatten)]
+    pub rename: Rename,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<KeyOrigin>,
+}
+
 /// The renames that the local operator has approved: at most one for each old ID, with its expiry.
 #[derive(Default)]
-pub struct RenameApprovals(BTreeMap<ChainId, (Rename, Instant)>);
+pub struct RenameApprovals(BTreeMap<ChainId, (ApprovedRename, Instant)>);
 
 impl RenameApprovals {
-    pub fn approve(&mut self, rename: Rename, now: Instant) {
-        self.0.insert(rename.from.clone(), (rename, now + APPROVAL_TIMEOUT));
+    pub fn approve(&mut self, approval: ApprovedRename, now: Instant) {
+        self.0.insert(approval.rename.from.clone(), (approval, now + APPROVAL_TIMEOUT));
     }
 
     pub fn open(&self, now: Instant) -> Vec<Rename> {
-        let open = self.0.values().filter(|(_, expiry)| now < *expiry);
-        open.map(|(rename, _)| rename.clone()).collect()
+        self.remaining(now).into_iter().map(|(own, _)| own.rename).collect()
+    }
+
+    pub fn get(&self, rename: &Rename, now: Instant) -> Option<ApprovedRename> {
+        self.remaining(now).into_iter().map(|(own, _)| own).find(|own| own.rename == *rename)
     }
 
     /// The open approvals, each with the time that it has left.
-    pub fn remaining(&self, now: Instant) -> Vec<(Rename, Duration)> {
-        let left = |(rename, expiry): &(Rename, Instant)| {
-            Some((rename.clone(), expiry.checked_duration_since(now)?))
-        };
-        self.0.values().filter_map(left).collect()
+    pub fn remaining(&self, now: Instant) -> Vec<(ApprovedRename, Duration)> {
+        let open = self.0.values().filter(|(_, expiry)| now < *expiry);
+        open.map(|(own, expiry)| (own.clone(), expiry.saturating_duration_since(now))).collect()
     }
 
-    pub fn from_remaining(approvals: Vec<(Rename, Duration)>, now: Instant) -> Self {
-        let entry = |(rename, left): (Rename, Duration)| {
-            (rename.from.clone(), (rename, now + left.min(APPROVAL_TIMEOUT)))
+    pub fn from_remaining(approvals: Vec<(ApprovedRename, Duration)>, now: Instant) -> Self {
+        let entry = |(own, left): (ApprovedRename, Duration)| {
+            (own.rename.from.clone(), (own, now + left.min(APPROVAL_TIMEOUT)))
         };
         Self(approvals.into_iter().map(entry).collect())
     }
 
     pub fn remove(&mut self, done: &Rename) {
-        self.0.retain(|_, (rename, _)| rename != done);
+        self.0.retain(|_, (own, _)| own.rename != *done);
     }
 }
 
@@ -73,6 +85,9 @@ pub struct RenameReport {
     pub stage: RenameStage,
     /// The hash of the holders and shares that the new ID has there, or would get.
     pub setup: [u8; 32],
+    /// What its operator's approval or its watermark says about the latest cluster recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<KeyOrigin>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +126,20 @@ impl RenameProgress {
     /// Whether this cosigner may add the new ID.
     pub fn is_agreed(&self) -> bool {
         self.supporters() >= self.threshold.into()
+    }
+
+    /// Who answers for the new ID's first state. Peers on version 0.4.0 report no origin, so this
+    /// cosigner follows them only if they have the new ID and could sign without it.
+    pub fn added_by(&self) -> AddedBy {
+        let origins = self.replies.iter().filter_map(|(_, reply)| match reply {
+            RenameReply::Report(report) => report.origin,
+            _ => None,
+        });
+        let added = self.matching_stages().filter(|stage| *stage >= RenameStage::Added).count();
+        match origins.max() {
+            None if added >= self.threshold.into() => AddedBy::Peers,
+            origin => AddedBy::Operator(origin),
+        }
     }
 
     pub fn can_be_agreed(&self) -> bool {
@@ -166,14 +195,18 @@ mod tests {
     use super::*;
 
     fn report(stage: RenameStage, shares: u8) -> RenameReply {
-        RenameReply::Report(RenameReport { stage, setup: [shares; 32] })
+        RenameReply::Report(RenameReport { stage, setup: [shares; 32], origin: None })
     }
 
     /// A 2-of-3 cluster, as cosigner 1 sees it. Its shares are number 0.
     fn progress(stage: RenameStage, peers: [RenameReply; 2]) -> RenameProgress {
         let members = (1..).map(|id| MemberId::new(id).unwrap());
         let replies = members.zip([report(stage, 0)].into_iter().chain(peers)).collect();
-        RenameProgress { threshold: 2, own: RenameReport { stage, setup: [0; 32] }, replies }
+        RenameProgress {
+            threshold: 2,
+            own: RenameReport { stage, setup: [0; 32], origin: None },
+            replies,
+        }
     }
 
     #[test]
@@ -209,6 +242,23 @@ mod tests {
     }
 
     #[test]
+    fn new_id_gets_the_safest_origin_that_any_cosigner_reports() {
+        let naming = |origin| {
+            RenameReply::Report(RenameReport {
+                stage: Approved,
+                setup: [0; 32],
+                origin: Some(origin),
+            })
+        };
+        let (lost, new) = (KeyOrigin::LostIn(7), KeyOrigin::NewSince(7));
+        let added_by = |peers| progress(Approved, peers).added_by();
+
+        assert_eq!(added_by([naming(lost), naming(new)]), AddedBy::Operator(Some(lost)));
+        assert_eq!(added_by([report(Served, 0), report(Approved, 0)]), AddedBy::Operator(None));
+        assert_eq!(added_by([report(Served, 0), report(Added, 0)]), AddedBy::Peers);
+    }
+
+    #[test]
     fn rename_approval_expires_and_is_replaced_by_the_next_for_its_chain() {
         let rename = |to| {
             let [from, to] = ["a", to].map(|name| ChainId::new(name).unwrap());
@@ -216,8 +266,9 @@ mod tests {
         };
         let now = Instant::now();
         let mut approvals = RenameApprovals::default();
-        approvals.approve(rename("b"), now);
-        approvals.approve(rename("c"), now);
+        for to in ["b", "c"] {
+            approvals.approve(ApprovedRename { rename: rename(to), origin: None }, now);
+        }
 
         let reloaded_at = now + APPROVAL_TIMEOUT / 2;
         let approvals =

@@ -391,10 +391,11 @@ impl ShareStore for Disk {
         &self,
         key: ClusterKey,
         share: KeyShare,
-        past: SigningHistory,
+        past: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
         self.with(|state| {
-            state.initial_history = state.initial_history.max(Some(past));
+            state.initial_history =
+                state.initial_history.max(Some(past.unwrap_or(SigningHistory::Nothing)));
 
             let next = signers(&key);
             let quorums_overlap = |(held, _): &(ClusterKey, _)| {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cosigner_core::added_key::KeyOrigin;
 use cosigner_core::types::{ChainId, Hrs};
 use cosigner_core::watermark::ledger::Occasion;
 use serde::{Deserialize, Serialize};
@@ -19,8 +20,11 @@ pub struct Request {
     pub rpc: Option<RpcChoice>,
     /// The value of `--stopped-at`.
     pub stopped_at: Option<i64>,
-    /// The value of `--recovery`.
+    /// The value of `begin --recovery`.
     pub recovery_id: Option<u64>,
+    /// The flags of a rename after a cluster recovery.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<KeyOrigin>,
     /// What is left of `--wait`.
     pub wait: Option<Duration>,
     /// Whether an operator is at a terminal.
@@ -39,6 +43,7 @@ impl Request {
             rpc: None,
             stopped_at: None,
             recovery_id: None,
+            origin: None,
             wait: None,
             is_interactive: false,
             checkpoint: None,

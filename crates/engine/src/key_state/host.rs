@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::types::{
     ChainId, Height, Hrs, MemberId, PublicKey, SetupHash, Threshold, UnixMillis,
 };
@@ -100,10 +101,15 @@ pub trait HomeFiles {
     async fn exported_key(&self, chain: &ChainId) -> Option<ExportedKey>;
 
     /// Runs every check for a rename, and writes nothing.
-    async fn plan_rename(&self, rename: &Rename) -> Result<RenamePlan, CallError>;
+    async fn plan_rename(&self, rename: &Rename, by: AddedBy) -> Result<RenamePlan, CallError>;
     /// Adds the new ID, unless it exists or would not get the shares `setup`. Returns whether it
     /// did.
-    async fn add_renamed(&self, rename: &Rename, setup: [u8; 32]) -> Result<bool, CallError>;
+    async fn add_renamed(
+        &self,
+        rename: &Rename,
+        setup: [u8; 32],
+        by: AddedBy,
+    ) -> Result<bool, CallError>;
     /// Has every cosigner reload that has a new chain.
     async fn serve_new_chains(&self);
     fn is_reload_pending(&self) -> bool;
@@ -132,6 +138,8 @@ pub struct RenamePlan {
     pub threshold: Threshold,
     /// The hash of the holders and shares that the new ID has, or would get.
     pub setup: [u8; 32],
+    /// How the latest cluster recovery applies to the new ID, or why that prevents the rename.
+    pub origin: Result<Option<KeyOrigin>, String>,
 }
 
 /// The sender of a request. After a stall, a cosigner may find requests that the operator has

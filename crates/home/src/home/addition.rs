@@ -4,14 +4,14 @@
 //! share, `cluster.toml`, `cosigner.toml`. Until the last write, a cosigner starts as it did before,
 //! and an interrupted addition can be repeated.
 
-use cosigner_core::added_key::{self, DroppedKeyError, KeyOrigin, KeyPast, OriginError};
-use cosigner_core::types::{ChainId, Cluster, ClusterKey, KeyId, UnixMillis};
+use cosigner_core::added_key::{self, AddedBy, DroppedKeyError, FirstRecord, KeyPast, OriginError};
+use cosigner_core::types::{ChainId, Cluster, ClusterKey, UnixMillis};
 use cosigner_core::watermark::{
-    Fault, FileError, KeyEvent, Record, Refusal, Stored, Transition, list, peek, transition,
+    Fault, FileError, KeyEvent, Record, Refusal, Stored, Transition, peek, transition,
 };
 use zeroize::Zeroizing;
 
-use super::{Home, LoadError};
+use super::{Arrival, Home, LoadError};
 use crate::config::{ConfigError, Overrides, with_tables};
 use crate::keystore::{Keystore, KeystoreError};
 
@@ -31,7 +31,7 @@ pub enum InitialWatermark {
 
 /// The write that an addition needs: a new watermark file, or a change to the existing one.
 pub enum WatermarkWrite {
-    Create(Record),
+    Create(FirstRecord),
     Change(Transition),
 }
 
@@ -77,6 +77,9 @@ pub struct KeyAddition<'a> {
     pub key: &'a ClusterKey,
     /// Whether an interrupted addition has already stored this very share.
     pub has_share: bool,
+    pub by: AddedBy,
+    /// In a rename, the previous chain ID.
+    pub renamed_from: Option<&'a ChainId>,
 }
 
 impl KeyAddition<'_> {
@@ -86,7 +89,7 @@ impl KeyAddition<'_> {
         initial: InitialWatermark,
         now: UnixMillis,
     ) -> Result<Option<WatermarkWrite>, AdditionError> {
-        let Self { home, keystore, list, key, has_share } = *self;
+        let Self { home, keystore, list, key, has_share, by, renamed_from } = *self;
         let ClusterKey { chain, public_key, .. } = key;
         let unusable = |source| LoadError::Watermark {
             chain: chain.clone(),
@@ -98,6 +101,16 @@ impl KeyAddition<'_> {
                 return Err(unusable(error).into());
             }
             stored => stored,
+        };
+
+        // Only running cosigners agree on a state.
+        let is_proven = matches!(initial, InitialWatermark::Agreed(_));
+        let arrival = Arrival { chain, key: public_key.id(), by, renamed_from, is_proven };
+        let admission = arrival.admit(home)?;
+        let initial = match admission.lost_record(now) {
+            Some(lost) if is_proven => InitialWatermark::Agreed(lost),
+            Some(lost) => InitialWatermark::Given(lost),
+            None => initial,
         };
 
         // I6: the next start would refuse a whole key that was split here, because it needs fewer
@@ -120,11 +133,16 @@ impl KeyAddition<'_> {
         let was_served =
             if key.threshold.is_none() { is_listed } else { held_generation.is_some() };
         match (stored, initial) {
-            (Ok(Stored { record, .. }), initial) => self.plan_change(&record, &initial, now),
+            (Ok(Stored { record, .. }), initial) => {
+                match admission.stop(&record, self.min_generation(), now) {
+                    Some(stop) => Ok(Some(WatermarkWrite::Change(stop))),
+                    None => self.plan_change(&record, &initial, now),
+                }
+            }
             (Err(_), InitialWatermark::Unknown) => Err(AdditionError::NoWatermark(chain.clone())),
             // I2: a share file may be older than what the lost watermark covered.
             (Err(_), InitialWatermark::Agreed(first))
-                if generation.is_some() && !first.is_staged() =>
+                if generation.is_some() && first.state().is_active() =>
             {
                 Err(AdditionError::LostWatermark(chain.clone()))
             }
@@ -136,8 +154,14 @@ impl KeyAddition<'_> {
                 InitialWatermark::Initial(first)
                 | InitialWatermark::Given(first)
                 | InitialWatermark::Agreed(first),
-            ) => Ok(Some(WatermarkWrite::Create(first))),
+            ) => Ok(Some(WatermarkWrite::Create(admission.first_record(first, now)))),
         }
+    }
+
+    /// I1: if the members have changed, a split key may previously have been a whole key here. A
+    /// whole key has generation 0, so a minimum of 1 rules it out even if older settings return.
+    fn min_generation(&self) -> u32 {
+        u32::from(self.list.name().is_some() && self.key.threshold.is_some())
     }
 
     fn plan_change(
@@ -146,9 +170,7 @@ impl KeyAddition<'_> {
         initial: &InitialWatermark,
         now: UnixMillis,
     ) -> Result<Option<WatermarkWrite>, AdditionError> {
-        // I1: if the members have changed, a split key may previously have been a whole key here. A
-        // whole key has generation 0, so a minimum of 1 rules it out even if older settings return.
-        let min_generation = u32::from(self.list.name().is_some() && self.key.threshold.is_some());
+        let min_generation = self.min_generation();
         let event = match initial {
             InitialWatermark::Unknown => KeyEvent::AddChain { first: None, min_generation },
             InitialWatermark::Initial(first) | InitialWatermark::Given(first) => {
@@ -167,27 +189,6 @@ impl KeyAddition<'_> {
             matches!(event, KeyEvent::AddChain { first: Some(first), .. } if first.is_staged());
         Ok((stages || next.record() != own).then_some(WatermarkWrite::Change(next)))
     }
-}
-
-/// Applies [`added_key::check_origin`] to a home directory. Returns the record of a key that was
-/// lost in a cluster recovery, which replaces the operator's state.
-pub(crate) fn check_key_origin(
-    home: &Home,
-    cluster: &Cluster,
-    (chain, key): (&ChainId, KeyId),
-    origin: Option<KeyOrigin>,
-    now: UnixMillis,
-) -> Result<Option<Record>, AdditionError> {
-    let files: Vec<Stored> = list(&home.watermarks())?.into_iter().flatten().collect();
-    let latest = added_key::latest_recovery(files.iter().map(|file| &file.record));
-
-    // The watermark of an unlisted key may come from an old playbook's import on a restored peer.
-    let is_listed = cluster.keys().get(chain).is_some_and(|listed| listed.public_key.id() == key);
-    let own = files.iter().find(|file| file.chain == *chain && file.key == key);
-    let is_known = own.is_some_and(|own| is_listed || own.record.recovery_stop().is_some());
-
-    added_key::check_origin(origin, latest, is_known, now)
-        .map_err(|error| AdditionError::Origin(chain.clone(), error))
 }
 
 /// Returns the `current` text of `cosigner.toml` with a chain's tables appended, or `None` if it
@@ -209,34 +210,4 @@ pub fn settings_with_chain(
     let next = home.settings_in(&text, &Overrides::default()).map_err(invalid)?;
     list.map_or(Ok(()), |list| next.check_against(list, &home.cosigner_toml())).map_err(invalid)?;
     Ok(Some(text))
-}
-
-#[cfg(test)]
-mod tests {
-    use cosigner_core::types::{CertificatePin, Member, MemberId};
-    use cosigner_core::watermark::WatermarkFile;
-
-    use super::*;
-
-    #[test]
-    fn unlisted_key_is_known_after_a_recovery_only_if_its_watermark_has_the_stop() {
-        let (dir, now) = (tempfile::tempdir().unwrap(), UnixMillis(1));
-        let home = Home::new(dir.path());
-        std::fs::create_dir_all(home.watermarks()).unwrap();
-        let member = Member {
-            id: MemberId::FIRST,
-            address: "a:1".into(),
-            certificate: CertificatePin([1; 32]),
-        };
-        let cluster = Cluster::new(1, vec![member], Vec::new()).unwrap();
-        let check = |chain, record: Record| {
-            let (chain, key) = (ChainId::new(chain).unwrap(), KeyId::from_bytes([7; 32]));
-            WatermarkFile::create(&home.watermarks(), &chain, &key, &record).unwrap();
-            check_key_origin(&home, &cluster, (&chain, key), None, now)
-        };
-
-        assert_eq!(check("dropped-1", added_key::lost_key(9, now)).unwrap(), None);
-        let error = check("from-peer-1", Record::staged(now)).unwrap_err();
-        assert!(matches!(error, AdditionError::Origin(_, OriginError::Unknown(9))), "{error}");
-    }
 }

@@ -21,7 +21,7 @@ use crate::config::{CosignerSettings, KeySource, KeysSecret, Settings};
 use crate::failure::Failure;
 use crate::home::destination::Destination;
 use crate::home::hooks::Note;
-use crate::home::{Home, LoadError, consensus_keys, read_keys_secret};
+use crate::home::{Home, LoadError, consensus_keys, read_keys_secret, store_recovery};
 use crate::keystore::{
     BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
 };
@@ -59,6 +59,8 @@ pub fn write_backup<R: Serialize>(
     (record_file, record): (&str, impl FnOnce() -> Result<R, Failure>),
     note: Note,
 ) -> Result<Option<WrittenBackup<R>>, Failure> {
+    // The cosigner may not have started since a recovery or an upgrade.
+    store_recovery(home).map_err(Failure::could_not("write", &home.recovery_json()))?;
     let (record, entries) = read_home(home, settings, record, note)?;
     let is_current = |file: &[u8]| {
         let stored = SealedBackup::parse(file).and_then(|sealed| sealed.open(passphrase));
@@ -187,6 +189,7 @@ fn files(home: &Home, settings: &Settings) -> Vec<PathBuf> {
         home.cluster_toml(),
         home.certificates_toml(),
         home.certificate_key(),
+        home.recovery_json(),
         settings.noise_identity.clone(),
     ];
     let mut files = vec![home.cosigner_toml()];

@@ -109,6 +109,11 @@ impl Home {
         self.root.join("next-certificate.key")
     }
 
+    /// The ID of the latest cluster recovery, if there was one.
+    pub(crate) fn recovery_json(&self) -> PathBuf {
+        self.root.join("recovery.json")
+    }
+
     /// The identity of a cosigner that has no member list yet.
     pub fn member_key(&self) -> PathBuf {
         self.root.join("member.key")

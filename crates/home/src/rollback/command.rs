@@ -12,11 +12,10 @@
 
 mod cluster_recovery;
 
+use cosigner_core::added_key::FirstRecord;
 use cosigner_core::state_current::DiskVerdict;
 use cosigner_core::types::{ChainId, KeyId};
-use cosigner_core::watermark::{
-    BootId, BootRecord, FileCondition, FileError, Record, Tag, Transition,
-};
+use cosigner_core::watermark::{BootId, BootRecord, FileCondition, FileError, Tag, Transition};
 
 use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
@@ -144,10 +143,10 @@ impl<'t> StoppedDisk<'t> {
         self,
         chain: &ChainId,
         key: &KeyId,
-        record: &Record,
+        first: &FirstRecord,
     ) -> Result<(), RollbackError> {
         self.forget_proving_boot()?;
-        self.update(chain, |watermarks| watermarks.create_after(chain, key, record, 0))
+        self.update(chain, |watermarks| watermarks.create_after(chain, key, first.record(), 0))
     }
 
     /// Creates a watermark that the operator has specified, whatever the verdict.
@@ -159,8 +158,9 @@ impl<'t> StoppedDisk<'t> {
         self,
         chain: &ChainId,
         key: &KeyId,
-        record: &Record,
+        first: &FirstRecord,
     ) -> Result<(), RollbackError> {
+        let record = first.record();
         let has_height = record.hrs().is_some();
         let count = if has_height { self.count_above_every_copy(chain, key) } else { 0 };
         self.forget_proving_boot()?;

@@ -16,6 +16,7 @@
 
 use std::path::PathBuf;
 
+use cosigner_core::added_key::FirstRecord;
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::{
@@ -103,8 +104,13 @@ impl Watermarks {
 
     /// Creates a file. Its count starts at the current time, so that another cosigner's file does
     /// not match this cosigner's boot record.
-    pub fn create(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), FileError> {
-        self.create_after(chain, key, record, sequence_at(now()))
+    pub fn create(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        first: &FirstRecord,
+    ) -> Result<(), FileError> {
+        self.create_after(chain, key, first.record(), sequence_at(now()))
     }
 
     /// Changes a file that is not open.
@@ -133,7 +139,7 @@ impl Watermarks {
                 repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
             }
             Err(FileError { fault: Fault::Missing, .. }) => {
-                self.create(chain, key, recovered.record())?;
+                self.create_after(chain, key, recovered.record(), sequence_at(now()))?;
             }
             Err(error) => return Err(error.into()),
         }

@@ -1,12 +1,13 @@
 //! Opens the disk for a command, with the checks and warnings that several commands share.
 
+use cosigner_core::added_key::{AddedBy, FirstRecord};
 use cosigner_core::types::{ChainId, KeyId, name_members};
 use cosigner_core::watermark::{FileCondition, FileError, Record, peek};
 
 use super::{Note, StoppedHome};
 use crate::failure::Failure;
-use crate::home::{Home, LoadError, LockedState};
-use crate::rollback::StoppedDisk;
+use crate::home::{Arrival, Home, LoadError, LockedState};
+use crate::rollback::{StoppedDisk, now};
 
 const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this \
      cosigner's last start. If the cosigner runs in a container with a mount for the boot record, \
@@ -54,6 +55,17 @@ pub(super) fn is_exactly_at(
     let is_wanted = |own: Record| own.state().is_active() && own.mark() == wanted.mark();
     disk.condition_of(chain, key) == FileCondition::Current
         && peek(&home.watermarks(), chain, key).is_ok_and(|stored| is_wanted(stored.record))
+}
+
+/// The content of a missing watermark that the operator supplies.
+pub(super) fn first_record(
+    home: &Home,
+    (chain, key): (&ChainId, KeyId),
+    record: Record,
+) -> Result<FirstRecord, Failure> {
+    let admission = Arrival { is_proven: false, ..Arrival::running(chain, key, AddedBy::Repair) }
+        .admit(home)?;
+    Ok(admission.first_record(record, now()))
 }
 
 /// Builds the error for an unusable watermark file, which names the command that repairs it.

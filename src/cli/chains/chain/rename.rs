@@ -5,6 +5,7 @@ use cosigner_home::Home;
 
 use crate::cli::address::chain_id;
 use crate::cli::chains::request::Client;
+use crate::cli::keys::origin::OriginArgs;
 use crate::cli::{Failure, Outcome};
 use crate::types::ChainId;
 
@@ -22,7 +23,7 @@ Example:
   cosigner chain rename --chain-id juno-1 --to juno-2
 
 Exit codes: 0 approved, or a threshold of cosigners and all online ones serve the new ID; 1 they do
-not serve it yet; 2 the key cannot get this ID; 3 you answered no.")]
+not serve it yet; 2 the key cannot get this ID; 3 you answered no, or must name a cluster recovery.")]
 pub(in crate::cli) struct Args {
     /// The current chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -30,11 +31,14 @@ pub(in crate::cli) struct Args {
     /// The new chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     to: ChainId,
+    #[command(flatten)]
+    origin: OriginArgs,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     if args.chain_id == args.to {
         return Err(Failure::usage("--to must differ from --chain-id"));
     }
-    Client::new(home).run(Request::new(args.chain_id.clone(), Command::Rename(args.to.clone())))
+    let request = Request::new(args.chain_id.clone(), Command::Rename(args.to.clone()));
+    Client::new(home).run(Request { origin: args.origin.get(), ..request })
 }

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use cosigner_core::added_key::{KeyOrigin, check_origin};
+use cosigner_core::added_key::{
+    AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, confirm, lost_key,
+};
 use cosigner_core::types::UnixMillis;
 use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
 use cosigner_core::watermark::{FileCondition, KeyEvent, converge, execute, recover_key};
 use stateright::{Model, Property};
 
 use super::{ClusterRecovery, Condition};
-use crate::key::{Height, Key, height, peer_reports_of, reports, subsets, threshold};
+use crate::key::{Height, Key, apply, height, peer_reports_of, reports, subsets, threshold};
 
 const NOW: UnixMillis = UnixMillis(0);
 
@@ -22,6 +24,14 @@ struct Machine {
     era: u8,
     /// `None` after a restore, and after a recovery that did not know the key.
     key: Option<Key>,
+    /// Set from a restore until the state recovery: whether its backup had the recovery's ID.
+    restored: Option<bool>,
+}
+
+impl Machine {
+    const fn new(era: u8, key: Option<Key>) -> Self {
+        Self { era, key, restored: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,10 +56,13 @@ pub struct State {
     had_handover: bool,
     /// The ID and height of the last `begin`, which a playbook may repeat.
     playbook: Option<(u64, Height)>,
+    /// The chain that shares the key has been activated since that recovery.
+    is_other_chain_signing: bool,
     has_double_signed: bool,
     has_forgotten: bool,
     losses: u8,
     recoveries: u8,
+    restores: u8,
     stops: u8,
 }
 
@@ -81,6 +94,14 @@ pub enum Step {
     },
     /// Imports the key with its first state.
     Import(usize, Option<KeyOrigin>),
+    /// Copies the key from the chain that shares it.
+    Rename(usize, AddedBy),
+    OtherChainSigns,
+    Restore {
+        member: usize,
+        has_recovery_id: bool,
+    },
+    RecoverState(usize),
     Raise(usize),
     Converge(usize),
 }
@@ -93,7 +114,15 @@ impl fmt::Display for Step {
 
 impl State {
     fn key(&self, member: usize) -> Option<Key> {
-        self.members[member].machine.key
+        let machine = self.members[member].machine;
+        machine.key.filter(|_| machine.restored.is_none())
+    }
+
+    /// Whether all peers of a member can answer its state recovery.
+    fn have_peers_state(&self, member: usize) -> bool {
+        let era = self.members[member].machine.era;
+        let mut peers = self.members.iter().enumerate().filter(|(peer, _)| *peer != member);
+        era > 0 && peers.all(|(_, peer)| peer.machine.era == era && peer.machine.restored.is_none())
     }
 
     fn note_signature(&mut self, at: Height) {
@@ -107,6 +136,11 @@ impl State {
             .filter(|peer| *peer != member && self.members[*peer].machine.era == era);
         peers.filter_map(|peer| self.key(peer)).collect()
     }
+}
+
+/// A key that is new to a running cosigner.
+const fn new_key(by: AddedBy) -> NewKey<'static> {
+    NewKey { by, own: None, renamed: None, is_listed: false, is_proven: true }
 }
 
 impl ClusterRecovery {
@@ -124,6 +158,8 @@ impl ClusterRecovery {
         let Some(key) = state.key(member).filter(|key| !key.is_active()) else { return };
         let begin = |id, above| Step::Begin { member, id, above };
         steps.extend(state.playbook.map(|(id, above)| begin(Some(id), above)));
+
+        steps.extend(key.record().is_staged().then_some(begin(None, FIRST_FLOOR)));
 
         let Some(stop) = key.record().recovery_stop() else { return };
         steps.extend([begin(None, FIRST_FLOOR), begin(None, state.open), Step::Raise(member)]);
@@ -150,7 +186,8 @@ impl ClusterRecovery {
         for signer in signers {
             let Member { machine, stray } = &mut state.members[*signer];
             let machine = if strays.contains(signer) { stray.as_mut()? } else { machine };
-            machine.key = Some(machine.key.filter(|key| key.watermark < at)?.after_vote(at)?);
+            let key = machine.key.filter(|key| key.watermark < at && machine.restored.is_none());
+            machine.key = Some(key?.after_vote(at)?);
             eras.insert(machine.era);
         }
         state.note_signature(at);
@@ -183,6 +220,7 @@ impl ClusterRecovery {
         }
 
         state.recoveries += 1;
+        state.is_other_chain_signing = false;
         state.printed_id = self.recovery_id(state.recoveries);
         let next = recover_key(surviving, state.printed_id, 0, NOW);
         let key = Key::from_record(next.record());
@@ -193,7 +231,7 @@ impl ClusterRecovery {
             .any(|old| old.watermark > key.watermark || (is_paused(old) && !is_paused(&key)));
         let key = Some(key).filter(|_| !self.backups_lack_key || !keys.is_empty());
         for member in completed {
-            state.members[*member].machine = Machine { era: state.recoveries, key };
+            state.members[*member].machine = Machine::new(state.recoveries, key);
         }
     }
 
@@ -201,15 +239,65 @@ impl ClusterRecovery {
         10 * if self.enforces(Condition::FreshRecoveryId) { era.into() } else { 1 }
     }
 
-    /// The cosigner knows its latest recovery from the records of other keys.
+    /// The cosigner knows its latest recovery from the records of other chains, or from its backup.
     fn import(&self, state: &mut State, member: usize, origin: Option<KeyOrigin>) -> Option<()> {
         let machine = &mut state.members[member].machine;
-        (machine.era > 0 && machine.key.is_none()).then_some(())?;
+        let recovery = match machine.restored {
+            _ if !self.enforces(Condition::ImportNamesRecovery) => KnownRecovery::Never,
+            Some(false) => KnownRecovery::NoRecords,
+            Some(true) | None => KnownRecovery::Latest(self.recovery_id(machine.era)),
+        };
+        let key =
+            NewKey { is_proven: machine.restored.is_none(), ..new_key(AddedBy::Operator(origin)) };
+        self.add(machine, key, &recovery, Key::above(FIRST_FLOOR))
+    }
 
-        let is_waived = !self.enforces(Condition::ImportNamesRecovery);
-        let stopped = check_origin(origin, Some(self.recovery_id(machine.era)), is_waived, NOW);
-        let stopped = stopped.ok()?.filter(|_| self.enforces(Condition::LostKeyIsStopped));
-        machine.key = Some(stopped.map_or(Key::above(FIRST_FLOOR), |it| Key::from_record(&it)));
+    fn rename(&self, state: &mut State, member: usize, by: AddedBy) -> Option<()> {
+        let is_following = by == AddedBy::Peers;
+        (!is_following || state.peer_keys(member).len() >= self.threshold).then_some(())?;
+
+        let is_signing = state.is_other_chain_signing;
+        let machine =
+            Some(&mut state.members[member].machine).filter(|it| it.restored.is_none())?;
+        let id = self.recovery_id(machine.era);
+        let other = if is_signing { Key::above(FIRST_FLOOR).record() } else { lost_key(id, NOW) };
+        let recovery = if is_signing && !self.enforces(Condition::RenameNamesRecovery) {
+            KnownRecovery::Never
+        } else {
+            KnownRecovery::Latest(id)
+        };
+        self.add(machine, NewKey { renamed: Some(&other), ..new_key(by) }, &recovery, Key::staged())
+    }
+
+    fn add(
+        &self,
+        machine: &mut Machine,
+        key: NewKey<'_>,
+        recovery: &KnownRecovery,
+        wanted: Key,
+    ) -> Option<()> {
+        (machine.era > 0 && machine.key.is_none()).then_some(())?;
+        let first = admit(key, recovery).ok()?.first_record(wanted.record(), NOW);
+        let is_applied = self.enforces(Condition::LostKeyIsStopped);
+        machine.key = Some(if is_applied { Key::from_record(first.record()) } else { wanted });
+        Some(())
+    }
+
+    /// The peers report their latest recovery with the records of other chains.
+    fn recover_state(&self, state: &mut State, member: usize) -> Option<()> {
+        let peers = peer_reports_of(&state.peer_keys(member));
+        let machine = &mut state.members[member].machine;
+        machine.restored.take()?;
+        if machine.key.is_none() && peers.is_empty() {
+            return Some(());
+        }
+
+        let is_checked = self.enforces(Condition::RestoredImportIsChecked);
+        let latest = is_checked.then(|| self.recovery_id(machine.era));
+        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, &peers, NOW));
+        let own = confirmed.as_ref().map(Key::from_record);
+        let reports = reports(&peers, threshold(self.threshold, self.members));
+        machine.key = Some(apply(own.or(machine.key), KeyEvent::Recover(reports))?);
         Some(())
     }
 
@@ -290,7 +378,7 @@ impl Model for ClusterRecovery {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let machine = Machine { era: 0, key: Some(Key::above(FIRST_FLOOR)) };
+        let machine = Machine::new(0, Some(Key::above(FIRST_FLOOR)));
         let members = vec![Member { machine, stray: None }; self.members];
         vec![State { members, open: FIRST_FLOOR + 1, ..State::default() }]
     }
@@ -298,6 +386,7 @@ impl Model for ClusterRecovery {
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {
         steps.extend((state.open < self.max_height).then_some(Step::ChainAdvances));
         steps.extend([Step::OtherSignerSigns, Step::OtherSignerStops]);
+        steps.extend((self.shares_key && state.recoveries > 0).then_some(Step::OtherChainSigns));
         if state.stops < self.stops {
             steps.extend((0..self.members).map(Step::Pause).chain([Step::Export]));
         }
@@ -309,6 +398,16 @@ impl Model for ClusterRecovery {
             let origins =
                 [None, Some(KeyOrigin::NewSince(1)), Some(KeyOrigin::LostIn(state.printed_id))];
             steps.extend(origins.map(|origin| Step::Import(member, origin)));
+            if self.shares_key {
+                let sources = origins.map(AddedBy::Operator).into_iter().chain([AddedBy::Peers]);
+                steps.extend(sources.map(|by| Step::Rename(member, by)));
+            }
+            if state.have_peers_state(member) {
+                let restore = |has_recovery_id| Step::Restore { member, has_recovery_id };
+                let restores = [true, false].map(restore).into_iter();
+                steps.extend(restores.filter(|_| state.restores < self.restores));
+                steps.push(Step::RecoverState(member));
+            }
         }
 
         for set in subsets(&self.all()).filter(|set| !set.is_empty()) {
@@ -337,7 +436,7 @@ impl Model for ClusterRecovery {
                 for index in lost {
                     let Member { machine, stray } = &mut next.members[index];
                     *stray = Some(*machine).filter(|_| still_running.contains(&index));
-                    *machine = Machine { era: 0, key: None };
+                    *machine = Machine::new(0, None);
                 }
             }
             Step::Pause(member) => {
@@ -355,6 +454,14 @@ impl Model for ClusterRecovery {
             }
             Step::Begin { member, id, above } => self.begin(&mut next, member, id, above)?,
             Step::Import(member, origin) => self.import(&mut next, member, origin)?,
+            Step::Rename(member, by) => self.rename(&mut next, member, by)?,
+            Step::OtherChainSigns => next.is_other_chain_signing = true,
+            Step::Restore { member, has_recovery_id } => {
+                next.restores += 1;
+                let machine = &mut next.members[member].machine;
+                (machine.key, machine.restored) = (None, Some(has_recovery_id));
+            }
+            Step::RecoverState(member) => self.recover_state(&mut next, member)?,
             Step::Raise(member) => {
                 let key = state.key(member)?;
                 let key = if self.enforces(Condition::StateCommandsKeepStop) {

@@ -1,10 +1,9 @@
 //! Tests which shares and stops a cluster recovery continues with.
 
-use cosigner_core::types::{Height, Hrs, Round, SetupHash};
+use cosigner_core::types::{Height, SetupHash};
 use cosigner_core::watermark::ledger::Occasion;
 use cosigner_core::watermark::{
-    FileCondition, InactiveReason, JumpLimit, KeyEvent, Mark, Refusal, merge, renamed_key,
-    transition,
+    FileCondition, InactiveReason, JumpLimit, KeyEvent, Refusal, transition,
 };
 
 use super::*;
@@ -303,23 +302,4 @@ fn no_other_command_activates_or_exports_a_recovered_key() {
 
     let added = after(&record, KeyEvent::AddChain { first: Some(&later), min_generation: 0 });
     assert_eq!(added.unwrap().recovery_stop(), record.recovery_stop());
-}
-
-#[test]
-fn new_chain_id_inherits_a_recovery_stop_and_no_height_0_before_a_signature() {
-    for surviving in [floor(5), Record::staged(NOW)] {
-        let (_, old) = recovered([None, Some(surviving)]);
-        let new = renamed_key(Some(&old), NOW);
-        assert_eq!((new.recovery_stop(), new.hrs()), (old.recovery_stop(), floor(1).hrs()));
-
-        let last = floor(9);
-        let active = after(&old, KeyEvent::Activate { last: last.mark().unwrap(), active: &[] });
-        let active = active.unwrap();
-        assert_eq!(renamed_key(Some(&active), NOW), Record::staged(NOW));
-
-        let vote =
-            Mark::bytes_unknown(Hrs { round: Round::new(0).unwrap(), ..floor(10).hrs().unwrap() });
-        let signed = merge(Some(&active), [Some(&vote)], NOW);
-        assert!(renamed_key(signed.as_ref(), NOW).is_staged_at_genesis());
-    }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{KeyKeeper, lock};
 use crate::call::CallError;
-use crate::custody::{Goal, Rename};
+use crate::custody::{ApprovedRename, Goal};
 use crate::key_state::calls::{ApplyRename, OpenProposals, RemoveHere};
 
 /// How long the cosigners may take to follow an action, and to reload after it.
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What a keeper passes to the next process in a reload. Each entry has the time that it has left.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct KeeperHandoff {
-    renames: Vec<(Rename, Duration)>,
+    renames: Vec<(ApprovedRename, Duration)>,
     missed: Vec<(ChainId, Goal, Duration)>,
 }
 

@@ -3,35 +3,35 @@
 
 use std::time::Duration;
 
+use cosigner_core::added_key::AddedBy;
 use cosigner_core::types::Threshold;
 use futures_util::future::join;
 
 use super::{KeyKeeper, lock, required_approvals};
 use crate::call::CallError;
 use crate::custody::{
-    Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage,
+    ApprovedRename, Rename, RenameApprovals, RenameProgress, RenameReply, RenameReport, RenameStage,
 };
 use crate::key_state::RenamePlan;
 use crate::key_state::calls::{ApplyRename, ReportRename};
 use crate::log::{debug, info};
 
 impl KeyKeeper {
-    /// Returns whether the approval is needed.
-    pub async fn approve_rename(&self, rename: Rename) -> Result<bool, CallError> {
-        let is_needed = self.rename_report(&rename).await?.0.stage < RenameStage::Added;
-        if is_needed {
+    pub async fn approve_rename(&self, approval: ApprovedRename) -> Result<(), CallError> {
+        let rename = &approval.rename;
+        if self.rename_report(rename).await?.0.stage < RenameStage::Added {
             info!(chain = %rename.from, to = %rename.to, "approved a rename");
-            lock(&self.renames).approve(rename, self.host.now());
+            lock(&self.renames).approve(approval, self.host.now());
         }
-        Ok(is_needed)
+        Ok(())
     }
 
     /// The approvals to pass to the next process, because each rename reloads the cosigners.
-    pub fn rename_approvals(&self) -> Vec<(Rename, Duration)> {
+    pub fn rename_approvals(&self) -> Vec<(ApprovedRename, Duration)> {
         lock(&self.renames).remaining(self.host.now())
     }
 
-    pub fn restore_rename_approvals(&self, approvals: Vec<(Rename, Duration)>) {
+    pub fn restore_rename_approvals(&self, approvals: Vec<(ApprovedRename, Duration)>) {
         *lock(&self.renames) = RenameApprovals::from_remaining(approvals, self.host.now());
     }
 
@@ -131,7 +131,7 @@ impl KeyKeeper {
         }
 
         let _applying = self.applying.lock().await;
-        if !self.host.add_renamed(rename, progress.own.setup).await? {
+        if !self.host.add_renamed(rename, progress.own.setup, progress.added_by()).await? {
             return Ok(false);
         }
         lock(&self.renames).remove(rename);
@@ -163,8 +163,10 @@ impl KeyKeeper {
         }
 
         // Read the approval first, because it is dropped after the settings are written.
-        let is_approved = lock(&self.renames).open(self.host.now()).contains(rename);
-        let RenamePlan { is_added, threshold, setup } = self.host.plan_rename(rename).await?;
+        let approval = lock(&self.renames).get(rename, self.host.now());
+        let by = AddedBy::Operator(approval.as_ref().and_then(|own| own.origin));
+        let RenamePlan { is_added, threshold, setup, origin } =
+            self.host.plan_rename(rename, by).await?;
         let stage = match (is_added, snapshot.chains.contains_key(&rename.to)) {
             (true, true) => RenameStage::Served,
             (true, false) => RenameStage::Added,
@@ -176,11 +178,12 @@ impl KeyKeeper {
                     rename.to
                 )));
             }
-            (false, false) if is_approved => RenameStage::Approved,
+            (false, false) if approval.is_some() => RenameStage::Approved,
             (false, false) => RenameStage::NotApproved,
         };
 
-        Ok((RenameReport { stage, setup }, threshold))
+        let origin = origin.ok().flatten().filter(|_| stage >= RenameStage::Approved);
+        Ok((RenameReport { stage, setup, origin }, threshold))
     }
 }
 

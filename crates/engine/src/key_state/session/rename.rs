@@ -3,15 +3,16 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
+use cosigner_core::added_key::AddedBy;
 use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{ChainId, Height, members_and_verb};
 
 use super::{Result, Session};
 use crate::custody::{
-    APPROVAL_TIMEOUT, Action, HolderReport, HolderState, Rename, RenameProgress, RenameReply,
-    RenameStage,
+    APPROVAL_TIMEOUT, Action, ApprovedRename, HolderReport, HolderState, Rename, RenameProgress,
+    RenameReply, RenameStage,
 };
-use crate::key_state::CommandFailure::Failed;
+use crate::key_state::CommandFailure::{Failed, Refused};
 use crate::key_state::Conclusion::{self, Changed, Pending, Unchanged};
 use crate::key_state::Prompt;
 
@@ -37,13 +38,19 @@ impl Session<'_> {
             )));
         }
 
-        let needs_approval = !before.is_agreed() && before.own.stage < RenameStage::Added;
+        // An operator who only approves relies on the origin that the proposer has named.
+        let origin = self.request.origin;
+        let by = origin.map_or_else(|| before.added_by(), |_| AddedBy::Operator(origin));
+        self.keeper.host.plan_rename(rename, by).await?.origin.map_err(Refused)?;
+
+        let needs_approval = (!before.is_agreed() || by != before.added_by())
+            && before.own.stage < RenameStage::Added;
         if needs_approval {
             self.confirm(Prompt::Approve(Action::Rename(rename.clone()))).await?;
         }
         self.start_acting()?;
         if needs_approval {
-            self.keeper.approve_rename(rename.clone()).await?;
+            self.keeper.approve_rename(ApprovedRename { rename: rename.clone(), origin }).await?;
         }
         let served = match self.wait_until_served(rename).await? {
             Continue(progress) => served_message(rename, &progress),

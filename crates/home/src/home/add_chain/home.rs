@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use cosigner_core::added_key::KeyOrigin;
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, Cluster, KeyId, MemberId};
 use cosigner_core::watermark::peek;
@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::home::hooks::Hooks;
 use crate::home::{
     Home, InitialWatermark, KeyAddition, LoadError, LockedState, SettingsFile, WatermarkWrite,
-    check_key_origin, lock_state, open_keys, settings_with_chain,
+    lock_state, open_keys, settings_with_chain,
 };
 use crate::keystore::Keystore;
 use crate::rollback::now;
@@ -189,9 +189,9 @@ impl LockedHome {
         };
 
         let Self { home, keystore, list, .. } = self;
-        let lost = check_key_origin(home, list, (chain, key), origin, now())?;
-        let floor = lost.map_or(floor, InitialWatermark::Given);
-        let addition = KeyAddition { home, keystore, list, key: cluster_key, has_share };
+        let (by, renamed_from) = (AddedBy::Operator(origin), None);
+        let addition =
+            KeyAddition { home, keystore, list, key: cluster_key, has_share, by, renamed_from };
         let watermark = addition.plan(floor, now()).map_err(|error| {
             let Failure { exit, message } = error.into();
             Failure::new(exit, format!("{}: {message}", self.root().display()))

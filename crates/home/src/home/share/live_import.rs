@@ -8,7 +8,7 @@
 //! A key that is imported with `--state-later` is staged until `cosigner begin` supplies the old
 //! signer's final state.
 
-use cosigner_core::added_key::KeyOrigin;
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{ChainId, PublicKey};
 use cosigner_core::watermark::{Record, peek};
@@ -20,9 +20,7 @@ use crate::failure::Failure;
 use crate::home::add_chain::check_same_key;
 use crate::home::hooks::Hooks;
 use crate::home::provision::NewKey;
-use crate::home::{
-    Home, HomeError, KnownMembers, check_key_origin, known_members, settings_with_chain,
-};
+use crate::home::{Arrival, Home, HomeError, KnownMembers, known_members, settings_with_chain};
 use crate::rollback::now;
 use crate::state::describe_hrs;
 
@@ -91,11 +89,11 @@ impl<'h> RunningMember<'h> {
         origin: Option<KeyOrigin>,
         hooks: &Hooks,
     ) -> Result<(Vec<NewChainKey>, CheckedShards), Failure> {
+        // The cosigner checks this too, but only after the last operator's import.
         let mut lost_records = Vec::new();
         for KeyImport { key, .. } in &imports {
-            let key = (&key.chain, key.public_key.id());
-            let lost = check_key_origin(self.home, &self.known.cluster, key, origin, now())?;
-            lost_records.push(lost);
+            let key = Arrival::running(&key.chain, key.public_key.id(), AddedBy::Operator(origin));
+            lost_records.push(key.admit(self.home)?.lost_record(now()));
         }
         let imports = imports.into_iter().zip(&lost_records);
         let imports = imports.map(|(KeyImport { key, shard }, lost)| match lost {
@@ -118,7 +116,7 @@ impl<'h> RunningMember<'h> {
                 .as_ref()
                 .and_then(Record::mark)
                 .map(|mark| LastSigned::from_mark(&key.chain, mark));
-            shard.with_extras(ImportExtras { tables: key.tables.to_string(), last })
+            shard.with_extras(ImportExtras { tables: key.tables.to_string(), last, origin })
         };
         let shards: Vec<_> = shards.into_iter().zip(&keys).map(with_extras).collect();
 

@@ -40,7 +40,7 @@ impl StoppedDisk<'_> {
         for (chain, key, next) in stopped {
             match watermarks.replace(chain, &key, &next, count) {
                 Err(FileError { fault: Fault::Missing, .. }) => {
-                    watermarks.create(chain, &key, next.record())?
+                    watermarks.create_after(chain, &key, next.record(), count)?
                 }
                 replaced => replaced?,
             }

@@ -47,6 +47,7 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
         recovery: ledger
             .recovery_id
             .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
+        unchecked: None,
     };
     ledger.is_valid().then_some(ledger).ok_or(INVALID)
 }

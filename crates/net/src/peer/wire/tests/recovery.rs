@@ -161,6 +161,7 @@ fn longest_ledger() -> Ledger {
         pauses: stops([i64::MAX; 3], true),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
+        unchecked: None,
         first_uses: [2, 3, 4].map(|n| Some(Binding { occasion, at_unix_ms: u64::MAX - n })),
     }
 }

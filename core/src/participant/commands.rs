@@ -35,7 +35,7 @@ pub enum KeyCommand {
         /// The latest handover that was lifted before the approvals were collected.
         after: u64,
     },
-    /// Stops an active key, because its chain is being removed from all cosigners.
+    /// Stops a key in any state, because its chain is being removed from all cosigners.
     Remove {
         /// The latest handover that was lifted before the approvals were collected.
         after: u64,

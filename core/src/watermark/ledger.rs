@@ -75,9 +75,22 @@ impl Ledger {
         self.inactive_since().is_some_and(|number| number <= self.handovers.approved)
     }
 
-    /// Whether the key is stopped because the cluster, and not just this cosigner, removed its chain.
+    /// Whether the latest handover has removed the chain from the cluster, and not just from this
+    /// cosigner. A staged key may look the same: see [`Record::is_removed`].
     pub fn is_removed(&self) -> bool {
-        self.handovers.strictest_unapproved() == Some(InactiveReason::LeftOut)
+        let latest = self.handovers.held.last().filter(|it| it.number > self.handovers.approved);
+        latest.is_some_and(|stop| stop.level == InactiveReason::LeftOut)
+    }
+
+    /// Records the removal of the chain as a handover of its own, whatever the state of `own` is.
+    /// Its level is the laxest, so every other stop still shows.
+    pub(super) fn remove_chain(&mut self, own: &Record) {
+        self.left_out = None;
+        if !own.is_removed() {
+            // Staging takes a number even before it is held.
+            let staging = if own.is_staged() { self.handovers.next_number() } else { 0 };
+            self.handovers.impose_above(staging, InactiveReason::LeftOut);
+        }
     }
 
     /// The number of the latest handover that keeps the key inactive.
@@ -136,6 +149,15 @@ impl Record {
         let mut ledger = Ledger::clone(stored);
         ledger.follow(self);
         ledger
+    }
+
+    /// Whether the cluster has removed the key's chain, and no activation has been approved since.
+    #[doc(hidden)]
+    pub fn is_removed(&self) -> bool {
+        let ledger = self.ledger();
+        let is_after_staging =
+            ledger.handovers.latest() > ledger.handovers.contested.checked_add(1);
+        ledger.is_removed() && (is_after_staging || !self.is_staged())
     }
 
     /// Whether both records have the same stops, liftings and first uses.

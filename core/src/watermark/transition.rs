@@ -318,6 +318,8 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
         KeyEvent::SetCeiling(Some(ceiling)) => ledger.pauses.impose(ceiling.get()),
         KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
         KeyEvent::Reset => ledger.forget_heights(),
+        // One operator can lift a suspension, and must not bring the chain back with that.
+        KeyEvent::LeaveOut if ledger.inactive_since().is_none() => ledger.leave_out(),
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
     }

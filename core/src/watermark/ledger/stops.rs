@@ -140,11 +140,16 @@ impl<L: Copy + Ord> Stops<L> {
     pub(in crate::watermark) fn impose(&mut self, level: L) {
         self.is_provisional = true;
         if !self.holds(&Stop { number: self.contested.saturating_add(1), level }) {
-            let highest = self.contested.max(self.latest().unwrap_or(0));
-
-            self.is_withdrawable |= self.held.is_empty();
-            self.insert(Stop { number: highest.saturating_add(1), level });
+            self.impose_above(0, level);
         }
+    }
+
+    /// Imposes a stop with a new number, which is also above `number`.
+    pub(super) fn impose_above(&mut self, number: u64, level: L) {
+        let highest = self.contested.max(self.latest().unwrap_or(0)).max(number);
+        self.is_provisional = true;
+        self.is_withdrawable |= self.held.is_empty();
+        self.insert(Stop { number: highest.saturating_add(1), level });
     }
 
     /// Agrees to lift the stops up to a number. They stay until a threshold has agreed, unless they

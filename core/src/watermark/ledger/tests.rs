@@ -6,7 +6,7 @@ use crate::watermark::pair::newest;
 use crate::watermark::slot::{decode, encode};
 use crate::watermark::{
     FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
-    converge, transition,
+    converge, execute, transition,
 };
 
 /// The clock stands still, so it can order nothing.
@@ -314,4 +314,60 @@ fn malicious_cosigner_cannot_prolong_a_handover_by_leaving_the_chain_out() {
         cluster.run(&[at], raise(20)).connect(all);
     }
     assert!(cluster.signers().starts_with(ALL));
+}
+
+/// The record of a key that each `KeyState`, and a cluster recovery, can leave.
+fn in_every_state() -> [Record; 6] {
+    let active = Record::floor(height(5), NOW);
+    let after = |event| transition(Some(&active), event, NOW).unwrap().record().clone();
+    let suspended = active.clone().suspended(height(5));
+    let recovered = crate::added_key::lost_key(20, NOW);
+    [after(EXPORT), after(KeyEvent::LeaveOut), Record::staged(NOW), suspended, recovered, active]
+}
+
+fn removed(own: &Record) -> Record {
+    let reports =
+        Reports { peer_reports: &[], threshold: Threshold::new(2, 3).unwrap(), min_generation: 0 };
+    execute(own, KeyEvent::LeaveOut, reports, NOW).unwrap().record().clone()
+}
+
+#[test]
+fn removal_in_any_state_is_a_stop_that_one_restored_cosigner_cannot_lift() {
+    for own in in_every_state() {
+        let stopped = removed(&own);
+        assert!(stopped.is_removed() && !own.is_removed(), "{own:?}");
+        assert_eq!(removed(&stopped), stopped);
+        assert!(
+            !Occasion::from_record(&own).permits_begin(&stopped)
+                || own.state() == KeyState::LeftOut
+        );
+        assert_eq!(
+            (stopped.is_staged(), stopped.suspended_at(), stopped.recovery_stop()),
+            (own.is_staged(), own.suspended_at(), own.recovery_stop())
+        );
+        let is_exportable = |own| transition(Some(own), EXPORT, NOW).is_ok();
+        assert_eq!(is_exportable(&stopped), is_exportable(&own));
+
+        let mut cluster = Cluster::new(2, 3);
+        cluster.records.fill(stopped);
+        cluster.restore(2, Some(&own), &[0, 1]);
+        if own.suspended_at().is_some() {
+            cluster.run(&[2], KeyEvent::Resume(height(9)));
+        }
+        assert_eq!(cluster.connect(ALL).signers(), NONE, "{own:?}");
+
+        let last = Record::floor(height(30), NOW);
+        let begin = KeyEvent::Activate { last: last.mark().unwrap(), active: &[] };
+        assert_eq!(cluster.run(&[2], begin).connect(ALL).signers(), NONE, "{own:?}");
+        assert_eq!(cluster.run(&[1], begin).connect(ALL).signers(), ALL, "{own:?}");
+    }
+}
+
+#[test]
+fn suspended_chain_that_most_settings_have_dropped_is_not_resumed() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.records.fill(Record::floor(height(5), NOW).suspended(height(5)));
+    cluster.run(&[0, 1], KeyEvent::LeaveOut).connect(ALL);
+    assert_eq!(cluster.records[0].state(), KeyState::Suspended(height(5)));
+    assert_eq!(cluster.run(ALL, KeyEvent::Resume(height(9))).connect(ALL).signers(), NONE);
 }

@@ -5,8 +5,8 @@ use super::{
     KeyEvent, LiftedLimits, Refusal, Reports, Transition, transition, without_implied_ledger,
 };
 use crate::types::UnixMillis;
+use crate::watermark::Record;
 use crate::watermark::ledger::{Binding, Form, Round, Source, legacy};
-use crate::watermark::{InactiveReason, Record};
 
 /// Adopts the stops, liftings and first uses of the peers. `None` if nothing changes.
 pub fn converge(own: &Record, reports: Reports<'_>, now: UnixMillis) -> Option<Transition> {
@@ -31,10 +31,7 @@ pub fn execute(
     match event {
         KeyEvent::SetCeiling(None) => ledger.pauses.remove_through(ledger.pauses.approved),
         KeyEvent::Activate { .. } => ledger.handovers.remove_through(ledger.handovers.approved),
-        KeyEvent::LeaveOut if own.state().is_active() => {
-            ledger.left_out = None;
-            ledger.handovers.impose(InactiveReason::LeftOut);
-        }
+        KeyEvent::LeaveOut => ledger.remove_chain(own),
         _ => {}
     }
     Ok(merged(own, &ledger.applied_to(next), event, reports, now))

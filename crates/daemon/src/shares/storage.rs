@@ -10,6 +10,7 @@
 //! step may run.
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use cosigner_core::added_key::AddedBy;
 use cosigner_core::fs::{read_text, replace};
@@ -52,6 +53,8 @@ pub(crate) struct RunningHome {
     pub(crate) settings: SettingsFile,
     pub(crate) cipher: KeysCipher,
     pub(crate) watermarks: Watermarks,
+    /// The inactive chains of which this process has received its first share.
+    pub(crate) newly_held: Arc<Mutex<BTreeSet<ChainId>>>,
 }
 
 /// The open shares of a home directory. Only one instance can exist at a time, and its methods
@@ -60,6 +63,7 @@ pub(crate) struct KeyShares<'h> {
     home: &'h Home,
     settings: &'h SettingsFile,
     watermarks: &'h Watermarks,
+    newly_held: &'h Mutex<BTreeSet<ChainId>>,
     keystore: Keystore,
 }
 
@@ -69,8 +73,8 @@ impl RunningHome {
     pub(crate) fn open(&self) -> Result<KeyShares<'_>, CallError> {
         let stored = StoredKeys::open(&self.home.keys())?;
         let keystore = stored.read_again(&self.cipher)?;
-        let Self { home, settings, watermarks, .. } = self;
-        Ok(KeyShares { home, settings, watermarks, keystore })
+        let Self { home, settings, watermarks, newly_held, .. } = self;
+        Ok(KeyShares { home, settings, watermarks, newly_held, keystore })
     }
 
     /// Reads the watermark file of a chain's key. Returns `None` if the chain is not in the member
@@ -95,12 +99,14 @@ impl RunningHome {
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.
     ///
     /// A suspended or recovered chain is added only now, because its record does not show whether
-    /// peers serve it.
+    /// peers serve it. A previous holder never adds it, because its operator has taken it out.
     pub(crate) fn adopt_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), CallError> {
         let is_interrupted = |Stored { record, .. }| {
-            record.suspended_at().is_some() || record.recovery_stop().is_some()
+            (record.suspended_at().is_some() || record.recovery_stop().is_some())
+                && !record.is_removed()
         };
-        if self.watermark(chain)?.is_some_and(is_interrupted) {
+        let is_new = self.newly_held.lock().unwrap_or_else(PoisonError::into_inner).remove(chain);
+        if is_new && self.watermark(chain)?.is_some_and(is_interrupted) {
             append_chain(&self.settings, chain, &NewChain::split(chain).render())?;
         }
         let adopt = |home: &Home, current: &str| {
@@ -329,11 +335,13 @@ impl KeyShares<'_> {
 
         // Do not serve a chain that the previous holders have handed over or removed: another
         // signer may have its key.
-        let is_inactive =
-            |Stored { record, .. }| !record.state().is_active() && !record.is_staged();
+        let is_inactive = |Stored { record, .. }| {
+            record.is_removed() || !(record.state().is_active() || record.is_staged())
+        };
         if cluster.keys().contains_key(chain)
             && read_watermark(self.home, chain, &key_id)?.is_some_and(is_inactive)
         {
+            self.newly_held.lock().unwrap_or_else(PoisonError::into_inner).insert(chain.clone());
             return Ok(None);
         }
 

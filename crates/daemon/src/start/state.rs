@@ -129,6 +129,7 @@ impl StartupState {
                 settings: reloader.settings.clone(),
                 cipher: member.shares.cipher.clone(),
                 watermarks: self.watermarks.clone(),
+                newly_held: Arc::default(),
             };
             let share_store =
                 HomeShareStore::new(running_home, me, parts.facts.clone(), events.clone());

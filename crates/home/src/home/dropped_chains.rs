@@ -9,8 +9,8 @@ use crate::config::Settings;
 /// Returns a warning for each chain that this cosigner has, but that `settings` lacks. The
 /// cosigners edit `cosigner.toml` themselves, so a deployed copy is easily out of date.
 ///
-/// Dropping a staged or suspended key leaves no trace in its watermark. Such a chain therefore gets
-/// a warning only if `is_served` says that the cosigner still serves it, and not if it was dropped
+/// Dropping a staged or suspended key does not change the state that it shows. Such a chain
+/// therefore gets a warning only if `is_served` says that the cosigner still serves it, and not if it was dropped
 /// long ago.
 pub fn dropped_chain_warnings(
     home: &Home,
@@ -28,9 +28,11 @@ pub fn dropped_chain_warnings(
                  cosigners have done so, restoring the file is not enough: it takes `cosigner \
                  begin` with a threshold of approvals"
             }
+            _ if record.is_removed() => return None,
             KeyState::Suspended(_) if is_served(&chain) => {
                 "stops serving it. Its key stays suspended, so restore the file before you run \
-                 `cosigner resume`"
+                 `cosigner resume`. Once several cosigners have dropped it, it takes `cosigner \
+                 begin` instead"
             }
             KeyState::Staged if is_served(&chain) => {
                 "stops serving it. Its key stays staged, so restore the file before you run \

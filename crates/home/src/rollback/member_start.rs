@@ -154,7 +154,8 @@ impl MemberStart {
             _ => Watermarks::for_proven_disk(&home),
         };
         for file in &mut unconfigured_chains {
-            if file.record.state().is_active() && has_key(membership, file) {
+            // The key is active, or only suspended.
+            if file.record.ledger().inactive_since().is_none() && has_key(membership, file) {
                 // If the process dies after marking the key, no boot record may still prove a disk
                 // snapshot in which the key is active.
                 current.iter().try_for_each(BootRecord::disown).map_err(RollbackError::persist)?;

@@ -15,6 +15,7 @@ use super::{KeyKeeper, lock, required_approvals};
 use crate::call::CallError;
 use crate::custody::HolderReport;
 use crate::key_state::calls::{APPLY_TIMEOUT, RemoveHere, ReportKey};
+use crate::signing::KeyCommand;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -102,10 +103,8 @@ impl KeyKeeper {
         }
 
         let record = self.chain(chain).await?.record;
-        let is_handed_over = record.is_some_and(|record| {
-            record.state() == KeyState::HandedOver
-                || (record.ledger().is_removed() && !record.is_staged())
-        });
+        let is_handed_over = record
+            .is_some_and(|record| record.state() == KeyState::HandedOver || record.is_removed());
         let is_approved = lock(&self.proposals).take_removal(chain, self.host.now());
         if !is_handed_over && !is_approved && !is_permitted {
             return Err(CallError::rejected(
@@ -113,6 +112,16 @@ impl KeyKeeper {
             ));
         }
 
+        self.stop_and_remove(chain).await
+    }
+
+    /// Stores the removal's stop, and only then edits the settings. A standalone signer has nobody
+    /// to tell, and may turn out to need its last chain.
+    pub(super) async fn stop_and_remove(&self, chain: &ChainId) -> Result<(), CallError> {
+        if !self.host.peers().is_empty() {
+            let after = self.record(chain).await?.ledger().handovers.lifted;
+            self.host.queue(chain, KeyCommand::Remove { after }).await?;
+        }
         self.host.remove_chain(chain).await
     }
 }

@@ -77,7 +77,7 @@ impl KeyKeeper {
         });
 
         if moved.count() >= needed.into() && self.host.successor(from).await.as_ref() == Some(to) {
-            self.host.remove_chain(from).await?;
+            self.stop_and_remove(from).await?;
         }
         Ok(())
     }

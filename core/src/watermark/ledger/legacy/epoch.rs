@@ -1,6 +1,7 @@
 //! Dates each change of a ceiling or a handover, so that a disk of version 0.3.0 can be compared.
 
 use crate::types::UnixMillis;
+use crate::watermark::ledger::stops::reached_by;
 use crate::watermark::{KeyEvent, Record};
 
 /// When a ceiling or a handover was last set or lifted, in milliseconds since 1970.
@@ -85,6 +86,17 @@ pub(in crate::watermark) fn epochs_after(
     }
     if after.handovers.lifted > before.handovers.lifted && !is_handed_over(next) {
         epochs.handover = epochs.handover.adopting(dates().map(|peer| peer.handover), now);
+    }
+
+    // A lifting under version 0.3.0 has left only dates, which a lost disk must regain.
+    if let (None, KeyEvent::Recover(reports) | KeyEvent::RecoverUnserved(reports)) = (own, event) {
+        let t = reports.threshold.t().into();
+        let unpaused = peers.iter().filter(|peer| ceiling.or(peer.configured_ceiling()).is_none());
+        let active = peers.iter().filter(|peer| peer.state().is_active() && !is_handed_over(next));
+        epochs = epochs.latest(Epochs {
+            ceiling: reached_by(t, unpaused.map(|it| it.epochs().ceiling)).unwrap_or_default(),
+            handover: reached_by(t, active.map(|it| it.epochs().handover)).unwrap_or_default(),
+        });
     }
     epochs
 }

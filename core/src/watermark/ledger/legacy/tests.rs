@@ -327,3 +327,17 @@ fn one_peer_that_may_be_malicious_does_not_make_a_legacy_stop_a_leftover() {
         assert!(number(&upgraded(Some(&image), KeyEvent::Recover(reports), 30)) > number(&c));
     }
 }
+
+#[test]
+fn lost_disk_regains_the_date_of_a_lifting_only_from_a_threshold() {
+    for (set, lift) in limits().into_iter().take(2) {
+        let image = after_event(&never_limited(), set, 10);
+        let lifted = after_event(&image, lift, 20);
+
+        let restored = upgraded_recovery(None, &[&lifted, &lifted], 30);
+        assert!(signs(&image, &reports_from(&[&lifted, &restored])), "{set:?}");
+
+        let uninformed = upgraded_recovery(None, &[&lifted, &never_limited()], 30);
+        assert!(!signs(&image, &reports_from(&[&lifted, &uninformed])), "{set:?}");
+    }
+}

@@ -225,6 +225,23 @@ fn cosigner_that_was_offline_catches_up_by_itself() {
     signs(&mut node, 1);
 }
 
+#[test]
+fn rename_by_a_bare_threshold_succeeds_and_reloads_when_a_peer_returns() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
+    cluster.terminate(3);
+    assert!(script(cluster.home(1), &rename(CHAIN, NEW)).is(0, "pending", Some(true)));
+    let added = script(cluster.home(2), &rename(CHAIN, NEW));
+    assert!(
+        added.is(0, "done", Some(true)) && added.message.contains("reload --force"),
+        "{added:?}"
+    );
+    changes_none(&cluster, &rename(CHAIN, NEW));
+    signs(&mut node, 5);
+
+    cluster.start(3);
+    wait_key_state(&cluster, NEW, Some("staged"));
+}
+
 /// The new chain stands at height 1, as it does until enough validators have started.
 #[test]
 fn disk_from_before_the_rename_does_not_sign_the_first_height_again() {

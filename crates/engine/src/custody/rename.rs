@@ -167,6 +167,15 @@ impl RenameProgress {
         self.stages().filter(|(_, stage)| *stage == RenameStage::Served).count()
     }
 
+    /// Whether only a threshold is online, and has added the new ID. None of them may then reload
+    /// while the old ID is signing.
+    pub fn is_held_up(&self) -> bool {
+        let is_added = self.is_agreed() && self.lacking().next().is_none() && !self.has_objection();
+        is_added
+            && !self.unavailable().is_empty()
+            && self.supporters() == usize::from(self.threshold)
+    }
+
     pub fn is_finished(&self) -> bool {
         self.served() == self.replies.len()
     }

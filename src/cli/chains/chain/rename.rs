@@ -22,7 +22,7 @@ use crate::types::ChainId;
 Example:
   cosigner chain rename --chain-id juno-1 --to juno-2
 
-Exit codes: 0 approved, or a threshold of cosigners and all online ones serve the new ID; 1 they do
+Exit codes: 0 approved, or a threshold of cosigners and all online ones have the new ID; 1 some do
 not serve it yet; 2 the key cannot get this ID; 3 you answered no, or must name a cluster recovery.")]
 pub(in crate::cli) struct Args {
     /// The current chain ID

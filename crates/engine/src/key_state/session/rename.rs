@@ -53,6 +53,9 @@ impl Session<'_> {
             self.keeper.approve_rename(ApprovedRename { rename: rename.clone(), origin }).await?;
         }
         let served = match self.wait_until_served(rename).await? {
+            Continue(progress) if before.is_held_up() && progress == before => {
+                return Ok(Unchanged(served_message(rename, &progress)));
+            }
             Continue(progress) => served_message(rename, &progress),
             Break(waiting) => return Ok(Pending(waiting)),
         };
@@ -107,8 +110,8 @@ impl Session<'_> {
         }
     }
 
-    /// Waits until the rename [has worked](RenameProgress::has_worked). Breaks with a message if
-    /// approvals are still missing.
+    /// Waits until the rename [has worked](RenameProgress::has_worked), or until only an offline
+    /// cosigner holds up its reloads. Breaks with a message if approvals are still missing.
     async fn wait_until_served(
         &self,
         rename: &Rename,
@@ -129,6 +132,12 @@ impl Session<'_> {
                 Some(progress) if progress.has_worked() => {
                     let waited = self.keeper.elapsed(*worked_at.get_or_insert(self.now()));
                     if progress.is_finished() || waited > RESTART_TIMEOUT {
+                        return Ok(Continue(progress));
+                    }
+                }
+                Some(progress) if progress.is_held_up() && self.keeper.host.is_reload_pending() => {
+                    let waited = self.keeper.elapsed(*worked_at.get_or_insert(self.now()));
+                    if waited > 2 * RESTART_TIMEOUT {
                         return Ok(Continue(progress));
                     }
                 }
@@ -161,10 +170,16 @@ fn served_message(Rename { from, to }: &Rename, progress: &RenameProgress) -> St
     if progress.is_finished() {
         return format!("all cosigners have the key of {from} as {to}\n");
     }
+    let reload = if progress.has_worked() {
+        ""
+    } else {
+        ". They cannot sign without each other, so they serve the new ID only when another is back, \
+         or after `cosigner reload --force`"
+    };
     format!(
         "{} cosigners have the key of {from} as {to}, but {} offline or in state recovery. A \
-         cosigner catches up by itself once it reaches {} that have the new ID\n",
-        progress.served(),
+         cosigner catches up by itself once it reaches {} that have the new ID{reload}\n",
+        progress.supporters(),
         members_and_verb(&progress.unavailable(), "is", "are"),
         progress.threshold
     )

@@ -140,8 +140,8 @@ pub(super) fn check_quorum(holders: &HolderReports) -> Result<()> {
         return Ok(());
     }
     Err(Failed(format!(
-        "{} not responding, recovering or on an earlier release, and this command needs approvals \
-         from {} cosigners. Nothing was changed",
+        "{} not responding or in state recovery, and this command needs approvals from \
+         {} cosigners. Nothing was changed",
         members_and_verb(&holders.unreachable(), "is", "are"),
         holders.threshold
     )))

@@ -75,6 +75,7 @@ mod keys {
     pub mod keygen_options;
     pub mod keys_while_running;
     pub mod migration;
+    pub mod removed_chains;
     pub mod rename;
     pub mod shared_key;
 }
@@ -119,6 +120,7 @@ mod real_nodes {
 /// Restored, copied and lost disks.
 mod rollback {
     pub mod accidents;
+    pub mod after_recovery;
     pub mod another_signer;
     pub mod backups;
     pub mod cluster_recovery;

@@ -57,7 +57,7 @@ pub(super) fn wait_key_state(cluster: &Cluster, chain: &str, expected: Option<&s
 }
 
 /// Waits until a cosigner has finished state recovery, which `/status` reports as `fence`.
-pub(super) fn wait_proven(cluster: &Cluster, id: usize) {
+pub fn wait_proven(cluster: &Cluster, id: usize) {
     let is_recovered = || cluster.try_status(id).is_some_and(|status| status["fence"].is_null());
     wait::until(TIMEOUT, || cluster.log(id), is_recovered);
 }

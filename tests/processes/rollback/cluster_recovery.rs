@@ -19,7 +19,7 @@ use support::wait::{self, TIMEOUT};
 use super::backups::{assert_refuses, backup, lose_machine, restore};
 use crate::membership::changes::{JoinProcess, wait_change_complete, wait_nodes_added};
 
-const ALL: [usize; 3] = [1, 2, 3];
+pub(super) const ALL: [usize; 3] = [1, 2, 3];
 
 /// Runs the command on these cosigners at once. Returns each exit code with the output.
 fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, String)> {
@@ -55,7 +55,7 @@ fn recovery_id(results: &[(i32, String)]) -> u64 {
 
 /// Recovers and starts these cosigners, and returns the recovery ID.
 #[track_caller]
-fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
+pub(super) fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
     let id = recovery_id(&try_recover(cluster, ids, &format!("--wait 60 {flags}")));
     ids.iter().for_each(|id| cluster.start(*id));
     cluster.wait_leader();
@@ -63,20 +63,20 @@ fn recover(cluster: &mut Cluster, ids: &[usize], flags: &str) -> u64 {
 }
 
 #[track_caller]
-fn assert_refused(results: &[(i32, String)], exit_code: i32, reason: &str) {
+pub(super) fn assert_refused(results: &[(i32, String)], exit_code: i32, reason: &str) {
     let is_refused = |(code, text): &(i32, String)| *code == exit_code && text.contains(reason);
     assert!(results.iter().all(is_refused), "{results:#?}");
 }
 
-fn begin(chain: &str, id: u64, height: i64) -> String {
+pub(super) fn begin(chain: &str, id: u64, height: i64) -> String {
     format!("begin --chain-id {chain} --recovery {id} --state-height {height} --skip-chain-check")
 }
 
-fn back_up(cluster: &Cluster, ids: &[usize]) {
+pub(super) fn back_up(cluster: &Cluster, ids: &[usize]) {
     ids.iter().for_each(|id| drop(backup(cluster, *id, &format!("{id}.backup"))));
 }
 
-fn lose_and_restore(cluster: &mut Cluster, ids: &[usize]) {
+pub(super) fn lose_and_restore(cluster: &mut Cluster, ids: &[usize]) {
     ids.iter().for_each(|id| lose_machine(cluster, *id));
     for id in ids {
         assert_eq!(restore(cluster, *id, &format!("{id}.backup"), &[]).0, 0);
@@ -91,7 +91,7 @@ fn replace(cluster: &mut Cluster, id: usize) {
     new.start(cluster, id);
 }
 
-fn stop_all(cluster: &mut Cluster) {
+pub(super) fn stop_all(cluster: &mut Cluster) {
     cluster.running().into_iter().for_each(|id| cluster.kill(id));
 }
 
@@ -296,7 +296,7 @@ fn repeated_rename_passes_the_stop_to_the_new_chain_id() {
 }
 
 /// The command that imports each cosigner's share of the second chain.
-fn import(second: &SecondChain, flags: &str) -> String {
+pub(super) fn import(second: &SecondChain, flags: &str) -> String {
     let (file, passphrase) = (second.path("second/cosigner-{}.share"), second.path("passphrase"));
     format!("share import {file} --passphrase-file {passphrase} {flags}")
 }
@@ -441,7 +441,12 @@ fn rename_replaces_the_share_of_a_dropped_chain() {
 }
 
 #[track_caller]
-fn begin_on<const N: usize>(cluster: &Cluster, holders: [usize; N], chain: &str, id: u64) {
+pub(super) fn begin_on<const N: usize>(
+    cluster: &Cluster,
+    holders: [usize; N],
+    chain: &str,
+    id: u64,
+) {
     let homes = holders.map(|id| (id, cluster.home(id)));
     let reports = at_once_on(homes, &format!("{} --wait 60", begin(chain, id, 20)));
     assert!(reports.iter().all(|it| it.code == 0 && it.state == "done"), "{reports:#?}");

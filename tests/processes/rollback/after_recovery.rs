@@ -1,0 +1,126 @@
+//! Keys that are added to a cluster after its recovery, also on restored cosigners.
+
+use std::fs;
+
+use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::findings::wait_finding;
+use support::script::{at_once, changes_all, changes_none, script};
+use support::second_chain::{SECOND, SecondChain};
+use support::votes::{signs, started};
+
+use super::backups::{assert_refuses, backup, lose_machine, restore};
+use super::cluster_recovery::{
+    ALL, assert_refused, back_up, begin, begin_on, import, lose_and_restore, recover, stop_all,
+};
+use crate::keys::rename::wait_proven;
+
+/// Moves a cosigner to a new machine with a current backup, and leaves it stopped.
+fn move_machine(cluster: &mut Cluster, id: usize) {
+    let name = format!("current-{id}.backup");
+    backup(cluster, id, &name);
+    lose_machine(cluster, id);
+    assert_eq!(restore(cluster, id, &name, &[]).0, 0);
+}
+
+/// Makes a restored home look as if version 0.4.0 had written its backup.
+fn forget_recovery(cluster: &Cluster, id: usize) {
+    fs::remove_file(cluster.home(id).join("recovery.json")).unwrap();
+}
+
+/// A recovered cluster, share files for a key that it does not know, and the recovery ID.
+fn recovered() -> (Cluster, SecondChain, u64) {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    let second = SecondChain::new(&cluster);
+    second.split(&cluster, &["--state-height", "5"]);
+    stop_all(&mut cluster);
+    let id = recover(&mut cluster, &ALL, "");
+    (cluster, second, id)
+}
+
+#[test]
+fn restored_cosigners_do_not_sign_for_a_lost_chain_from_its_old_state() {
+    let (mut cluster, mut second, id) = recovered();
+    for member in [1, 2] {
+        move_machine(&mut cluster, member);
+        assert_refused(&[second.import(&cluster, member)], 3, &format!("`--recovery {id}`"));
+
+        forget_recovery(&cluster, member);
+        assert_eq!(second.import(&cluster, member).0, 0);
+        cluster.start(member);
+        wait_proven(&cluster, member);
+        assert!(cluster.home(member).join("recovery.json").exists());
+    }
+
+    second.refuses(6);
+    let old_begin = format!("begin --chain-id {SECOND} --state-height 5");
+    assert_eq!(script(cluster.home(1), &old_begin).code, 3);
+    begin_on(&cluster, [1, 2], SECOND, id);
+    signs(&mut second.mock_node, 21);
+}
+
+#[test]
+fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
+    let (mut cluster, mut second, id) = recovered();
+    back_up(&cluster, &[1]);
+    stop_all(&mut cluster);
+    let line = import(&second, &format!("--new-since-recovery {id}"));
+    for member in ALL {
+        assert_eq!(script(cluster.home(member), &line.replace("{}", &member.to_string())).code, 0);
+    }
+    ALL.into_iter().for_each(|id| cluster.start(id));
+    ALL.into_iter().for_each(|id| wait_proven(&cluster, id));
+    signs(&mut second.mock_node, 6);
+
+    lose_and_restore(&mut cluster, &[1]);
+    forget_recovery(&cluster, 1);
+    assert_eq!(second.import(&cluster, 1).0, 0);
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+    cluster.kill(3);
+    assert_refuses(&mut second.mock_node, 6);
+    signs(&mut second.mock_node, 7);
+}
+
+#[test]
+fn running_cosigner_refuses_a_key_that_its_command_line_has_accepted() {
+    let (cluster, second, id) = recovered();
+    let line = import(&second, &format!("--new-since-recovery {id}"));
+    let import_on = |id: usize| script(cluster.home(id), &line.replace("{}", &id.to_string()));
+    assert_eq!([1, 2].map(|id| import_on(id).state), ["pending", "pending"]);
+
+    fs::write(cluster.home(1).join("recovery.json"), "damaged").unwrap();
+    let last = import_on(3);
+    assert!(last.code == 1 && last.message.contains("recovery.json"), "{last:?}");
+}
+
+#[test]
+fn rename_after_a_recovery_names_it_although_the_old_id_has_signed() {
+    let (mut cluster, mut provider) = started(ClusterSpec::new(2, 3));
+    stop_all(&mut cluster);
+    let id = recover(&mut cluster, &ALL, "");
+    changes_all(&cluster, &begin(CHAIN, id, 20));
+    signs(&mut provider, 21);
+
+    let rename = |to: &str| format!("chain rename --chain-id {CHAIN} --to {to}");
+    let from_genesis = |chain: &str| format!("begin --chain-id {chain} --state-height 0");
+    let advice = format!("pass `--recovery {id}`");
+    for old in [rename("lost-1"), format!("{} --new-since-recovery {}", rename("lost-1"), id - 1)] {
+        let reports = at_once(&cluster, &old);
+        let is_refused = reports.iter().all(|it| it.code == 3 && it.message.contains(&advice));
+        assert!(is_refused, "{old}: {reports:#?}");
+    }
+
+    // One operator names the recovery, another only approves, and the third does nothing.
+    let lost = format!("{} --recovery {id}", rename("lost-1"));
+    assert_eq!(script(cluster.home(1), &lost).state, "pending");
+    let approval = script(cluster.home(2), &format!("approve --yes --chain-id {CHAIN} --wait 60"));
+    assert!(approval.is(0, "done", Some(true)), "{approval:?}");
+    assert!(wait_finding(&cluster, 3, "key_recovered").contains("lost-1"));
+    changes_none(&cluster, &rename("lost-1"));
+    let reports = at_once(&cluster, &from_genesis("lost-1"));
+    assert!(reports.iter().all(|report| report.code == 3), "{reports:#?}");
+    changes_all(&cluster, &begin("lost-1", id, 600));
+
+    changes_all(&cluster, &format!("{} --new-since-recovery {id}", rename("new-1")));
+    changes_all(&cluster, &from_genesis("new-1"));
+}

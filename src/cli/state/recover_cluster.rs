@@ -105,21 +105,13 @@ fn next_steps(plan: &Plan) -> String {
     )
 }
 
-/// The plan cannot rely on this machine's state, so the operator must apply it.
+/// The plan cannot rely on this machine's watermarks, so the operator must see them.
 fn describe_left_out((member, offer): (&MemberId, &Offer)) -> String {
-    let mut text = format!(
-        "WARNING: cosigner {member} was left out, and is unchanged. Its watermarks and stops no \
-         longer apply.\n"
-    );
-    for KeyOffer { chain, surviving, .. } in &offer.keys {
-        let facts = [
-            surviving.watermark.map(|it| format!("has signed up to height {}", it.height)),
-            surviving.ceiling.map(|it| format!("was paused at height {it}, so pause it again")),
-            surviving.is_stopped.then(|| "was stopped, so another signer may have it".to_owned()),
-        ];
-        text.extend(facts.iter().flatten().map(|fact| format!("  # chain {chain} {fact}\n")));
-    }
-    text
+    let height = |KeyOffer { chain, surviving, .. }: &KeyOffer| {
+        Some(format!("  # chain {chain} has signed up to height {}\n", surviving.watermark?.height))
+    };
+    let heights: String = offer.keys.iter().filter_map(height).collect();
+    format!("WARNING: cosigner {member} was left out, and is unchanged.\n{heights}")
 }
 
 /// The steps that give every member current shares.
@@ -170,9 +162,7 @@ fn describe_key(key: &KeyPlan, plan: &Plan) -> String {
 
     // An operator may paste all these lines into a shell.
     let command = format!("cosigner begin --chain-id {chain} --recovery {} --from-chain", stop.id);
-    let mut left_out = plan.left_out.values().flat_map(|offer| &offer.keys);
-    let is_stopped_elsewhere = left_out.any(|it| it.chain == key.chain && it.surviving.is_stopped);
-    let mut lines = vec![if stop.was_stopped || is_stopped_elsewhere {
+    let mut lines = vec![if stop.was_stopped {
         format!(
             "# WARNING: chain {chain} was staged, handed over, suspended or removed. Only if no \
              other signer has it: {command}"

@@ -220,7 +220,7 @@ fn recovery_is_refused_beside_a_running_or_missing_peer_or_newer_shares() {
 }
 
 #[test]
-fn replacement_that_the_backups_do_not_know_is_left_out_and_reports_its_pause() {
+fn replacement_that_the_backups_do_not_know_is_left_out_and_its_pause_is_kept() {
     let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
     back_up(&cluster, &[1, 2]);
     lose_machine(&mut cluster, 3);
@@ -235,7 +235,7 @@ fn replacement_that_the_backups_do_not_know_is_left_out_and_reports_its_pause() 
     let usable = "generation 1: cosigners 1 and 2 (usable)";
     assert_refused(&try_recover(&cluster, &ALL, "--wait 60"), 3, usable);
     let results = try_recover(&cluster, &ALL, "--drop-unmatched-shares --wait 60");
-    for step in ["cosigner 3 was left out", "paused at height 30", "Then replace cosigner 3"] {
+    for step in ["cosigner 3 was left out", "keeps its ceiling of 30", "Then replace cosigner 3"] {
         assert_refused(&results, 0, step);
     }
     assert!(fs::read(cluster.home(3).join("certificate.key")).unwrap() == certificate);
@@ -245,6 +245,7 @@ fn replacement_that_the_backups_do_not_know_is_left_out_and_reports_its_pause() 
     cluster.wait_leader();
     begin_on(&cluster, [1, 2], CHAIN, id);
     signs(&mut node, 21);
+    assert_refuses(&mut node, 31);
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl KeyOffer {
 /// What all participants write.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The hash of the participants' offers. Machines with the same hash have the same plan.
+    /// The hash of all that the plan is derived from. Machines with the same hash have the same plan.
     pub hash: [u8; 32],
     /// The recovery ID, which `begin` must name.
     pub id: u64,
@@ -165,7 +165,7 @@ impl Plan {
         let numbers = offers.values().flat_map(|it| &it.keys).map(|key| key.surviving.last_number);
         let id = numbers.max().unwrap_or(0).saturating_add(random + 1);
 
-        let keys = plan_keys(&offers, id);
+        let mut keys = plan_keys(&offers, id);
         if keys.iter().all(|key| key.generation.is_none()) {
             return Err(PlanError::TooFewShares);
         }
@@ -180,7 +180,10 @@ impl Plan {
                 return Err(PlanError::UnmatchedShares(*member, chains));
             }
         }
-        Ok(Some(Self { hash, id, keys, left_out: offers_of(&left_out), offers }))
+
+        let left_out = offers_of(&left_out);
+        let hash = if left_out.is_empty() { hash } else { add_stops(&mut keys, &left_out, hash) };
+        Ok(Some(Self { hash, id, keys, left_out, offers }))
     }
 
     /// The members of the recovered cluster: those in the list that belongs to its shares.
@@ -243,6 +246,25 @@ impl KeyPlan {
         let reshared = self.generation.map(|chosen| chosen.number).filter(|number| *number > 1);
         recover_key(self.surviving, self.id, reshared.unwrap_or(0), now)
     }
+}
+
+/// Adds the pauses and handovers of the machines that are left out, and returns the hash of the
+/// resulting plan. An impostor's stop can be lifted, but its watermark could not, and is ignored.
+fn add_stops(
+    keys: &mut [KeyPlan],
+    left_out: &BTreeMap<MemberId, Offer>,
+    hash: [u8; 32],
+) -> [u8; 32] {
+    let mut hash = Sha256::new_with_prefix(hash);
+    for key in keys {
+        let offered = left_out.values().flat_map(|offer| &offer.keys);
+        let own = offered.filter(|it| it.chain == key.chain && it.key == *key.key.as_bytes());
+        let stops =
+            own.map(|it| SurvivingState { watermark: None, last_number: 0, ..it.surviving });
+        key.surviving = stops.fold(key.surviving, SurvivingState::merge);
+        hash.update(serde_json::to_vec(&key.surviving).unwrap_or_default());
+    }
+    hash.finalize().into()
 }
 
 /// The offers of each chain and key.

@@ -4,8 +4,8 @@
 //! participants are therefore the holders of the newest usable shares, and all machines that know
 //! each of them. The others are *left out*: they get no new certificate, and change nothing.
 //!
-//! What an unauthenticated machine says can prevent a recovery or narrow it, but no plan is derived
-//! from it.
+//! What an unauthenticated machine says can prevent a recovery, narrow it or add a stop. It
+//! supplies no certificate, share or watermark.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

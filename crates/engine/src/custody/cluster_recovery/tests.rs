@@ -158,6 +158,21 @@ fn unverified_machine_has_no_part_in_the_plan() {
 }
 
 #[test]
+fn machine_that_is_left_out_adds_its_stops() {
+    let mut all = across_a_replacement([1, 1, 2]);
+    let before = plan(&all).unwrap();
+    let paused = after(&floor(9), KeyEvent::SetCeiling(Height::new(30).ok())).unwrap();
+    offer_of(&mut all, 3).keys = vec![key("a", &[2], after(&paused, KeyEvent::HandOver).ok())];
+
+    let stopped = plan(&all).unwrap();
+    assert_eq!(
+        (stopped.keys[0].stop().id, stopped.keys[0].surviving.ceiling),
+        (before.id + 1, Some(30))
+    );
+    assert_ne!(stopped.hash, before.hash);
+}
+
+#[test]
 fn visitor_counts_only_for_a_member_that_is_missing() {
     let visitors = Machines::from_iter([2, 3, 4, 5].map(|id| machine(id, 4, Vec::new())));
     let mut all = of_mixed_ages([(3, 1); 3]);

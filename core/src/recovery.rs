@@ -24,7 +24,7 @@ mod unserved;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::latest_recovery;
+use crate::added_key::{complete_reports, latest_recovery};
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
@@ -222,6 +222,9 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max();
+        let count = answers.counted().count();
+        let reports =
+            |chain: &ChainId, key: &_| complete_reports(reports(chain, key), count, latest);
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {

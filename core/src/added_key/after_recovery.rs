@@ -6,7 +6,8 @@
 //!
 //! [`admit`] is the only source of a [`FirstRecord`], from which a watermark is created. A stopped
 //! cosigner may have been restored, and then knows less than its peers. Its new watermarks are
-//! therefore [`Unchecked`] until [`confirm`] has seen the answers of its next state recovery.
+//! therefore *unchecked* until [`confirm`] has seen the answers of its next state recovery. A key
+//! that has passed shows the recovery in its ledger, either as a stop or as `new_since`.
 //!
 //! An operator who declares a lost key to be new can still cause a double sign.
 
@@ -16,7 +17,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::types::UnixMillis;
-use crate::watermark::ledger::{RecoveryStop, SurvivingState, Unchecked};
+use crate::watermark::ledger::{RecoveryStop, SurvivingState};
 use crate::watermark::{KeyState, PeerReport, Record, Transition, recover_key};
 
 /// What the operator says about a key that the cluster does not know. Each has a recovery ID.
@@ -104,7 +105,8 @@ pub struct Admission {
     origin: Option<KeyOrigin>,
     /// Whether the existing watermark covers everything that the cluster has signed.
     is_known: bool,
-    unchecked: Option<Unchecked>,
+    new_since: Option<u64>,
+    is_unchecked: bool,
 }
 
 /// The content of a new watermark file.
@@ -124,23 +126,23 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
     let latest = recovery.id();
     let is_known = own.is_some_and(|own| is_listed || latest.is_some_and(|id| covers(own, id)));
     let is_stopped = own.and_then(Record::recovery_stop).is_some();
-    let passes = |unchecked| Admission {
+    let passes = |new_since| Admission {
         stop: None,
         origin: latest.map(if is_stopped { KeyOrigin::LostIn } else { KeyOrigin::NewSince }),
         is_known,
-        unchecked: (!is_proven).then_some(unchecked),
+        new_since,
+        is_unchecked: !is_proven,
     };
     let lost = latest.map(KeyOrigin::LostIn);
-    let stops = |stop| Admission { stop: Some(stop), origin: lost, is_known, unchecked: None };
+    let stops = |stop| Admission { stop: Some(stop), origin: lost, ..passes(None) };
 
     match (origin, recovery) {
         (Some(KeyOrigin::LostIn(id)), _) if latest == Some(id) => {
             Ok(stops(RecoveryStop { id, was_stopped: false }))
         }
-        (Some(KeyOrigin::NewSince(id)), _) if latest == Some(id) => {
-            Ok(passes(Unchecked::NewSince(id)))
-        }
-        _ if is_known || !matches!(by, AddedBy::Operator(_)) => Ok(passes(Unchecked::Imported)),
+        (Some(KeyOrigin::NewSince(id)), _) if latest == Some(id) => Ok(passes(latest)),
+        _ if by == AddedBy::Dkg => Ok(passes(latest)),
+        _ if is_known || !matches!(by, AddedBy::Operator(_)) => Ok(passes(None)),
         (_, KnownRecovery::Unreadable(reason)) => Err(OriginError::Unreadable(reason.clone())),
         // The backups may predate the same rename, so a stop in force passes to the new ID.
         (_, KnownRecovery::Latest(id)) => {
@@ -149,33 +151,51 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
         (Some(_), _) if is_proven || *recovery == KnownRecovery::Never => {
             Err(OriginError::NoRecovery)
         }
-        (Some(KeyOrigin::NewSince(id)), _) => Ok(passes(Unchecked::NewSince(id))),
-        _ => Ok(passes(Unchecked::Imported)),
+        (Some(KeyOrigin::NewSince(id)), _) => Ok(passes(Some(id))),
+        _ => Ok(passes(None)),
     }
 }
 
-/// Decides on an [`Unchecked`] record, once the peers have reported theirs and the `latest`
-/// recovery. Returns the record that the state recovery continues with, if it differs.
+/// Decides on an unchecked record, once the peers have reported theirs and the `latest` recovery.
+/// Returns the record that the state recovery continues with, if it differs.
 pub fn confirm(
     own: &Record,
     latest: Option<u64>,
     peers: &[PeerReport],
     now: UnixMillis,
 ) -> Option<Record> {
-    let unchecked = own.stored_ledger()?.unchecked?;
+    own.stored_ledger().filter(|ledger| ledger.is_unchecked)?;
+    let Some(id) = latest else { return Some(own.clone().with_admission(None, false)) };
 
-    // A stop would spread to the peers, and must not reach a key that is signing there.
-    let has_signed = |peer: &Record| {
-        peer.mark().is_some_and(|mark| mark.fields().is_some() && Some(mark) != own.mark())
-    };
-    let is_accounted_for = |id| {
-        unchecked == Unchecked::NewSince(id)
-            || peers.iter().any(|peer| covers(&peer.record, id) || has_signed(&peer.record))
-    };
-    Some(match latest.filter(|id| !is_accounted_for(*id)) {
-        Some(id) => stop_existing(own, id, 0, now).record().clone(),
-        None => own.clone().with_unchecked(None),
+    let mut checked = peers.iter().map(|peer| peer.record.ledger()).filter(|it| !it.is_unchecked);
+    let is_new = checked.any(|peer| peer.new_since == Some(id));
+    Some(if is_new && own.recovery_stop().is_some() {
+        // The stop would spread to a key that may be signing. The peers report its other stops.
+        own.without_stops(now).with_admission(latest, false)
+    } else if covers(own, id) || peers.iter().any(|peer| covers(&peer.record, id)) {
+        own.clone().with_admission(own.ledger().new_since.filter(|it| *it == id), false)
+    } else {
+        stop_existing(own, id, 0, now).record().clone()
     })
+}
+
+/// Completes the reports on one key from a state recovery with this many `answers`. Version 0.4.0
+/// admitted keys without noting that, so a key counts as new if all those peers serve it.
+pub fn complete_reports(
+    peers: Vec<PeerReport>,
+    answers: usize,
+    latest: Option<u64>,
+) -> Vec<PeerReport> {
+    let is_unmarked = |peer: &&PeerReport| {
+        let is_checked = !peer.record.ledger().is_unchecked;
+        peer.is_served && is_checked && latest.is_some_and(|id| !covers(&peer.record, id))
+    };
+    if peers.iter().filter(is_unmarked).count() < answers {
+        return peers;
+    }
+    let mark =
+        |peer: PeerReport| PeerReport { record: peer.record.with_admission(latest, false), ..peer };
+    peers.into_iter().map(mark).collect()
 }
 
 /// The ID of the latest recovery that at least `count` of these records show.
@@ -190,9 +210,10 @@ pub fn lost_key(id: u64, now: UnixMillis) -> Record {
     recover_key(SurvivingState::default(), id, 0, now).record().clone()
 }
 
-/// Whether the record has been through the recovery `id`.
+/// Whether the record has been through the recovery `id`, or its key is new since.
 fn covers(record: &Record, id: u64) -> bool {
-    record.ledger().recovery.is_some_and(|stop| stop.base_id() >= id)
+    let ledger = record.ledger();
+    ledger.new_since == Some(id) || ledger.recovery.is_some_and(|stop| stop.base_id() >= id)
 }
 
 fn stop_existing(own: &Record, id: u64, min_generation: u32, now: UnixMillis) -> Transition {
@@ -210,9 +231,7 @@ impl KnownRecovery {
     ) -> Self {
         match latest_recovery(records.clone(), 1).or(stored) {
             Some(id) => Self::Latest(id),
-            None if records.into_iter().all(|own| own.ledger().unchecked.is_some()) => {
-                Self::NoRecords
-            }
+            None if records.into_iter().all(|own| own.ledger().is_unchecked) => Self::NoRecords,
             None => Self::Never,
         }
     }
@@ -238,13 +257,18 @@ impl Admission {
 
     /// The record for a key that has no watermark yet. `wanted` is the state that came with it.
     pub fn first_record(self, wanted: Record, now: UnixMillis) -> FirstRecord {
-        FirstRecord(self.lost_record(now).unwrap_or(wanted).with_unchecked(self.unchecked))
+        let record = self.lost_record(now).unwrap_or(wanted);
+        let new_since = self.new_since.or(record.ledger().new_since);
+        FirstRecord(record.with_admission(new_since, self.is_unchecked))
     }
 
     /// Stops a lost key whose existing watermark has not been through the recovery.
     pub fn stop(self, own: &Record, min_generation: u32, now: UnixMillis) -> Option<Transition> {
         let stop = self.stop.filter(|_| !self.is_known)?;
-        Some(stop_existing(own, stop.base_id(), min_generation, now))
+        Some(
+            stop_existing(own, stop.base_id(), min_generation, now)
+                .with_unchecked(self.is_unchecked),
+        )
     }
 }
 

@@ -148,13 +148,12 @@ mod tests {
     use super::*;
     use crate::types::Height;
     use crate::watermark::InactiveReason;
-    use crate::watermark::ledger::Unchecked;
 
     #[test]
     fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {
         let (chain, key, now) =
             (ChainId::new("c").unwrap(), KeyId::from_bytes([7; 32]), UnixMillis(1));
-        let record = Record::staged(now).with_unchecked(Some(Unchecked::Imported));
+        let record = Record::staged(now).with_admission(None, true);
         let files = vec![UnservedWatermark { chain: chain.clone(), key, record }];
         let mut unserved = UnservedChains::new(files, Vec::new(), 3);
 

@@ -31,7 +31,7 @@ use crate::types::Height;
 pub(super) use converge::{Round, Source};
 pub use first_use::{Binding, Form, Occasion};
 pub use legacy::HandoverPosition;
-pub use recovery_stop::{RecoveryStop, SurvivingState, Unchecked};
+pub use recovery_stop::{RecoveryStop, SurvivingState};
 pub use stops::{Stop, Stops};
 
 /// What one cosigner knows about the stops of one key.
@@ -49,10 +49,13 @@ pub struct Ledger {
     /// The latest cluster recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStop>,
-    /// Set until the first state recovery of a watermark that a stopped cosigner has created. It
-    /// means nothing to a peer.
+    /// The key was admitted as new after the cluster recovery with this ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unchecked: Option<Unchecked>,
+    pub new_since: Option<u64>,
+    /// A stopped cosigner has created this record, and no state recovery has
+    /// [confirmed](crate::added_key::confirm) it yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unchecked: bool,
 }
 
 impl Ledger {

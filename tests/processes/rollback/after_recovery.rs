@@ -71,11 +71,15 @@ fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
     ALL.into_iter().for_each(|id| wait_proven(&cluster, id));
     signs(&mut second.mock_node, 6);
 
-    lose_and_restore(&mut cluster, &[1]);
-    forget_recovery(&cluster, 1);
-    assert_eq!(second.import(&cluster, 1).0, 0);
-    cluster.start(1);
-    wait_proven(&cluster, 1);
+    for flags in ["--wait 0".to_owned(), format!("--recovery {id}")] {
+        lose_and_restore(&mut cluster, &[1]);
+        if !flags.contains("--recovery") {
+            forget_recovery(&cluster, 1);
+        }
+        assert_eq!(script(cluster.home(1), &import(&second, &flags).replace("{}", "1")).code, 0);
+        cluster.start(1);
+        wait_proven(&cluster, 1);
+    }
     cluster.kill(3);
     assert_refuses(&mut second.mock_node, 6);
     signs(&mut second.mock_node, 7);

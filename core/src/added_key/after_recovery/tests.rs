@@ -29,6 +29,11 @@ fn first(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Record, OriginErro
     Ok(admit(key, recovery)?.first_record(signed(5), NOW).0)
 }
 
+/// The record of a key that a running cosigner has admitted as new.
+fn admitted(record: Record) -> Record {
+    record.with_admission(Some(20), false)
+}
+
 fn stop_id(record: Record) -> Option<u64> {
     record.recovery_stop().map(|stop| stop.id)
 }
@@ -46,9 +51,8 @@ fn unknown_key_needs_an_origin_that_names_the_latest_recovery() {
     assert_eq!(stop(Some(NewSince(20)), NoRecords), Err(OriginError::NoRecovery));
     assert_eq!(first(import(None), &Never), Ok(signed(5)));
 
-    for by in [AddedBy::Dkg, AddedBy::Peers] {
-        assert_eq!(first(NewKey { by, ..import(None) }, &Latest(20)), Ok(signed(5)));
-    }
+    let added = |by| first(NewKey { by, ..import(None) }, &Latest(20));
+    assert_eq!([AddedBy::Dkg, AddedBy::Peers].map(added), [Ok(admitted(signed(5))), Ok(signed(5))]);
 }
 
 #[test]
@@ -88,36 +92,53 @@ fn new_chain_id_needs_an_origin_unless_the_old_one_is_still_stopped() {
     assert_eq!(rename(&signed(900), Some(NewSince(20))), Ok(None));
 }
 
-/// The stop of a key that a restored cosigner has imported, after its peers have answered.
-fn stop_after_answers(key: NewKey<'_>, latest: Option<u64>, peers: &[Record]) -> Option<u64> {
-    let own = first(NewKey { is_proven: false, ..key }, &NoRecords).unwrap();
+/// The stop of a key that a stopped cosigner has added, after two peers have answered.
+fn stop_after_answers(key: NewKey<'_>, known: &KnownRecovery, peers: &[Record]) -> Option<u64> {
+    let own = first(NewKey { is_proven: false, ..key }, known).unwrap();
     let peers = Vec::from_iter(peers.iter().cloned().map(PeerReport::from));
-    let confirmed = confirm(&own, latest, &peers, NOW).unwrap();
+    let peers = complete_reports(peers, 2, Some(20));
+    let confirmed = confirm(&own, Some(20), &peers, NOW).unwrap();
 
-    assert_eq!(confirm(&confirmed, latest, &peers, NOW), None, "it is decided only once");
+    assert_eq!(confirm(&confirmed, Some(20), &peers, NOW), None, "it is decided only once");
     assert_eq!(confirmed.hrs(), own.hrs());
     stop_id(confirmed)
 }
 
+const REPAIR: NewKey<'static> = NewKey { by: AddedBy::Repair, is_listed: true, ..import(None) };
+
 #[test]
 fn import_on_a_restored_cosigner_is_stopped_by_a_recovery_that_it_did_not_name() {
-    for origin in [None, Some(NewSince(10)), Some(LostIn(20))] {
-        // The same playbook may have run on a peer.
-        for peers in [vec![], vec![signed(5)], vec![Record::staged(NOW)]] {
-            assert_eq!(stop_after_answers(import(origin), Some(20), &peers), Some(20));
+    let unchecked = signed(5).with_admission(None, true);
+    for key in [import(None), import(Some(NewSince(10))), import(Some(LostIn(20))), REPAIR] {
+        // The same playbook may have run on one peer under 0.4.0, or on all peers just now.
+        for peers in [vec![], vec![signed(6)], vec![unchecked.clone(); 2]] {
+            assert_eq!(stop_after_answers(key, &NoRecords, &peers), Some(20), "{key:?}");
         }
     }
-    assert_eq!(stop_after_answers(import(Some(NewSince(20))), Some(20), &[]), None);
-    assert_eq!(stop_after_answers(import(None), None, &[]), None);
+    assert_eq!(stop_after_answers(import(Some(NewSince(20))), &NoRecords, &[]), None);
 
-    let repair = NewKey { by: AddedBy::Repair, is_listed: true, ..import(None) };
-    assert_eq!(stop_after_answers(repair, Some(20), &[signed(5)]), Some(20));
+    let never_recovered = confirm(&unchecked, None, &[], NOW).unwrap();
+    assert!(never_recovered.state().is_active() && !never_recovered.ledger().is_unchecked);
 }
 
 #[test]
-fn import_on_a_restored_cosigner_stops_no_key_that_its_peers_know() {
-    for peer in [signed(4), signed(6), lost_key(20, NOW)] {
-        assert_eq!(stop_after_answers(import(None), Some(20), &[peer]), None);
+fn stopped_cosigner_stops_no_key_that_its_peers_have_admitted_as_new() {
+    let never_signed = Record::never_signed(NOW);
+    let additions =
+        [(import(None), NoRecords), (REPAIR, Latest(20)), (import(Some(LostIn(20))), Latest(20))];
+    for (key, known) in additions {
+        // Version 0.4.0 has admitted the second key.
+        for peers in [vec![admitted(signed(5))], vec![never_signed.clone(); 2]] {
+            assert_eq!(stop_after_answers(key, &known, &peers), None, "{key:?}");
+        }
+    }
+}
+
+#[test]
+fn lost_key_keeps_its_stop_unless_a_checked_peer_has_admitted_it() {
+    let simultaneous = signed(5).with_admission(Some(20), true);
+    for peers in [vec![], vec![signed(6)], vec![simultaneous], vec![lost_key(20, NOW); 2]] {
+        assert_eq!(stop_after_answers(import(Some(LostIn(20))), &Latest(20), &peers), Some(20));
     }
 }
 

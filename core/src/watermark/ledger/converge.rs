@@ -103,6 +103,9 @@ impl<'a> Round<'a> {
         peers.iter().for_each(|peer| ledger.merge_first_uses(peer));
         let recoveries = peers.iter().filter_map(|peer| peer.recovery);
         ledger.recovery = ledger.recovery.max(reached_by(self.quorums.reports, recoveries));
+        let admitted =
+            peers.iter().filter(|peer| !peer.is_unchecked).filter_map(|peer| peer.new_since);
+        ledger.new_since = ledger.new_since.max(reached_by(self.quorums.reports, admitted));
 
         self.merge_left_out(own, &mut ledger, &peers);
         ledger

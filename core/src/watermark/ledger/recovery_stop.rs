@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Binding, Ledger, Occasion, Stop, Stops};
-use crate::types::{Height, Hrs};
+use crate::types::{Height, Hrs, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
 /// Marks one handover as that of a cluster recovery.
@@ -24,17 +24,6 @@ impl RecoveryStop {
     pub(crate) fn base_id(self) -> u64 {
         self.id.saturating_sub(self.was_stopped.into())
     }
-}
-
-/// How a stopped cosigner came to create a watermark. Its peers may know of a recovery that it did
-/// not (see [`crate::added_key::confirm`]).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unchecked {
-    /// The operator has supplied the key's state.
-    Imported,
-    /// The operator has also declared the key new since this recovery.
-    NewSince(u64),
 }
 
 /// What the surviving records of a key show. The default is that of a backup.
@@ -92,7 +81,8 @@ impl SurvivingState {
             // Any command may have been used before.
             first_uses: [Some(Binding { occasion: Occasion::default(), at_unix_ms: 0 }); 3],
             recovery: Some(stop),
-            unchecked: None,
+            new_since: None,
+            is_unchecked: false,
         }
     }
 
@@ -103,13 +93,20 @@ impl SurvivingState {
 }
 
 impl Record {
-    /// The same record with another [`Ledger::unchecked`].
-    pub(crate) fn with_unchecked(self, unchecked: Option<Unchecked>) -> Self {
+    /// The same record with another [`Ledger::new_since`] and [`Ledger::is_unchecked`].
+    pub(crate) fn with_admission(self, new_since: Option<u64>, is_unchecked: bool) -> Self {
         let ledger = self.ledger();
-        if ledger.unchecked == unchecked {
+        if (ledger.new_since, ledger.is_unchecked) == (new_since, is_unchecked) {
             return self;
         }
-        self.with_ledger(Some(Ledger { unchecked, ..ledger }.into()))
+        self.with_ledger(Some(Ledger { new_since, is_unchecked, ..ledger }.into()))
+    }
+
+    /// An active record with the same watermark and minimum generation.
+    pub(crate) fn without_stops(&self, now: UnixMillis) -> Self {
+        let mark = self.mark().cloned();
+        let record = mark.map_or(Self::never_signed(now), |mark| Self::at_mark(mark, now));
+        record.with_min_generation(self.min_generation())
     }
 
     /// The stop of a cluster recovery, until this cosigner has approved or adopted its lifting.

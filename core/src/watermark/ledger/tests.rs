@@ -250,9 +250,16 @@ fn ledger_is_bounded() {
     }
     let (pauses, handovers) = (largest(i64::MAX), largest(InactiveReason::HandedOver));
     let recovery = Some(super::RecoveryStop { id: u64::MAX, was_stopped: false });
-    let (left_out, unchecked) = (Some(u64::MAX), Some(super::Unchecked::NewSince(u64::MAX)));
-    let mut ledger =
-        Ledger { pauses, handovers, left_out, first_uses: [None; 3], recovery, unchecked };
+    let (left_out, new_since) = (Some(u64::MAX), Some(u64::MAX));
+    let mut ledger = Ledger {
+        pauses,
+        handovers,
+        left_out,
+        first_uses: [None; 3],
+        recovery,
+        new_since,
+        is_unchecked: true,
+    };
     let record = ledger
         .clone()
         .applied_to(Record::never_signed(NOW))

@@ -27,6 +27,12 @@ pub fn recover_key(
     Transition { record, lifts: LiftedLimits::Generation, revision: 0 }
 }
 
+impl Transition {
+    pub(crate) fn with_unchecked(self, is_unchecked: bool) -> Self {
+        Self { record: self.record.with_admission(None, is_unchecked), ..self }
+    }
+}
+
 /// Checks `next`, the result of a local event, against the recovery stop of `own`.
 pub(super) fn keep_stop(
     own: &Record,

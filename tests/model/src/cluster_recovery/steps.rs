@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use cosigner_core::added_key::{
-    AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, confirm, lost_key,
+    AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, complete_reports, confirm, lost_key,
 };
 use cosigner_core::types::UnixMillis;
 use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
@@ -294,6 +294,7 @@ impl ClusterRecovery {
 
         let is_checked = self.enforces(Condition::RestoredImportIsChecked);
         let latest = is_checked.then(|| self.recovery_id(machine.era));
+        let peers = complete_reports(peers, self.members - 1, latest);
         let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, &peers, NOW));
         let own = confirmed.as_ref().map(Key::from_record);
         let reports = reports(&peers, threshold(self.threshold, self.members));

@@ -28,6 +28,8 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
         resume_no_other_signer,
         recovery_id: ledger.recovery.map(|stop| stop.id),
         was_stopped_before_recovery: ledger.recovery.is_some_and(|stop| stop.was_stopped),
+        new_since_recovery: ledger.new_since,
+        unchecked: ledger.is_unchecked,
     }
 }
 
@@ -47,7 +49,8 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
         recovery: ledger
             .recovery_id
             .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
-        unchecked: None,
+        new_since: ledger.new_since_recovery,
+        is_unchecked: ledger.unchecked,
     };
     ledger.is_valid().then_some(ledger).ok_or(INVALID)
 }

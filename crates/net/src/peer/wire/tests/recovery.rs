@@ -161,7 +161,8 @@ fn longest_ledger() -> Ledger {
         pauses: stops([i64::MAX; 3], true),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
-        unchecked: None,
+        new_since: Some(u64::MAX),
+        is_unchecked: true,
         first_uses: [2, 3, 4].map(|n| Some(Binding { occasion, at_unix_ms: u64::MAX - n })),
     }
 }

@@ -334,10 +334,11 @@ fn lost_disk_regains_the_date_of_a_lifting_only_from_a_threshold() {
         let image = after_event(&never_limited(), set, 10);
         let lifted = after_event(&image, lift, 20);
 
-        let restored = upgraded_recovery(None, &[&lifted, &lifted], 30);
-        assert!(signs(&image, &reports_from(&[&lifted, &restored])), "{set:?}");
-
-        let uninformed = upgraded_recovery(None, &[&lifted, &never_limited()], 30);
-        assert!(!signs(&image, &reports_from(&[&lifted, &uninformed])), "{set:?}");
+        for (third, is_dropped) in [(&lifted, true), (&never_limited(), false)] {
+            let restored = upgraded_recovery(None, &[&lifted, third], 30);
+            let ledger = upgraded_recovery(Some(&image), &[&lifted, &restored], 40).ledger();
+            let has_no_stop = ledger.pauses.held.is_empty() && ledger.handovers.held.is_empty();
+            assert_eq!(has_no_stop, is_dropped, "{set:?}");
+        }
     }
 }

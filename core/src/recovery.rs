@@ -222,7 +222,8 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max();
-        let count = answers.counted().count();
+        // A confirmed stop or a trusted disk needs fewer answers, which must not admit a key.
+        let count = answers.counted().count().max(self.plan.needed);
         let reports =
             |chain: &ChainId, key: &_| complete_reports(reports(chain, key), count, latest);
 

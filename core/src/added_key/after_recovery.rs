@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::UnixMillis;
 use crate::watermark::ledger::{RecoveryStop, SurvivingState};
-use crate::watermark::{KeyState, PeerReport, Record, Transition, recover_key};
+use crate::watermark::{KeyState, PeerReport, Record, Reports, Transition, recover_key};
 
 /// What the operator says about a key that the cluster does not know. Each has a recovery ID.
 /// The greater one is the safer.
@@ -124,7 +124,8 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
 
     // The watermark of an unlisted key may come from an old playbook's import on a restored peer.
     let latest = recovery.id();
-    let is_known = own.is_some_and(|own| is_listed || latest.is_some_and(|id| covers(own, id)));
+    let is_known =
+        own.is_some_and(|own| is_listed || latest.is_some_and(|id| is_recovered(own, id)));
     let is_stopped = own.and_then(Record::recovery_stop).is_some();
     let passes = |new_since| Admission {
         stop: None,
@@ -161,16 +162,16 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
 pub fn confirm(
     own: &Record,
     latest: Option<u64>,
-    peers: &[PeerReport],
+    Reports { peer_reports: peers, threshold, .. }: Reports<'_>,
     now: UnixMillis,
 ) -> Option<Record> {
     own.stored_ledger().filter(|ledger| ledger.is_unchecked)?;
     let Some(id) = latest else { return Some(own.clone().with_admission(None, false)) };
 
-    let mut checked = peers.iter().map(|peer| peer.record.ledger()).filter(|it| !it.is_unchecked);
-    let is_new = checked.any(|peer| peer.new_since == Some(id));
-    Some(if is_new && own.recovery_stop().is_some() {
-        // The stop would spread to a key that may be signing. The peers report its other stops.
+    let admitted = serving(peers).filter(|peer| peer.ledger().new_since == Some(id));
+    let can_peers_sign = admitted.count() >= threshold.t().into();
+    Some(if can_peers_sign && own.recovery_stop().is_some() {
+        // The stop would spread to a key that is in use. The peers report its other stops.
         own.without_stops(now).with_admission(latest, false)
     } else if covers(own, id) || peers.iter().any(|peer| covers(&peer.record, id)) {
         own.clone().with_admission(own.ledger().new_since.filter(|it| *it == id), false)
@@ -179,18 +180,15 @@ pub fn confirm(
     })
 }
 
-/// Completes the reports on one key from a state recovery with this many `answers`. Version 0.4.0
-/// admitted keys without noting that, so a key counts as new if all those peers serve it.
+/// Completes the reports on one key. Version 0.4.0 admitted keys without noting that, so a key
+/// counts as new if the `needed` number of peers serve it.
 pub fn complete_reports(
     peers: Vec<PeerReport>,
-    answers: usize,
+    needed: usize,
     latest: Option<u64>,
 ) -> Vec<PeerReport> {
-    let is_unmarked = |peer: &&PeerReport| {
-        let is_checked = !peer.record.ledger().is_unchecked;
-        peer.is_served && is_checked && latest.is_some_and(|id| !covers(&peer.record, id))
-    };
-    if peers.iter().filter(is_unmarked).count() < answers {
+    let is_unmarked = |peer: &&Record| latest.is_some_and(|id| !covers(peer, id));
+    if serving(&peers).filter(is_unmarked).count() < needed {
         return peers;
     }
     let mark =
@@ -212,8 +210,17 @@ pub fn lost_key(id: u64, now: UnixMillis) -> Record {
 
 /// Whether the record has been through the recovery `id`, or its key is new since.
 fn covers(record: &Record, id: u64) -> bool {
-    let ledger = record.ledger();
-    ledger.new_since == Some(id) || ledger.recovery.is_some_and(|stop| stop.base_id() >= id)
+    record.ledger().new_since == Some(id) || is_recovered(record, id)
+}
+
+fn is_recovered(record: &Record, id: u64) -> bool {
+    record.ledger().recovery.is_some_and(|stop| stop.base_id() >= id)
+}
+
+/// The checked records of the peers that sign for the chain.
+fn serving(peers: &[PeerReport]) -> impl Iterator<Item = &Record> {
+    let served = peers.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
+    served.filter(|record| !record.ledger().is_unchecked)
 }
 
 fn stop_existing(own: &Record, id: u64, min_generation: u32, now: UnixMillis) -> Transition {

@@ -191,9 +191,9 @@ impl Participant {
     ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.is_unreadable).then_some(&state.record);
-        let confirmed = own.and_then(|own| confirm(own, latest_recovery, peer_reports, now));
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
+        let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
         let next = transition(confirmed.as_ref().or(own), KeyEvent::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.

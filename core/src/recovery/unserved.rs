@@ -128,9 +128,9 @@ impl UnservedChains {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
             let peer_reports = &reports_for(&id.0, &id.1);
-            let confirmed = own.and_then(|own| confirm(own, latest_recovery, peer_reports, now));
-            let event =
-                KeyEvent::RecoverUnserved(Reports { peer_reports, threshold, min_generation: 0 });
+            let reports = Reports { peer_reports, threshold, min_generation: 0 };
+            let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
+            let event = KeyEvent::RecoverUnserved(reports);
             if let Ok(next) = transition(confirmed.as_ref().or(own), event, now)
                 && own != Some(next.record())
             {

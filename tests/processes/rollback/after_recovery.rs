@@ -2,8 +2,11 @@
 
 use std::fs;
 
+use cosigner::types::{ChainId, UnixMillis};
+use cosigner::watermark::{Record, WatermarkFile, file_name};
 use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::findings::wait_finding;
+use support::key;
 use support::script::{at_once, changes_all, changes_none, script};
 use support::second_chain::{SECOND, SecondChain};
 use support::votes::{signs, started};
@@ -83,6 +86,40 @@ fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
     cluster.kill(3);
     assert_refuses(&mut second.mock_node, 6);
     signs(&mut second.mock_node, 7);
+}
+
+#[test]
+fn one_answer_after_a_planned_stop_does_not_admit_a_key() {
+    let (mut cluster, mut second, id) = recovered();
+    changes_all(&cluster, &begin(CHAIN, id, 20));
+
+    // Cosigner 1 gets the key as from an old import under 0.4.0, with nothing in its ledger.
+    cluster.terminate(1);
+    let line = import(&second, &format!("--new-since-recovery {id}")).replace("{}", "1");
+    assert_eq!(script(cluster.home(1), &line).code, 0);
+    let (chain, dir) = (ChainId::new(SECOND).unwrap(), cluster.home(1).join("state/watermarks"));
+    let key = key::public_of(second.path("second.json").as_ref()).id();
+    fs::remove_file(dir.join(file_name(&chain, &key))).unwrap();
+    WatermarkFile::create(&dir, &chain, &key, &Record::never_signed(UnixMillis(1))).unwrap();
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+
+    cluster.wait_peers_connected();
+    cluster.kill(2);
+    cluster.wait_offline(3, &[2]);
+    cluster.terminate(3);
+    cluster.reboot(3);
+    for member in [3, 2] {
+        cluster.start(member);
+        wait_proven(&cluster, member);
+    }
+
+    move_machine(&mut cluster, 2);
+    forget_recovery(&cluster, 2);
+    assert_eq!(second.import(&cluster, 2).0, 0);
+    cluster.start(2);
+    wait_proven(&cluster, 2);
+    second.refuses(6);
 }
 
 #[test]

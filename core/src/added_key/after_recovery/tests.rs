@@ -2,7 +2,7 @@ use super::KeyOrigin::{LostIn, NewSince};
 use super::KnownRecovery::{Latest, Never, NoRecords, Unreadable};
 use super::*;
 use crate::privval::{Fields, Vote, VoteKind};
-use crate::types::{Height, Round, Timestamp};
+use crate::types::{Height, Round, Threshold, Timestamp};
 use crate::watermark::Mark;
 
 const NOW: UnixMillis = UnixMillis(1);
@@ -32,6 +32,10 @@ fn first(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Record, OriginErro
 /// The record of a key that a running cosigner has admitted as new.
 fn admitted(record: Record) -> Record {
     record.with_admission(Some(20), false)
+}
+
+fn reports(peer_reports: &[PeerReport]) -> Reports<'_> {
+    Reports { peer_reports, threshold: Threshold::new(2, 3).unwrap(), min_generation: 0 }
 }
 
 fn stop_id(record: Record) -> Option<u64> {
@@ -67,7 +71,7 @@ fn unreadable_record_refuses_only_an_unknown_key() {
 
 #[test]
 fn unlisted_key_is_known_after_a_recovery_only_if_its_watermark_has_the_stop() {
-    let (dropped, from_peer) = (lost_key(20, NOW), signed(9));
+    let (dropped, from_peer) = (lost_key(20, NOW), admitted(signed(9)));
     let with = |own, origin| admit(NewKey { own: Some(own), ..import(origin) }, &Latest(20));
 
     assert!(with(&dropped, None).is_ok());
@@ -97,9 +101,13 @@ fn stop_after_answers(key: NewKey<'_>, known: &KnownRecovery, peers: &[Record]) 
     let own = first(NewKey { is_proven: false, ..key }, known).unwrap();
     let peers = Vec::from_iter(peers.iter().cloned().map(PeerReport::from));
     let peers = complete_reports(peers, 2, Some(20));
-    let confirmed = confirm(&own, Some(20), &peers, NOW).unwrap();
+    let confirmed = confirm(&own, Some(20), reports(&peers), NOW).unwrap();
 
-    assert_eq!(confirm(&confirmed, Some(20), &peers, NOW), None, "it is decided only once");
+    assert_eq!(
+        confirm(&confirmed, Some(20), reports(&peers), NOW),
+        None,
+        "it is decided only once"
+    );
     assert_eq!(confirmed.hrs(), own.hrs());
     stop_id(confirmed)
 }
@@ -117,7 +125,7 @@ fn import_on_a_restored_cosigner_is_stopped_by_a_recovery_that_it_did_not_name()
     }
     assert_eq!(stop_after_answers(import(Some(NewSince(20))), &NoRecords, &[]), None);
 
-    let never_recovered = confirm(&unchecked, None, &[], NOW).unwrap();
+    let never_recovered = confirm(&unchecked, None, reports(&[]), NOW).unwrap();
     assert!(never_recovered.state().is_active() && !never_recovered.ledger().is_unchecked);
 }
 
@@ -128,16 +136,19 @@ fn stopped_cosigner_stops_no_key_that_its_peers_have_admitted_as_new() {
         [(import(None), NoRecords), (REPAIR, Latest(20)), (import(Some(LostIn(20))), Latest(20))];
     for (key, known) in additions {
         // Version 0.4.0 has admitted the second key.
-        for peers in [vec![admitted(signed(5))], vec![never_signed.clone(); 2]] {
+        for peers in [vec![admitted(signed(5)); 2], vec![never_signed.clone(); 2]] {
             assert_eq!(stop_after_answers(key, &known, &peers), None, "{key:?}");
         }
     }
+    assert_eq!(stop_after_answers(REPAIR, &Latest(20), &[admitted(signed(5))]), None);
 }
 
 #[test]
-fn lost_key_keeps_its_stop_unless_a_checked_peer_has_admitted_it() {
+fn lost_key_keeps_its_stop_unless_a_threshold_of_peers_has_admitted_it() {
     let simultaneous = signed(5).with_admission(Some(20), true);
-    for peers in [vec![], vec![signed(6)], vec![simultaneous], vec![lost_key(20, NOW); 2]] {
+    for peers in
+        [vec![], vec![admitted(signed(6))], vec![simultaneous; 2], vec![lost_key(20, NOW); 2]]
+    {
         assert_eq!(stop_after_answers(import(Some(LostIn(20))), &Latest(20), &peers), Some(20));
     }
 }

@@ -295,9 +295,9 @@ impl ClusterRecovery {
         let is_checked = self.enforces(Condition::RestoredImportIsChecked);
         let latest = is_checked.then(|| self.recovery_id(machine.era));
         let peers = complete_reports(peers, self.members - 1, latest);
-        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, &peers, NOW));
-        let own = confirmed.as_ref().map(Key::from_record);
         let reports = reports(&peers, threshold(self.threshold, self.members));
+        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, reports, NOW));
+        let own = confirmed.as_ref().map(Key::from_record);
         machine.key = Some(apply(own.or(machine.key), KeyEvent::Recover(reports))?);
         Some(())
     }

@@ -58,20 +58,22 @@ fn removal_during_the_import_of_another_chain_keeps_both_edits() {
     let mut second = SecondChain::new(&cluster);
     second.split(&cluster, &["--state-height", "5"]);
     cluster.start_all();
+    // Removing an exported chain needs no approval, which the import's reloads would discard.
+    let out = cluster.directory().display();
+    changes_all(&cluster, &format!("chain export --chain-id ended-1 --out {out}/{{}}.json"));
     for id in [1, 2] {
         assert_eq!(second.import(&cluster, id).0, 0);
     }
 
-    // The import adds its chain to every file just after cosigner 3 has stored its share.
+    // The import adds its chain to every file just after the cosigners have stored their shares.
     let removal = "chain remove --chain-id ended-1";
-    assert_eq!(script(cluster.home(1), removal).state, "pending");
-    let watermarks = || fs::read_dir(cluster.home(3).join("state/watermarks")).unwrap().count();
-    let before = watermarks();
+    let has_stored =
+        |id| fs::read_dir(cluster.home(id).join("state/watermarks")).unwrap().count() > 2;
     let (file, passphrase) = (second.path("second/cosigner-3.share"), second.path("passphrase"));
     let import = format!("share import {file} --passphrase-file {passphrase}");
     thread::scope(|scope| {
         scope.spawn(|| script(cluster.home(3), &import));
-        wait::until(TIMEOUT, || cluster.log(3), || watermarks() > before);
+        wait::until(TIMEOUT, || cluster.log(3), || cluster.ids().into_iter().all(has_stored));
         let removed = script(cluster.home(2), &format!("{removal} --wait 60"));
         assert_eq!(removed.code, 0, "{removed:?}");
     });

@@ -19,7 +19,7 @@ mod stamps;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cosigner_core::types::ChainId;
 use cosigner_engine::call::CallError;
@@ -42,6 +42,9 @@ pub(crate) use origin::SettingsText;
 
 /// How often a cosigner checks again while it waits for its peers.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a reload waits for an import, DKG or reshare, whose leader may have failed.
+const SHARE_RUN_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
@@ -74,6 +77,8 @@ pub(crate) struct Reloader {
     failing_keys: watch::Sender<BTreeSet<String>>,
     is_restarting: watch::Sender<bool>,
     pub(crate) settings: SettingsFile,
+    /// When this cosigner stored a share that not all holders have activated yet.
+    pub(crate) share_stored_at: watch::Sender<Option<Instant>>,
 }
 
 impl Reloader {
@@ -89,6 +94,7 @@ impl Reloader {
             failing_keys: watch::Sender::default(),
             is_restarting: watch::Sender::default(),
             settings: SettingsFile::new(&origin.home),
+            share_stored_at: watch::Sender::default(),
         }
     }
 
@@ -209,10 +215,16 @@ impl Reloader {
                 continue;
             };
 
-            if !chains.is_empty()
-                && let Some(reason) =
-                    self.restart_obstacle(source, &chains, &mut silent_peers).await
-            {
+            let stored_at = *self.share_stored_at.borrow();
+            let obstacle = if chains.is_empty() {
+                None
+            } else if stored_at.is_some_and(|at| at.elapsed() < SHARE_RUN_TIMEOUT) {
+                // A restart would interrupt that command, and leave its new key out.
+                Some("new shares are being activated".to_owned())
+            } else {
+                self.restart_obstacle(source, &chains, &mut silent_peers).await
+            };
+            if let Some(reason) = obstacle {
                 self.state
                     .send_if_modified(|state| state.set_waiting(format!("waiting: {reason}")));
                 tokio::time::sleep(POLL_INTERVAL).await;

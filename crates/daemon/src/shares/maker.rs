@@ -26,7 +26,7 @@ use cosigner_engine::signing::{ChainKey, ChainKeyError, Input, KeyCommand, Unser
 use cosigner_home::config::NewChain;
 use cosigner_home::{HeldGeneration, KnownShares, MemberChange, generation_of};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use crate::chains::KeyFacts;
 use crate::clock::wall;
@@ -67,6 +67,8 @@ pub(crate) struct HomeShareStore {
     imported: Arc<Mutex<BTreeMap<ChainId, (Bytes, ImportExtras)>>>,
     /// The settings of the chain whose key is being generated.
     announced: Arc<Mutex<Option<NewChain>>>,
+    /// Holds back a reload from storing a share until all holders have activated theirs.
+    stored_at: watch::Sender<Option<Instant>>,
 }
 
 /// Caches which generations of shares are on disk, by chain.
@@ -129,6 +131,7 @@ impl ShareStore for HomeShareStore {
             Some(history) => self.imported_state(&key, history).await?,
             None => (Record::never_signed(wall()), AddedBy::Dkg),
         };
+        self.stored_at.send_replace(Some(Instant::now()));
         let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, first, wall());
         self.change(&chain, hold).await
     }
@@ -164,6 +167,7 @@ impl ShareStore for HomeShareStore {
             .await?;
 
         let purged = self.blocking(|home, _| home.open()?.purge()).await;
+        self.stored_at.send_replace(None);
         Ok(purged.err().map(|reason| {
             warn!(%chain, why = %reason,
                 "the previous share was deleted but may still be recoverable from this disk");
@@ -300,9 +304,10 @@ impl HomeShareStore {
         me: MemberId,
         chains: BTreeMap<ChainId, KeyFacts>,
         events: UnboundedSender<EngineEvent>,
+        stored_at: watch::Sender<Option<Instant>>,
     ) -> Self {
         let (known, imported, announced) = Default::default();
-        Self { home, me, chains, events, known, imported, announced }
+        Self { home, me, chains, events, known, imported, announced, stored_at }
     }
 
     pub(super) fn serves(&self, chain: &ChainId) -> bool {

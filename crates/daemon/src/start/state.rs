@@ -131,8 +131,13 @@ impl StartupState {
                 watermarks: self.watermarks.clone(),
                 newly_held: Arc::default(),
             };
-            let share_store =
-                HomeShareStore::new(running_home, me, parts.facts.clone(), events.clone());
+            let share_store = HomeShareStore::new(
+                running_home,
+                me,
+                parts.facts.clone(),
+                events.clone(),
+                reloader.share_stored_at.clone(),
+            );
             Arc::new(ShareMaker::new(me, peers.clone(), share_store))
         });
 

@@ -14,8 +14,9 @@ pub(super) fn chain() -> ChainId {
     ChainId::new("cosmoshub-4").unwrap()
 }
 
+/// Tests search files for these bytes, so they must not look like a byte and the padding after it.
 pub(super) fn share(number: u8) -> KeyShare {
-    let mut bytes = [0; 32];
+    let mut bytes = [0x0a; 32];
     bytes[0] = number;
     KeyShare::from_bytes(Algorithm::Ed25519, &bytes).unwrap()
 }

@@ -312,6 +312,22 @@ fn legacy_stop_stays_unless_the_lifting_covers_the_peer_that_holds_it() {
 }
 
 #[test]
+fn peer_follows_a_lifting_only_if_that_covers_its_numbered_stop() {
+    let [_, b, c] = image_and_upgraded_peers(KeyEvent::SetCeiling(Some(height(9))));
+    let b = lifted_with_a_peer(&b, KeyEvent::SetCeiling(None), &c, 20);
+    let dated = super::PAUSES.0;
+    assert!(dated(&c).will_follow(&dated(&b)));
+
+    let mut earlier_lifting = dated(&b);
+    earlier_lifting.stops.lifted = dated(&c).stops.latest().unwrap() - 1;
+    assert!(!dated(&c).will_follow(&earlier_lifting));
+
+    let mut unnumbered = dated(&c);
+    unnumbered.stops.is_legacy = true;
+    assert!(!unnumbered.will_follow(&dated(&b)));
+}
+
+#[test]
 fn one_peer_that_may_be_malicious_does_not_make_a_legacy_stop_a_leftover() {
     for (set, lift) in limits().into_iter().take(2) {
         let [image, b, c] = image_and_upgraded_peers(set);

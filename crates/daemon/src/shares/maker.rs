@@ -67,7 +67,7 @@ pub(crate) struct HomeShareStore {
     imported: Arc<Mutex<BTreeMap<ChainId, (Bytes, ImportExtras)>>>,
     /// The settings of the chain whose key is being generated.
     announced: Arc<Mutex<Option<NewChain>>>,
-    /// Holds back a reload from storing a share until all holders have activated theirs.
+    /// When a share was stored. A reload waits for a while, so that all holders can activate theirs.
     stored_at: watch::Sender<Option<Instant>>,
 }
 

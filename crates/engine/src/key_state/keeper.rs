@@ -185,7 +185,8 @@ impl KeyKeeper {
         })
     }
 
-    /// The served chains, whose changes of state are noted. Fails unless the disk is proven to be current (I8).
+    /// Returns the served chains, and notes their changes of state. Fails unless the disk is proven
+    /// to be current (I8).
     pub(super) async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, CallError> {
         let snapshot = self.host.snapshot().await?;
         if snapshot.recovery.is_some() {

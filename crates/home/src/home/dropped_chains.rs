@@ -10,8 +10,8 @@ use crate::config::Settings;
 /// cosigners edit `cosigner.toml` themselves, so a deployed copy is easily out of date.
 ///
 /// Dropping a staged or suspended key does not change the state that it shows. Such a chain
-/// therefore gets a warning only if `is_served` says that the cosigner still serves it, and not if it was dropped
-/// long ago.
+/// therefore gets a warning only if `is_served` says that the cosigner still serves it, and not if
+/// it was dropped long ago.
 pub fn dropped_chain_warnings(
     home: &Home,
     settings: &Settings,

@@ -48,7 +48,7 @@ pub use chain_action::{
     HolderReports, HolderState,
 };
 pub use change::{Change, ChangeError, Machine, Role, Roster};
-pub use completion::{Completions, Goal};
+pub use completion::{Completions, Goal, MissedAction};
 pub use error::CustodyError;
 pub use holders::ReshareRequest;
 pub use last_signed::LastSigned;

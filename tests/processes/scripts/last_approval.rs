@@ -64,6 +64,18 @@ fn last_approval_succeeds_after_each_kind_of_action() {
 }
 
 #[test]
+fn last_approval_succeeds_with_a_cosigner_that_was_offline_throughout() {
+    let (mut cluster, _node) = started(ClusterSpec::new(3, 5));
+    cluster.kill(5);
+    (1..=4).for_each(|id| cluster.wait_offline(id, &[5]));
+
+    assert_eq!(script(cluster.home(1), "chain pause --at-height 9").state, "pending");
+    assert_eq!(approve(&cluster, 2).state, "pending");
+    assert!(approve(&cluster, 3).is(0, "done", Some(true)));
+    assert_missed(&approve(&cluster, 4), "paused at height 9");
+}
+
+#[test]
 fn earlier_action_does_not_hide_a_later_proposal() {
     let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
     complete(&cluster, "chain pause --at-height 9");

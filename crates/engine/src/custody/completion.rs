@@ -5,7 +5,7 @@
 //! states, which needs nothing from the peers. An action therefore dates from when this cosigner
 //! has learnt of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::mem::discriminant;
 use std::time::{Duration, Instant};
@@ -91,6 +91,15 @@ impl fmt::Display for Goal {
     }
 }
 
+/// An action that has completed without this cosigner's approval.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissedAction {
+    pub chain: ChainId,
+    pub goal: Goal,
+    /// The peers that have been online since, and so may have proposed a later action.
+    pub possible_proposers: BTreeSet<MemberId>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Approved,
@@ -102,6 +111,7 @@ struct Entry {
     goal: Goal,
     stage: Stage,
     expiry: Instant,
+    online_since: BTreeSet<MemberId>,
 }
 
 /// The last action on each chain.
@@ -109,9 +119,15 @@ struct Entry {
 pub struct Completions {
     states: BTreeMap<ChainId, KeyState>,
     last: BTreeMap<ChainId, Entry>,
+    online: BTreeSet<MemberId>,
 }
 
 impl Completions {
+    pub fn observe_peers(&mut self, online: BTreeSet<MemberId>) {
+        self.last.values_mut().for_each(|entry| entry.online_since.extend(&online));
+        self.online = online;
+    }
+
     pub fn observe(&mut self, chain: &ChainId, state: KeyState, now: Instant) {
         let before = self.states.insert(chain.clone(), state);
         if let Some(goal) = before.and_then(|before| Goal::from_change(before, state)) {
@@ -120,8 +136,7 @@ impl Completions {
     }
 
     pub fn approve(&mut self, chain: &ChainId, goal: Goal, now: Instant) {
-        let entry = Entry { goal, stage: Stage::Approved, expiry: now + APPROVAL_TIMEOUT };
-        self.last.insert(chain.clone(), entry);
+        self.insert(chain, goal, Stage::Approved, now);
     }
 
     pub fn withdraw(&mut self) {
@@ -138,35 +153,46 @@ impl Completions {
             Some(_) if goal == Goal::Removed => return,
             _ => Stage::CompletedWithoutApproval,
         };
-        self.last.insert(chain.clone(), Entry { goal, stage, expiry: now + APPROVAL_TIMEOUT });
+        self.insert(chain, goal, stage, now);
+    }
+
+    fn insert(&mut self, chain: &ChainId, goal: Goal, stage: Stage, now: Instant) {
+        let (expiry, online_since) = (now + APPROVAL_TIMEOUT, self.online.clone());
+        self.last.insert(chain.clone(), Entry { goal, stage, expiry, online_since });
     }
 
     /// The last action, if it has just completed without this cosigner's approval. Without a chain,
     /// that must be an activation, because a bare `--yes` approves no `chain` command.
-    pub fn missed(&self, chain: Option<&ChainId>, now: Instant) -> Option<(ChainId, Goal)> {
+    pub fn missed(&self, chain: Option<&ChainId>, now: Instant) -> Option<MissedAction> {
         let selected = self.last.iter().filter(|(id, _)| chain.is_none_or(|chain| chain == *id));
         let (id, last) = selected.max_by_key(|(_, entry)| entry.expiry)?;
         let is_approvable = chain.is_some() || last.goal == Goal::Active;
-        (last.is_missed(now) && is_approvable).then(|| (id.clone(), last.goal.clone()))
+        last.missed(id, now).filter(|_| is_approvable)
     }
 
     /// The missed actions, each with the time that it has left.
-    pub fn remaining(&self, now: Instant) -> Vec<(ChainId, Goal, Duration)> {
-        let missed = self.last.iter().filter(|(_, last)| last.is_missed(now));
-        missed.map(|(id, last)| (id.clone(), last.goal.clone(), last.expiry - now)).collect()
+    pub fn remaining(&self, now: Instant) -> Vec<(MissedAction, Duration)> {
+        let remaining = |(id, last): (_, &Entry)| Some((last.missed(id, now)?, last.expiry - now));
+        self.last.iter().filter_map(remaining).collect()
     }
 
-    pub fn restore(&mut self, missed: Vec<(ChainId, Goal, Duration)>, now: Instant) {
-        for (chain, goal, left) in missed {
-            let expiry = now + left.min(APPROVAL_TIMEOUT);
-            self.last.insert(chain, Entry { goal, stage: Stage::CompletedWithoutApproval, expiry });
+    pub fn restore(&mut self, missed: Vec<(MissedAction, Duration)>, now: Instant) {
+        for (MissedAction { chain, goal, possible_proposers: online_since }, left) in missed {
+            let (stage, expiry) =
+                (Stage::CompletedWithoutApproval, now + left.min(APPROVAL_TIMEOUT));
+            self.last.insert(chain, Entry { goal, stage, expiry, online_since });
         }
     }
 }
 
 impl Entry {
-    fn is_missed(&self, now: Instant) -> bool {
-        self.stage == Stage::CompletedWithoutApproval && now < self.expiry
+    fn missed(&self, chain: &ChainId, now: Instant) -> Option<MissedAction> {
+        let is_missed = self.stage == Stage::CompletedWithoutApproval && now < self.expiry;
+        is_missed.then(|| MissedAction {
+            chain: chain.clone(),
+            goal: self.goal.clone(),
+            possible_proposers: self.online_since.clone(),
+        })
     }
 }
 
@@ -196,7 +222,7 @@ mod tests {
     }
 
     fn missed(completions: &Completions, now: Instant) -> Option<Goal> {
-        completions.missed(Some(&chain("a")), now).map(|(_, goal)| goal)
+        completions.missed(Some(&chain("a")), now).map(|action| action.goal)
     }
 
     #[test]
@@ -229,6 +255,23 @@ mod tests {
     }
 
     #[test]
+    fn only_peers_that_were_online_since_the_action_may_have_proposed_another() {
+        let now = Instant::now();
+        let peers = |ids: &[u64]| ids.iter().map(|id| MemberId::new(*id).unwrap()).collect();
+        let mut completions = observed(&[Active], now);
+        completions.observe_peers(peers(&[2, 5]));
+        completions.observe_peers(peers(&[2]));
+        completions.observe(&chain("a"), paused(9), now);
+        completions.observe_peers(peers(&[3]));
+        completions.observe_peers(peers(&[]));
+
+        let mut reloaded = Completions::default();
+        reloaded.restore(completions.remaining(now), now);
+        let missed = reloaded.missed(Some(&chain("a")), now).unwrap();
+        assert_eq!(missed.possible_proposers, peers(&[2, 3]));
+    }
+
+    #[test]
     fn action_that_this_cosigner_approved_is_not_missed() {
         let (now, a) = (Instant::now(), chain("a"));
         let mut completions = observed(&[Active], now);
@@ -251,7 +294,7 @@ mod tests {
     fn bare_yes_misses_only_an_activation_that_no_chain_command_has_followed() {
         let now = Instant::now();
         let mut completions = observed(&[Staged, Active], now);
-        assert_eq!(completions.missed(None, now), Some((chain("a"), Goal::Active)));
+        assert_eq!(completions.missed(None, now).unwrap().chain, chain("a"));
 
         completions.complete(&chain("b"), Goal::Exported, now + SECOND);
         assert_eq!(completions.missed(None, now + SECOND), None);

@@ -197,6 +197,7 @@ impl KeyKeeper {
         }
 
         let (mut completions, now) = (lock(&self.completions), self.host.now());
+        completions.observe_peers(snapshot.reachable.into_keys().collect());
         for (chain, own) in &snapshot.chains {
             if let Some(record) = &own.record {
                 completions.observe(chain, record.state(), now);

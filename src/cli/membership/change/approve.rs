@@ -43,7 +43,8 @@ use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 ///
 /// A script cannot review a proposal. In a script, prefer running the proposing command on each
 /// cosigner to `approve --yes`. If nothing is pending, `--yes` still succeeds if the last action has
-/// completed without this cosigner within ten minutes, its goal holds, and all cosigners are online.
+/// completed without this cosigner within ten minutes, its goal holds, and no cosigner has gone
+/// offline since.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{KeyKeeper, lock};
 use crate::call::CallError;
-use crate::custody::{ApprovedRename, Goal};
+use crate::custody::{ApprovedRename, Goal, MissedAction};
 use crate::key_state::calls::{ApplyRename, OpenProposals, RemoveHere};
 
 /// How long the cosigners may take to follow an action, and to reload after it.
@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct KeeperHandoff {
     renames: Vec<(ApprovedRename, Duration)>,
-    missed: Vec<(ChainId, Goal, Duration)>,
+    missed: Vec<(MissedAction, Duration)>,
 }
 
 impl KeyKeeper {
@@ -34,13 +34,14 @@ impl KeyKeeper {
     }
 
     /// The action that has just completed without this cosigner's approval, if its goal still
-    /// holds. All peers must answer, because a silent one may have proposed a later action.
+    /// holds. A peer that has gone offline since could be hiding a later proposal, so it must answer.
     pub async fn missed_action(&self, chain: Option<&ChainId>) -> Option<(ChainId, Goal)> {
         let started = self.host.now();
         while self.elapsed(started) < SETTLE_TIMEOUT {
             let is_current = self.chains().await.is_ok();
-            let (chain, goal) = lock(&self.completions).missed(chain, self.host.now())?;
-            let replies = self.ask_each(self.host.peers(), &OpenProposals).await;
+            let MissedAction { chain, goal, possible_proposers } =
+                lock(&self.completions).missed(chain, self.host.now())?;
+            let replies = self.ask_each(Vec::from_iter(possible_proposers), &OpenProposals).await;
             let have_all_answered = replies.iter().all(|(_, reply)| reply.is_ok());
             if is_current && have_all_answered && self.holds(&chain, &goal).await {
                 return Some((chain, goal));
@@ -77,7 +78,7 @@ impl KeyKeeper {
     /// A rename does not change the key's state, so it is noted here.
     pub(super) async fn rename_for_peer(&self, call: ApplyRename) -> Result<bool, CallError> {
         let (from, goal) = (call.0.from.clone(), Goal::Renamed(call.0.to.clone()));
-        let is_approved = lock(&self.renames).open(self.host.now()).contains(&call.0);
+        let is_approved = lock(&self.renames).get(&call.0, self.host.now()).is_some();
         let is_added = self.apply_rename(call).await?;
         if is_added && !is_approved {
             lock(&self.completions).complete(&from, goal, self.host.now());

@@ -165,3 +165,20 @@ fn grade_relay(staged: &StagedNode<'_>, description: RelayDescription) -> Vec<Fi
     let relay = VerifiedRelay { chain_id: chain.clone(), address: address.to_string(), node };
     vec![Finding { relay: Some(relay), ..Finding::ok(Check::SignerPort, text) }, node_side]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn relay_that_cannot_name_its_chain_must_be_upgraded_before_the_cutover() {
+        let address = "tcp://127.0.0.1:26659".parse().unwrap();
+        let settings = NodeSettings { chain: ChainId::new("c").unwrap(), address };
+        let node = StagedNode { settings: &settings, previous_ids: Vec::new() };
+
+        let findings = grade(&node, ProbeResult::Relay(None), "signer");
+
+        let json = serde_json::to_string(&findings).unwrap();
+        assert!(json.contains("unverified") && json.contains("upgrade the relay now"), "{json}");
+    }
+}

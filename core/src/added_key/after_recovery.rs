@@ -6,11 +6,12 @@
 //!
 //! [`admit`] is the only source of a [`FirstRecord`], from which a watermark is created. A stopped
 //! cosigner may have been restored, and then knows less than its peers. Its new watermarks are
-//! therefore *unchecked* until [`confirm`] has seen the answers of its next state recovery. A key
-//! that has passed shows the recovery in its ledger, either as a stop or as `new_since`.
+//! therefore *unchecked* until [`confirm`] has seen the answers of its next state recovery, which
+//! also decides on the watermarks that it restores.
 //!
-//! An operator who declares a lost key to be new can still cause a double sign.
+//! If t operators declare a lost key to be new, it can still sign twice.
 
+mod confirmation;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +19,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::UnixMillis;
 use crate::watermark::ledger::{RecoveryStop, SurvivingState};
-use crate::watermark::{KeyState, PeerReport, Record, Reports, Transition, recover_key};
+use crate::watermark::{KeyState, Record, Transition, recover_key};
+pub use confirmation::{ReportedRecovery, confirm, note_use};
 
 /// What the operator says about a key that the cluster does not know. Each has a recovery ID.
 /// The greater one is the safer.
@@ -157,48 +159,9 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
     }
 }
 
-/// Decides on an unchecked record, once the peers have reported theirs and the `latest` recovery.
-/// Returns the record that the state recovery continues with, if it differs.
-pub fn confirm(
-    own: &Record,
-    latest: Option<u64>,
-    Reports { peer_reports: peers, threshold, .. }: Reports<'_>,
-    now: UnixMillis,
-) -> Option<Record> {
-    own.stored_ledger().filter(|ledger| ledger.is_unchecked)?;
-    let Some(id) = latest else { return Some(own.clone().with_admission(None, false)) };
-
-    let admitted = serving(peers).filter(|peer| peer.ledger().new_since == Some(id));
-    let can_peers_sign = admitted.count() >= threshold.t().into();
-    Some(if can_peers_sign && own.recovery_stop().is_some() {
-        // The stop would spread to a key that is in use. The peers report its other stops.
-        own.without_stops(now).with_admission(latest, false)
-    } else if covers(own, id) || peers.iter().any(|peer| covers(&peer.record, id)) {
-        own.clone().with_admission(own.ledger().new_since.filter(|it| *it == id), false)
-    } else {
-        stop_existing(own, id, 0, now).record().clone()
-    })
-}
-
-/// Completes the reports on one key. Version 0.4.0 admitted keys without noting that, so a key
-/// counts as new if the `needed` number of peers serve it.
-pub fn complete_reports(
-    peers: Vec<PeerReport>,
-    needed: usize,
-    latest: Option<u64>,
-) -> Vec<PeerReport> {
-    let is_unmarked = |peer: &&Record| latest.is_some_and(|id| !covers(peer, id));
-    if serving(&peers).filter(is_unmarked).count() < needed {
-        return peers;
-    }
-    let mark =
-        |peer: PeerReport| PeerReport { record: peer.record.with_admission(latest, false), ..peer };
-    peers.into_iter().map(mark).collect()
-}
-
 /// The ID of the latest recovery that at least `count` of these records show.
 pub fn latest_recovery<'r>(records: impl Iterator<Item = &'r Record>, count: usize) -> Option<u64> {
-    let mut ids = Vec::from_iter(records.filter_map(|record| record.ledger().recovery));
+    let mut ids = Vec::from_iter(records.filter_map(|record| record.stored_ledger()?.recovery));
     ids.sort_unstable();
     ids.into_iter().nth_back(count.saturating_sub(1)).map(RecoveryStop::base_id)
 }
@@ -208,19 +171,8 @@ pub fn lost_key(id: u64, now: UnixMillis) -> Record {
     recover_key(SurvivingState::default(), id, 0, now).record().clone()
 }
 
-/// Whether the record has been through the recovery `id`, or its key is new since.
-fn covers(record: &Record, id: u64) -> bool {
-    record.ledger().new_since == Some(id) || is_recovered(record, id)
-}
-
 fn is_recovered(record: &Record, id: u64) -> bool {
     record.ledger().recovery.is_some_and(|stop| stop.base_id() >= id)
-}
-
-/// The checked records of the peers that sign for the chain.
-fn serving(peers: &[PeerReport]) -> impl Iterator<Item = &Record> {
-    let served = peers.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
-    served.filter(|record| !record.ledger().is_unchecked)
 }
 
 fn stop_existing(own: &Record, id: u64, min_generation: u32, now: UnixMillis) -> Transition {

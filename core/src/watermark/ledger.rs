@@ -49,9 +49,12 @@ pub struct Ledger {
     /// The latest cluster recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStop>,
-    /// The key was admitted as new after the cluster recovery with this ID.
+    /// An operator or a DKG has declared the key new after the cluster recovery with this ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_since: Option<u64>,
+    /// This cosigner has seen t cosigners serve the key as new after the recovery with this ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub in_use_since: Option<u64>,
     /// A stopped cosigner has created this record, and no state recovery has
     /// [confirmed](crate::added_key::confirm) it yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

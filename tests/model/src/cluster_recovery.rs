@@ -48,6 +48,8 @@ pub enum Condition {
     RenameNamesRecovery,
     /// A restored cosigner checks its import against the recovery that its peers report.
     RestoredImportIsChecked,
+    /// Fewer than t operators declare a lost key to be new.
+    FewWrongAnswers,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +70,8 @@ pub struct ClusterRecovery {
     pub shares_key: bool,
     /// How often one machine is restored from a backup that is newer than the recovery.
     pub restores: u8,
+    /// How many operators declare the lost key to be new.
+    pub wrong_answers: u8,
     pub without: Option<Condition>,
 }
 
@@ -88,6 +92,7 @@ const TWO_OF_THREE: ClusterRecovery = ClusterRecovery {
     backups_lack_key: false,
     shares_key: false,
     restores: 0,
+    wrong_answers: 0,
     without: None,
 };
 
@@ -115,6 +120,10 @@ const RESTORED: Case<ClusterRecovery> = Case {
     name: "2-of-3, restored cosigners import",
     protocol: ClusterRecovery { restores: 2, ..SHARED_KEY.protocol },
 };
+const WRONG_ANSWER: Case<ClusterRecovery> = Case {
+    name: "2-of-3, one operator calls a lost key new",
+    protocol: ClusterRecovery { wrong_answers: 1, shares_key: false, ..RESTORED.protocol },
+};
 
 impl Cases for ClusterRecovery {
     type Condition = Condition;
@@ -122,7 +131,7 @@ impl Cases for ClusterRecovery {
     fn cases() -> Vec<Case<Self>> {
         let larger =
             |name, members| Case { name, protocol: Self { threshold: 3, members, ..TWO_OF_THREE } };
-        let small = [STRAYS, STOPS, TWICE, NEWER_KEY, SHARED_KEY, RESTORED];
+        let small = [STRAYS, STOPS, TWICE, NEWER_KEY, SHARED_KEY, RESTORED, WRONG_ANSWER];
         small.into_iter().chain([larger("3-of-4", 4), larger("3-of-5", 5)]).collect()
     }
 
@@ -143,6 +152,7 @@ impl Cases for ClusterRecovery {
             (Condition::LostKeyIsStopped, NEWER_KEY),
             (Condition::RenameNamesRecovery, SHARED_KEY),
             (Condition::RestoredImportIsChecked, RESTORED),
+            (Condition::FewWrongAnswers, WRONG_ANSWER),
         ]
     }
 

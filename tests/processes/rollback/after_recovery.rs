@@ -40,6 +40,59 @@ fn recovered() -> (Cluster, SecondChain, u64) {
     (cluster, second, id)
 }
 
+/// Imports the second key on a stopped cosigner, as its operator's answer says.
+#[track_caller]
+fn import_on(cluster: &Cluster, second: &SecondChain, member: usize, flags: &str) {
+    let line = import(second, flags).replace("{}", &member.to_string());
+    assert_eq!(script(cluster.home(member), &line).code, 0);
+}
+
+/// Gives a stopped cosigner the second key as version 0.4.0 does, with nothing in its ledger.
+fn import_unmarked(cluster: &Cluster, second: &SecondChain, member: usize, recovery: u64) {
+    import_on(cluster, second, member, &format!("--new-since-recovery {recovery}"));
+    let (chain, dir) =
+        (ChainId::new(SECOND).unwrap(), cluster.home(member).join("state/watermarks"));
+    let key = key::public_of(second.path("second.json").as_ref()).id();
+    fs::remove_file(dir.join(file_name(&chain, &key))).unwrap();
+    WatermarkFile::create(&dir, &chain, &key, &Record::never_signed(UnixMillis(1))).unwrap();
+}
+
+fn start_proven(cluster: &mut Cluster, members: &[usize]) {
+    members.iter().for_each(|id| cluster.start(*id));
+    members.iter().for_each(|id| wait_proven(cluster, *id));
+}
+
+#[test]
+fn one_operator_who_calls_a_lost_key_new_does_not_answer_for_a_restored_cosigner() {
+    let (mut cluster, mut second, id) = recovered();
+    cluster.terminate(1);
+    import_on(&cluster, &second, 1, &format!("--new-since-recovery {id}"));
+    start_proven(&mut cluster, &[1]);
+
+    move_machine(&mut cluster, 2);
+    forget_recovery(&cluster, 2);
+    import_on(&cluster, &second, 2, "--wait 0");
+    start_proven(&mut cluster, &[2]);
+
+    second.refuses(6);
+    begin_on(&cluster, [1, 2], SECOND, id);
+    signs(&mut second.mock_node, 21);
+}
+
+#[test]
+fn restore_does_not_stop_a_key_that_only_a_threshold_has_had_since_the_previous_release() {
+    let (mut cluster, mut second, id) = recovered();
+    stop_all(&mut cluster);
+    [1, 2].into_iter().for_each(|member| import_unmarked(&cluster, &second, member, id));
+    start_proven(&mut cluster, &ALL);
+    signs(&mut second.mock_node, 6);
+
+    move_machine(&mut cluster, 2);
+    start_proven(&mut cluster, &[2]);
+    assert_refuses(&mut second.mock_node, 6);
+    signs(&mut second.mock_node, 7);
+}
+
 #[test]
 fn restored_cosigners_do_not_sign_for_a_lost_chain_from_its_old_state() {
     let (mut cluster, mut second, id) = recovered();
@@ -66,12 +119,10 @@ fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
     let (mut cluster, mut second, id) = recovered();
     back_up(&cluster, &[1]);
     stop_all(&mut cluster);
-    let line = import(&second, &format!("--new-since-recovery {id}"));
     for member in ALL {
-        assert_eq!(script(cluster.home(member), &line.replace("{}", &member.to_string())).code, 0);
+        import_on(&cluster, &second, member, &format!("--new-since-recovery {id}"));
     }
-    ALL.into_iter().for_each(|id| cluster.start(id));
-    ALL.into_iter().for_each(|id| wait_proven(&cluster, id));
+    start_proven(&mut cluster, &ALL);
     signs(&mut second.mock_node, 6);
 
     for flags in ["--wait 0".to_owned(), format!("--recovery {id}")] {
@@ -79,9 +130,8 @@ fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
         if !flags.contains("--recovery") {
             forget_recovery(&cluster, 1);
         }
-        assert_eq!(script(cluster.home(1), &import(&second, &flags).replace("{}", "1")).code, 0);
-        cluster.start(1);
-        wait_proven(&cluster, 1);
+        import_on(&cluster, &second, 1, &flags);
+        start_proven(&mut cluster, &[1]);
     }
     cluster.kill(3);
     assert_refuses(&mut second.mock_node, 6);
@@ -93,16 +143,9 @@ fn one_answer_after_a_planned_stop_does_not_admit_a_key() {
     let (mut cluster, mut second, id) = recovered();
     changes_all(&cluster, &begin(CHAIN, id, 20));
 
-    // Cosigner 1 gets the key as from an old import under 0.4.0, with nothing in its ledger.
     cluster.terminate(1);
-    let line = import(&second, &format!("--new-since-recovery {id}")).replace("{}", "1");
-    assert_eq!(script(cluster.home(1), &line).code, 0);
-    let (chain, dir) = (ChainId::new(SECOND).unwrap(), cluster.home(1).join("state/watermarks"));
-    let key = key::public_of(second.path("second.json").as_ref()).id();
-    fs::remove_file(dir.join(file_name(&chain, &key))).unwrap();
-    WatermarkFile::create(&dir, &chain, &key, &Record::never_signed(UnixMillis(1))).unwrap();
-    cluster.start(1);
-    wait_proven(&cluster, 1);
+    import_unmarked(&cluster, &second, 1, id);
+    start_proven(&mut cluster, &[1]);
 
     cluster.wait_peers_connected();
     cluster.kill(2);
@@ -162,6 +205,12 @@ fn rename_after_a_recovery_names_it_although_the_old_id_has_signed() {
     assert!(reports.iter().all(|report| report.code == 3), "{reports:#?}");
     changes_all(&cluster, &begin("lost-1", id, 600));
 
-    changes_all(&cluster, &format!("{} --new-since-recovery {id}", rename("new-1")));
+    // An operator who only approves is shown the proposer's answer.
+    let new = format!("{} --new-since-recovery {id}", rename("new-1"));
+    assert_eq!(script(cluster.home(1), &new).state, "pending");
+    let approval = script(cluster.home(2), &format!("approve --yes --chain-id {CHAIN} --wait 60"));
+    assert!(approval.is(0, "done", Some(true)), "{approval:?}");
+    assert!(approval.stderr.contains("never had the key for chain new-1"), "{approval:?}");
+    changes_none(&cluster, &new);
     changes_all(&cluster, &from_genesis("new-1"));
 }

@@ -2,12 +2,12 @@ use super::KeyOrigin::{LostIn, NewSince};
 use super::KnownRecovery::{Latest, Never, NoRecords, Unreadable};
 use super::*;
 use crate::privval::{Fields, Vote, VoteKind};
-use crate::types::{Height, Round, Threshold, Timestamp};
+use crate::types::{Height, Round, Timestamp};
 use crate::watermark::Mark;
 
-const NOW: UnixMillis = UnixMillis(1);
+pub(super) const NOW: UnixMillis = UnixMillis(1);
 
-fn signed(height: i64) -> Record {
+pub(super) fn signed(height: i64) -> Record {
     let vote = Vote {
         kind: VoteKind::Precommit,
         height: Height::new(height).unwrap(),
@@ -19,26 +19,22 @@ fn signed(height: i64) -> Record {
 }
 
 /// An import of an unknown key on a running cosigner.
-const fn import(origin: Option<KeyOrigin>) -> NewKey<'static> {
+pub(super) const fn import(origin: Option<KeyOrigin>) -> NewKey<'static> {
     let by = AddedBy::Operator(origin);
     NewKey { by, own: None, renamed: None, is_listed: false, is_proven: true }
 }
 
 /// The first record of a key whose state file ends at height 5.
-fn first(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Record, OriginError> {
+pub(super) fn first(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Record, OriginError> {
     Ok(admit(key, recovery)?.first_record(signed(5), NOW).0)
 }
 
 /// The record of a key that a running cosigner has admitted as new.
-fn admitted(record: Record) -> Record {
+pub(super) fn admitted(record: Record) -> Record {
     record.with_admission(Some(20), false)
 }
 
-fn reports(peer_reports: &[PeerReport]) -> Reports<'_> {
-    Reports { peer_reports, threshold: Threshold::new(2, 3).unwrap(), min_generation: 0 }
-}
-
-fn stop_id(record: Record) -> Option<u64> {
+pub(super) fn stop_id(record: Record) -> Option<u64> {
     record.recovery_stop().map(|stop| stop.id)
 }
 
@@ -94,63 +90,6 @@ fn new_chain_id_needs_an_origin_unless_the_old_one_is_still_stopped() {
     assert_eq!(rename(recover_key(was_stopped, 20, 0, NOW).record(), None), Ok(Some(21)));
     assert_eq!(rename(&signed(900), None), Err(OriginError::Unknown(20)));
     assert_eq!(rename(&signed(900), Some(NewSince(20))), Ok(None));
-}
-
-/// The stop of a key that a stopped cosigner has added, after two peers have answered.
-fn stop_after_answers(key: NewKey<'_>, known: &KnownRecovery, peers: &[Record]) -> Option<u64> {
-    let own = first(NewKey { is_proven: false, ..key }, known).unwrap();
-    let peers = Vec::from_iter(peers.iter().cloned().map(PeerReport::from));
-    let peers = complete_reports(peers, 2, Some(20));
-    let confirmed = confirm(&own, Some(20), reports(&peers), NOW).unwrap();
-
-    assert_eq!(
-        confirm(&confirmed, Some(20), reports(&peers), NOW),
-        None,
-        "it is decided only once"
-    );
-    assert_eq!(confirmed.hrs(), own.hrs());
-    stop_id(confirmed)
-}
-
-const REPAIR: NewKey<'static> = NewKey { by: AddedBy::Repair, is_listed: true, ..import(None) };
-
-#[test]
-fn import_on_a_restored_cosigner_is_stopped_by_a_recovery_that_it_did_not_name() {
-    let unchecked = signed(5).with_admission(None, true);
-    for key in [import(None), import(Some(NewSince(10))), import(Some(LostIn(20))), REPAIR] {
-        // The same playbook may have run on one peer under 0.4.0, or on all peers just now.
-        for peers in [vec![], vec![signed(6)], vec![unchecked.clone(); 2]] {
-            assert_eq!(stop_after_answers(key, &NoRecords, &peers), Some(20), "{key:?}");
-        }
-    }
-    assert_eq!(stop_after_answers(import(Some(NewSince(20))), &NoRecords, &[]), None);
-
-    let never_recovered = confirm(&unchecked, None, reports(&[]), NOW).unwrap();
-    assert!(never_recovered.state().is_active() && !never_recovered.ledger().is_unchecked);
-}
-
-#[test]
-fn stopped_cosigner_stops_no_key_that_its_peers_have_admitted_as_new() {
-    let never_signed = Record::never_signed(NOW);
-    let additions =
-        [(import(None), NoRecords), (REPAIR, Latest(20)), (import(Some(LostIn(20))), Latest(20))];
-    for (key, known) in additions {
-        // Version 0.4.0 has admitted the second key.
-        for peers in [vec![admitted(signed(5)); 2], vec![never_signed.clone(); 2]] {
-            assert_eq!(stop_after_answers(key, &known, &peers), None, "{key:?}");
-        }
-    }
-    assert_eq!(stop_after_answers(REPAIR, &Latest(20), &[admitted(signed(5))]), None);
-}
-
-#[test]
-fn lost_key_keeps_its_stop_unless_a_threshold_of_peers_has_admitted_it() {
-    let simultaneous = signed(5).with_admission(Some(20), true);
-    for peers in
-        [vec![], vec![admitted(signed(6))], vec![simultaneous; 2], vec![lost_key(20, NOW); 2]]
-    {
-        assert_eq!(stop_after_answers(import(Some(LostIn(20))), &Latest(20), &peers), Some(20));
-    }
 }
 
 #[test]

@@ -82,6 +82,7 @@ impl SurvivingState {
             first_uses: [Some(Binding { occasion: Occasion::default(), at_unix_ms: 0 }); 3],
             recovery: Some(stop),
             new_since: None,
+            in_use_since: None,
             is_unchecked: false,
         }
     }

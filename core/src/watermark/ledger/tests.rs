@@ -258,6 +258,7 @@ fn ledger_is_bounded() {
         first_uses: [None; 3],
         recovery,
         new_since,
+        in_use_since: new_since,
         is_unchecked: true,
     };
     let record = ledger

@@ -2,7 +2,7 @@
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
 use crate::types::UnixMillis;
-use crate::watermark::ledger::SurvivingState;
+use crate::watermark::ledger::{Ledger, SurvivingState};
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
 /// The record that all participants of the recovery `id` write. `surviving` must include the
@@ -28,6 +28,13 @@ pub fn recover_key(
 }
 
 impl Transition {
+    /// Sets [`Ledger::in_use_since`].
+    pub(crate) fn of_use(own: &Record, id: u64) -> Self {
+        let ledger = Ledger { in_use_since: Some(id), ..own.ledger() };
+        let record = own.clone().with_ledger(Some(ledger.into()));
+        Self { record, lifts: LiftedLimits::Nothing, revision: 0 }
+    }
+
     pub(crate) fn with_unchecked(self, is_unchecked: bool) -> Self {
         Self { record: self.record.with_admission(None, is_unchecked), ..self }
     }

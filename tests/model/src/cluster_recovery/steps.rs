@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use cosigner_core::added_key::{
-    AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, complete_reports, confirm, lost_key,
+    AddedBy, KeyOrigin, KnownRecovery, NewKey, ReportedRecovery, admit, confirm, lost_key, note_use,
 };
 use cosigner_core::types::UnixMillis;
 use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
-use cosigner_core::watermark::{FileCondition, KeyEvent, converge, execute, recover_key};
+use cosigner_core::watermark::{
+    FileCondition, KeyEvent, Transition, converge, execute, recover_key,
+};
 use stateright::{Model, Property};
 
 use super::{ClusterRecovery, Condition};
@@ -63,6 +65,7 @@ pub struct State {
     losses: u8,
     recoveries: u8,
     restores: u8,
+    wrong_answers: u8,
     stops: u8,
 }
 
@@ -94,6 +97,8 @@ pub enum Step {
     },
     /// Imports the key with its first state.
     Import(usize, Option<KeyOrigin>),
+    /// Imports it, and declares that it is new since the latest recovery.
+    ImportAsNew(usize),
     /// Copies the key from the chain that shares it.
     Rename(usize, AddedBy),
     OtherChainSigns,
@@ -146,6 +151,10 @@ const fn new_key(by: AddedBy) -> NewKey<'static> {
 impl ClusterRecovery {
     fn all(&self) -> Vec<usize> {
         (0..self.members).collect()
+    }
+
+    fn wrong_answers(&self) -> u8 {
+        self.wrong_answers + u8::from(!self.enforces(Condition::FewWrongAnswers))
     }
 
     fn are_previous_machines_gone(&self, state: &State) -> bool {
@@ -293,10 +302,11 @@ impl ClusterRecovery {
         }
 
         let is_checked = self.enforces(Condition::RestoredImportIsChecked);
-        let latest = is_checked.then(|| self.recovery_id(machine.era));
-        let peers = complete_reports(peers, self.members - 1, latest);
+        let id = self.recovery_id(machine.era);
+        let recovery = ReportedRecovery { id, answers: self.members - 1, unanswered: 0 };
         let reports = reports(&peers, threshold(self.threshold, self.members));
-        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, reports, NOW));
+        let own = machine.key.map(Key::record);
+        let confirmed = confirm(own.as_ref(), is_checked.then_some(recovery), reports, NOW);
         let own = confirmed.as_ref().map(Key::from_record);
         machine.key = Some(apply(own.or(machine.key), KeyEvent::Recover(reports))?);
         Some(())
@@ -320,7 +330,10 @@ impl ClusterRecovery {
                     || !self.enforces(Condition::BeginNamesRecovery)
             }
         };
-        is_permitted.then_some(())?;
+        // Each of the t approvers of an ID has a record that has been through the recovery.
+        let peers = state.peer_keys(member).into_iter();
+        let approvers = peers.filter(|key| key.record().ledger().recovery.is_some()).count() + 1;
+        (is_permitted && (id.is_none() || approvers >= self.threshold)).then_some(())?;
 
         state.playbook = id.map(|id| (id, above)).or(state.playbook);
         let floor = Key::above(above).record();
@@ -338,7 +351,10 @@ impl ClusterRecovery {
     fn converge(&self, state: &mut State, member: usize) -> Option<()> {
         let peers = peer_reports_of(&state.peer_keys(member));
         let reports = reports(&peers, threshold(self.threshold, self.members));
-        let next = converge(&state.key(member)?.record(), reports, NOW)?;
+        let (own, era) = (state.key(member)?.record(), state.members[member].machine.era);
+        let noted = note_use(&own, (era > 0).then(|| self.recovery_id(era)), reports);
+        let own = noted.as_ref().map_or(&own, Transition::record);
+        let next = converge(own, reports, NOW).or(noted)?;
         state.members[member].machine.key = Some(Key::from_record(next.record()));
         Some(())
     }
@@ -399,6 +415,9 @@ impl Model for ClusterRecovery {
             let origins =
                 [None, Some(KeyOrigin::NewSince(1)), Some(KeyOrigin::LostIn(state.printed_id))];
             steps.extend(origins.map(|origin| Step::Import(member, origin)));
+            if state.wrong_answers < self.wrong_answers() {
+                steps.push(Step::ImportAsNew(member));
+            }
             if self.shares_key {
                 let sources = origins.map(AddedBy::Operator).into_iter().chain([AddedBy::Peers]);
                 steps.extend(sources.map(|by| Step::Rename(member, by)));
@@ -455,6 +474,10 @@ impl Model for ClusterRecovery {
             }
             Step::Begin { member, id, above } => self.begin(&mut next, member, id, above)?,
             Step::Import(member, origin) => self.import(&mut next, member, origin)?,
+            Step::ImportAsNew(member) => {
+                next.wrong_answers += 1;
+                self.import(&mut next, member, Some(KeyOrigin::NewSince(state.printed_id)))?;
+            }
             Step::Rename(member, by) => self.rename(&mut next, member, by)?,
             Step::OtherChainSigns => next.is_other_chain_signing = true,
             Step::Restore { member, has_recovery_id } => {

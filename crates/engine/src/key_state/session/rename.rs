@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
-use cosigner_core::added_key::AddedBy;
+use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{ChainId, Height, members_and_verb};
 
@@ -46,6 +46,13 @@ impl Session<'_> {
         let needs_approval = (!before.is_agreed() || by != before.added_by())
             && before.own.stage < RenameStage::Added;
         if needs_approval {
+            if let (None, AddedBy::Operator(Some(KeyOrigin::NewSince(id)))) = (origin, by) {
+                self.note(format!(
+                    "another operator has declared that the cluster never had the key for chain \
+                     {to} before recovery {id}. If it may have, run `cosigner chain rename` with \
+                     `--recovery {id}` instead"
+                ));
+            }
             self.confirm(Prompt::Approve(Action::Rename(rename.clone()))).await?;
         }
         self.start_acting()?;

@@ -30,6 +30,7 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
         was_stopped_before_recovery: ledger.recovery.is_some_and(|stop| stop.was_stopped),
         new_since_recovery: ledger.new_since,
         unchecked: ledger.is_unchecked,
+        in_use_since_recovery: ledger.in_use_since,
     }
 }
 
@@ -50,6 +51,7 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
             .recovery_id
             .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
         new_since: ledger.new_since_recovery,
+        in_use_since: ledger.in_use_since_recovery,
         is_unchecked: ledger.unchecked,
     };
     ledger.is_valid().then_some(ledger).ok_or(INVALID)

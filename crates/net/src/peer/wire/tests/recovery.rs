@@ -162,6 +162,7 @@ fn longest_ledger() -> Ledger {
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
         new_since: Some(u64::MAX),
+        in_use_since: Some(u64::MAX - 1),
         is_unchecked: true,
         first_uses: [2, 3, 4].map(|n| Some(Binding { occasion, at_unix_ms: u64::MAX - n })),
     }

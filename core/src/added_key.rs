@@ -11,8 +11,8 @@ mod after_recovery;
 use crate::types::{ChainId, Cluster, ClusterKey};
 use crate::watermark::Stored;
 pub use after_recovery::{
-    AddedBy, Admission, FirstRecord, KeyOrigin, KnownRecovery, NewKey, OriginError,
-    ReportedRecovery, admit, confirm, latest_recovery, lost_key, note_use,
+    AddedBy, Admission, FirstRecord, KeyOrigin, KnownRecovery, NewKey, OriginError, admit, confirm,
+    latest_recovery, lost_key, note_use,
 };
 
 /// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such

@@ -24,7 +24,7 @@ mod unserved;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::{ReportedRecovery, latest_recovery};
+use crate::added_key::latest_recovery;
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
@@ -174,29 +174,10 @@ impl Recovery {
     /// replaced machine that too few have reported.
     pub fn waits_for_confirmation(&self, participant: &Participant, now: UnixMillis) -> bool {
         let reports_for = |chain: &ChainId, key: &_| self.answers.reports_for(chain, key, now);
-        let recovery = || self.cluster_recovery(participant, now);
         self.answers.is_enough()
             && !self.missing().is_empty()
-            && (participant.has_unconfirmed_limit(reports_for, recovery(), now)
+            && (participant.has_unconfirmed_limit(reports_for, now)
                 || self.answers.has_unconfirmed_replacement())
-    }
-
-    /// The latest cluster recovery that enough peers report for any key.
-    fn cluster_recovery(
-        &self,
-        participant: &Participant,
-        now: UnixMillis,
-    ) -> Option<ReportedRecovery> {
-        let required = participant.required_limit_reports();
-        let recovery_in = |(chain, key): &(ChainId, KeyId)| {
-            let peers = self.answers.reports_for(chain, key, now);
-            latest_recovery(peers.iter().map(|peer| &peer.record), required)
-        };
-        let id = self.answers.reported_chains().iter().filter_map(recovery_in).max()?;
-
-        // A confirmed stop or a trusted disk needs fewer answers, which must not admit a key.
-        let answers = self.answers.counted().count().max(self.plan.needed);
-        Some(ReportedRecovery { id, answers, unanswered: self.missing().len() })
     }
 
     /// Adopts the highest watermark on this disk or in the answers for every chain and key, and the
@@ -234,18 +215,24 @@ impl Recovery {
             });
         }
 
-        let recovery = self.cluster_recovery(participant, now);
+        let mut reported = answers.reported_chains();
+        let recovery_in = |(chain, key): &(ChainId, KeyId)| {
+            let peers = reports(chain, key);
+            let records = peers.iter().map(|peer| &peer.record);
+            latest_recovery(records, participant.required_limit_reports())
+        };
+        let latest = reported.iter().filter_map(recovery_in).max();
+
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
             participant
-                .merge(&chain, &reports(&chain, &key), 0, recovery, now)
+                .merge(&chain, &reports(&chain, &key), 0, latest, now)
                 .map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
 
-        let is_unserved = |(chain, key): &(ChainId, KeyId)| participant.key_id(chain) != Some(*key);
-        let reported = answers.reported_chains().into_iter().filter(is_unserved).collect();
-        let unserved = unserved.merge(reported, reports, recovery, now);
+        reported.retain(|(chain, key)| participant.key_id(chain) != Some(*key));
+        let unserved = unserved.merge(reported, reports, latest, now);
 
         for (member, incarnation) in answers.incarnations() {
             participant.record_incarnation(member, incarnation);

@@ -6,10 +6,9 @@
 //!
 //! [`admit`] is the only source of a [`FirstRecord`], from which a watermark is created. A stopped
 //! cosigner may have been restored, and then knows less than its peers. Its new watermarks are
-//! therefore *unchecked* until [`confirm`] has seen the answers of its next state recovery, which
-//! also decides on the watermarks that it restores.
+//! therefore *unchecked* until [`confirm`] has seen the answers of its next state recovery.
 //!
-//! If t operators declare a lost key to be new, it can still sign twice.
+//! An operator who declares a lost key to be new can still cause a double sign.
 
 mod confirmation;
 #[cfg(test)]
@@ -18,9 +17,9 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use crate::types::UnixMillis;
-use crate::watermark::ledger::{RecoveryStop, SurvivingState};
+use crate::watermark::ledger::{RecoveryStop, SurvivingState, Unchecked};
 use crate::watermark::{KeyState, Record, Transition, recover_key};
-pub use confirmation::{ReportedRecovery, confirm, note_use};
+pub use confirmation::{confirm, note_use};
 
 /// What the operator says about a key that the cluster does not know. Each has a recovery ID.
 /// The greater one is the safer.
@@ -108,7 +107,7 @@ pub struct Admission {
     /// Whether the existing watermark covers everything that the cluster has signed.
     is_known: bool,
     new_since: Option<u64>,
-    is_unchecked: bool,
+    unchecked: Option<Unchecked>,
 }
 
 /// The content of a new watermark file.
@@ -129,12 +128,13 @@ pub fn admit(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Admission, Ori
     let is_known =
         own.is_some_and(|own| is_listed || latest.is_some_and(|id| is_recovered(own, id)));
     let is_stopped = own.and_then(Record::recovery_stop).is_some();
+    let unchecked = if by == AddedBy::Repair { Unchecked::Repair } else { Unchecked::Addition };
     let passes = |new_since| Admission {
         stop: None,
         origin: latest.map(if is_stopped { KeyOrigin::LostIn } else { KeyOrigin::NewSince }),
         is_known,
         new_since,
-        is_unchecked: !is_proven,
+        unchecked: (!is_proven).then_some(unchecked),
     };
     let lost = latest.map(KeyOrigin::LostIn);
     let stops = |stop| Admission { stop: Some(stop), origin: lost, ..passes(None) };
@@ -190,7 +190,9 @@ impl KnownRecovery {
     ) -> Self {
         match latest_recovery(records.clone(), 1).or(stored) {
             Some(id) => Self::Latest(id),
-            None if records.into_iter().all(|own| own.ledger().is_unchecked) => Self::NoRecords,
+            None if records.into_iter().all(|own| own.ledger().unchecked.is_some()) => {
+                Self::NoRecords
+            }
             None => Self::Never,
         }
     }
@@ -218,16 +220,18 @@ impl Admission {
     pub fn first_record(self, wanted: Record, now: UnixMillis) -> FirstRecord {
         let record = self.lost_record(now).unwrap_or(wanted);
         let new_since = self.new_since.or(record.ledger().new_since);
-        FirstRecord(record.with_admission(new_since, self.is_unchecked))
+        FirstRecord(record.with_admission(new_since, self.unchecked))
+    }
+
+    /// The content of a watermark file that replaces an unreadable one.
+    pub fn replacement(self, wanted: Transition) -> Transition {
+        wanted.with_unchecked(self.unchecked)
     }
 
     /// Stops a lost key whose existing watermark has not been through the recovery.
     pub fn stop(self, own: &Record, min_generation: u32, now: UnixMillis) -> Option<Transition> {
         let stop = self.stop.filter(|_| !self.is_known)?;
-        Some(
-            stop_existing(own, stop.base_id(), min_generation, now)
-                .with_unchecked(self.is_unchecked),
-        )
+        Some(stop_existing(own, stop.base_id(), min_generation, now).with_unchecked(self.unchecked))
     }
 }
 

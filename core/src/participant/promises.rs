@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checkpoint, Participant};
-use crate::added_key::{ReportedRecovery, confirm};
+use crate::added_key::confirm;
 use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
@@ -138,14 +138,16 @@ impl Participant {
     pub(crate) fn has_unconfirmed_limit(
         &self,
         reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
-        recovery: Option<ReportedRecovery>,
         now: UnixMillis,
     ) -> bool {
         self.chains.iter().any(|(chain, state)| {
             let own = (!state.is_unreadable).then_some(&state.record);
-            let peers = reports_for(chain, &state.key.id);
-            has_unconfirmed_limit(own, &peers, state.weakest_threshold(), now)
-                || recovery.is_some_and(|it| it.is_undecided(own, state.reports(&peers)))
+            has_unconfirmed_limit(
+                own,
+                &reports_for(chain, &state.key.id),
+                state.weakest_threshold(),
+                now,
+            )
         })
     }
 
@@ -177,21 +179,21 @@ impl Participant {
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the
-    /// generations of shares below `min_generation`. Returns the record to write, unless the file
-    /// already holds it.
+    /// generations of shares below `min_generation`. `latest_recovery` is the cluster recovery that
+    /// the peers report. Returns the record to write, unless the file already holds it.
     pub(crate) fn merge(
         &mut self,
         chain: &ChainId,
         peer_reports: &[PeerReport],
         min_generation: u32,
-        recovery: Option<ReportedRecovery>,
+        latest_recovery: Option<u64>,
         now: UnixMillis,
     ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.is_unreadable).then_some(&state.record);
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
-        let confirmed = confirm(own, recovery, reports, now);
+        let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
         let next = transition(confirmed.as_ref().or(own), KeyEvent::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::{ReportedRecovery, confirm};
+use crate::added_key::confirm;
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
@@ -119,7 +119,7 @@ impl UnservedChains {
         &mut self,
         reported: BTreeSet<(ChainId, KeyId)>,
         reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
-        recovery: Option<ReportedRecovery>,
+        latest_recovery: Option<u64>,
         now: UnixMillis,
     ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
@@ -129,8 +129,7 @@ impl UnservedChains {
             let own = self.records.get(&id);
             let peer_reports = &reports_for(&id.0, &id.1);
             let reports = Reports { peer_reports, threshold, min_generation: 0 };
-            // Without a file, this cosigner only hears of the key, and leaves it out.
-            let confirmed = own.and_then(|_| confirm(own, recovery, reports, now));
+            let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
             let event = KeyEvent::RecoverUnserved(reports);
             if let Ok(next) = transition(confirmed.as_ref().or(own), event, now)
                 && own != Some(next.record())
@@ -149,17 +148,17 @@ mod tests {
     use super::*;
     use crate::types::Height;
     use crate::watermark::InactiveReason;
+    use crate::watermark::ledger::Unchecked;
 
     #[test]
     fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {
         let (chain, key, now) =
             (ChainId::new("c").unwrap(), KeyId::from_bytes([7; 32]), UnixMillis(1));
-        let record = Record::staged(now).with_admission(None, true);
+        let record = Record::staged(now).with_admission(None, Some(Unchecked::Addition));
         let files = vec![UnservedWatermark { chain: chain.clone(), key, record }];
         let mut unserved = UnservedChains::new(files, Vec::new(), 3);
 
-        let recovery = ReportedRecovery { id: 20, answers: 2, unanswered: 0 };
-        unserved.merge(BTreeSet::new(), |_, _| Vec::new(), Some(recovery), now);
+        unserved.merge(BTreeSet::new(), |_, _| Vec::new(), Some(20), now);
 
         assert_eq!(unserved.record(&chain, &key).unwrap().recovery_stop().unwrap().id, 20);
     }

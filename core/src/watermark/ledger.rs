@@ -49,16 +49,26 @@ pub struct Ledger {
     /// The latest cluster recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStop>,
-    /// An operator or a DKG has declared the key new after the cluster recovery with this ID.
+    /// The key was admitted here as new after the cluster recovery with this ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_since: Option<u64>,
     /// This cosigner has seen t cosigners serve the key as new after the recovery with this ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_use_since: Option<u64>,
-    /// A stopped cosigner has created this record, and no state recovery has
-    /// [confirmed](crate::added_key::confirm) it yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_unchecked: bool,
+    /// Set if a stopped cosigner has created this record, until a state recovery has
+    /// [confirmed](crate::added_key::confirm) it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<Unchecked>,
+}
+
+/// Why a stopped cosigner has created a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unchecked {
+    /// The key was added.
+    Addition,
+    /// The cosigner already had the key, but its watermark was lost.
+    Repair,
 }
 
 impl Ledger {

@@ -304,15 +304,12 @@ pub struct Ledger {
     pub recovery_id: ::core::option::Option<u64>,
     #[prost(bool, tag = "8")]
     pub was_stopped_before_recovery: bool,
-    /// The ID of the cluster recovery after which the key was admitted as new.
+    /// The ID of the cluster recovery after which the sender has seen a threshold serve the key as new.
     #[prost(uint64, optional, tag = "9")]
-    pub new_since_recovery: ::core::option::Option<u64>,
+    pub in_use_since_recovery: ::core::option::Option<u64>,
     /// The sender has created the record while it was stopped, and no peer has confirmed it yet.
     #[prost(bool, tag = "10")]
     pub unchecked: bool,
-    /// The ID of the cluster recovery after which the sender has seen a threshold serve the key as new.
-    #[prost(uint64, optional, tag = "11")]
-    pub in_use_since_recovery: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stops {

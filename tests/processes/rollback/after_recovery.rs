@@ -1,8 +1,9 @@
 //! Keys that are added to a cluster after its recovery, also on restored cosigners.
 
 use std::fs;
+use std::path::PathBuf;
 
-use cosigner::types::{ChainId, UnixMillis};
+use cosigner::types::{ChainId, KeyId, UnixMillis};
 use cosigner::watermark::{Record, WatermarkFile, file_name};
 use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::findings::wait_finding;
@@ -50,11 +51,20 @@ fn import_on(cluster: &Cluster, second: &SecondChain, member: usize, flags: &str
 /// Gives a stopped cosigner the second key as version 0.4.0 does, with nothing in its ledger.
 fn import_unmarked(cluster: &Cluster, second: &SecondChain, member: usize, recovery: u64) {
     import_on(cluster, second, member, &format!("--new-since-recovery {recovery}"));
+    fs::remove_file(watermark_of(cluster, second, member)).unwrap();
     let (chain, dir) =
         (ChainId::new(SECOND).unwrap(), cluster.home(member).join("state/watermarks"));
-    let key = key::public_of(second.path("second.json").as_ref()).id();
-    fs::remove_file(dir.join(file_name(&chain, &key))).unwrap();
-    WatermarkFile::create(&dir, &chain, &key, &Record::never_signed(UnixMillis(1))).unwrap();
+    WatermarkFile::create(&dir, &chain, &key_of(second), &Record::never_signed(UnixMillis(1)))
+        .unwrap();
+}
+
+fn key_of(second: &SecondChain) -> KeyId {
+    key::public_of(second.path("second.json").as_ref()).id()
+}
+
+fn watermark_of(cluster: &Cluster, second: &SecondChain, member: usize) -> PathBuf {
+    let name = file_name(&ChainId::new(SECOND).unwrap(), &key_of(second));
+    cluster.home(member).join("state/watermarks").join(name)
 }
 
 fn start_proven(cluster: &mut Cluster, members: &[usize]) {
@@ -82,15 +92,25 @@ fn one_operator_who_calls_a_lost_key_new_does_not_answer_for_a_restored_cosigner
 #[test]
 fn restore_does_not_stop_a_key_that_only_a_threshold_has_had_since_the_previous_release() {
     let (mut cluster, mut second, id) = recovered();
+    back_up(&cluster, &[2]);
     stop_all(&mut cluster);
     [1, 2].into_iter().for_each(|member| import_unmarked(&cluster, &second, member, id));
     start_proven(&mut cluster, &ALL);
     signs(&mut second.mock_node, 6);
 
-    move_machine(&mut cluster, 2);
+    // The backup predates the key.
+    lose_and_restore(&mut cluster, &[2]);
+    forget_recovery(&cluster, 2);
+    import_on(&cluster, &second, 2, "--wait 0");
     start_proven(&mut cluster, &[2]);
     assert_refuses(&mut second.mock_node, 6);
     signs(&mut second.mock_node, 7);
+
+    move_machine(&mut cluster, 2);
+    let repair = script(cluster.home(2), &format!("state init --height 5 --chain-id {SECOND}"));
+    assert_eq!(repair.code, 0, "{repair:?}");
+    start_proven(&mut cluster, &[2]);
+    signs(&mut second.mock_node, 8);
 }
 
 #[test]
@@ -139,29 +159,27 @@ fn import_on_a_restored_cosigner_does_not_stop_a_key_that_is_signing() {
 }
 
 #[test]
-fn one_answer_after_a_planned_stop_does_not_admit_a_key() {
-    let (mut cluster, mut second, id) = recovered();
-    changes_all(&cluster, &begin(CHAIN, id, 20));
+fn repairing_an_unchecked_watermark_does_not_skip_its_check() {
+    let (mut cluster, mut second, _) = recovered();
+    for (member, repair) in [(1, "raise --height 5"), (2, "init --height 5")] {
+        move_machine(&mut cluster, member);
+        forget_recovery(&cluster, member);
+        import_on(&cluster, &second, member, "--wait 0");
 
-    cluster.terminate(1);
-    import_unmarked(&cluster, &second, 1, id);
-    start_proven(&mut cluster, &[1]);
+        let watermark = watermark_of(&cluster, &second, member);
+        if repair.starts_with("raise") {
+            fs::write(watermark, "damaged").unwrap();
+        } else {
+            fs::remove_file(watermark).unwrap();
+        }
+        let repaired = script(cluster.home(member), &format!("state {repair} --chain-id {SECOND}"));
+        assert_eq!(repaired.code, 0, "{repaired:?}");
 
-    cluster.wait_peers_connected();
-    cluster.kill(2);
-    cluster.wait_offline(3, &[2]);
-    cluster.terminate(3);
-    cluster.reboot(3);
-    for member in [3, 2] {
-        cluster.start(member);
-        wait_proven(&cluster, member);
+        start_proven(&mut cluster, &[member]);
+        let status = cluster.try_status(member).unwrap();
+        let mut chains = status["chains"].as_array().unwrap().iter();
+        assert_eq!(chains.find(|chain| chain["id"] == SECOND).unwrap()["key_state"], "recovered");
     }
-
-    move_machine(&mut cluster, 2);
-    forget_recovery(&cluster, 2);
-    assert_eq!(second.import(&cluster, 2).0, 0);
-    cluster.start(2);
-    wait_proven(&cluster, 2);
     second.refuses(6);
 }
 

@@ -4,6 +4,7 @@ use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::findings::wait_finding;
 use support::script::{Report, script};
 use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 fn approve(cluster: &Cluster, id: usize) -> Report {
     script(cluster.home(id), &format!("approve --yes --chain-id {CHAIN}"))
@@ -84,6 +85,20 @@ fn earlier_action_does_not_hide_a_later_proposal() {
     assert!(script(cluster.home(3), "approve --yes").message.contains("only with --chain-id"));
 
     cluster.kill(1);
+    assert_nothing_to_approve(&approve(&cluster, 3));
+}
+
+#[test]
+fn cosigner_that_was_offline_for_an_action_hears_from_all_before_it_succeeds() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    cluster.terminate(3);
+    complete(&cluster, "chain pause --at-height 9");
+    assert_eq!(script(cluster.home(1), "chain pause --at-height 5").state, "pending");
+    cluster.kill(1);
+
+    cluster.start(3);
+    let ceiling = || cluster.try_status(3).unwrap_or_default()["chains"][0]["ceiling"].as_i64();
+    wait::until(TIMEOUT, || cluster.log(3), || ceiling() == Some(9));
     assert_nothing_to_approve(&approve(&cluster, 3));
 }
 

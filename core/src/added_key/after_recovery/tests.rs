@@ -31,7 +31,7 @@ pub(super) fn first(key: NewKey<'_>, recovery: &KnownRecovery) -> Result<Record,
 
 /// The record of a key that a running cosigner has admitted as new.
 pub(super) fn admitted(record: Record) -> Record {
-    record.with_admission(Some(20), false)
+    record.with_admission(Some(20), None)
 }
 
 pub(super) fn stop_id(record: Record) -> Option<u64> {

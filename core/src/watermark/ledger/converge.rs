@@ -103,9 +103,6 @@ impl<'a> Round<'a> {
         peers.iter().for_each(|peer| ledger.merge_first_uses(peer));
         let recoveries = peers.iter().filter_map(|peer| peer.recovery);
         ledger.recovery = ledger.recovery.max(reached_by(self.quorums.reports, recoveries));
-        // This permits nothing. It keeps a restored record from passing as one of version 0.4.0.
-        let checked = peers.iter().filter(|peer| !peer.is_unchecked);
-        ledger.new_since = checked.map(|peer| peer.new_since).fold(ledger.new_since, Option::max);
 
         self.merge_left_out(own, &mut ledger, &peers);
         ledger

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, Ledger, Occasion, Stop, Stops};
+use super::{Binding, Ledger, Occasion, Stop, Stops, Unchecked};
 use crate::types::{Height, Hrs, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
@@ -83,7 +83,7 @@ impl SurvivingState {
             recovery: Some(stop),
             new_since: None,
             in_use_since: None,
-            is_unchecked: false,
+            unchecked: None,
         }
     }
 
@@ -94,13 +94,17 @@ impl SurvivingState {
 }
 
 impl Record {
-    /// The same record with another [`Ledger::new_since`] and [`Ledger::is_unchecked`].
-    pub(crate) fn with_admission(self, new_since: Option<u64>, is_unchecked: bool) -> Self {
+    /// The same record with another [`Ledger::new_since`] and [`Ledger::unchecked`].
+    pub(crate) fn with_admission(
+        self,
+        new_since: Option<u64>,
+        unchecked: Option<Unchecked>,
+    ) -> Self {
         let ledger = self.ledger();
-        if (ledger.new_since, ledger.is_unchecked) == (new_since, is_unchecked) {
+        if (ledger.new_since, ledger.unchecked) == (new_since, unchecked) {
             return self;
         }
-        self.with_ledger(Some(Ledger { new_since, is_unchecked, ..ledger }.into()))
+        self.with_ledger(Some(Ledger { new_since, unchecked, ..ledger }.into()))
     }
 
     /// An active record with the same watermark and minimum generation.

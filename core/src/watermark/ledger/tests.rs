@@ -259,7 +259,7 @@ fn ledger_is_bounded() {
         recovery,
         new_since,
         in_use_since: new_since,
-        is_unchecked: true,
+        unchecked: Some(super::Unchecked::Addition),
     };
     let record = ledger
         .clone()

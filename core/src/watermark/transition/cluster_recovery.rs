@@ -2,7 +2,7 @@
 
 use super::{KeyEvent, LiftedLimits, Refusal, Transition};
 use crate::types::UnixMillis;
-use crate::watermark::ledger::{Ledger, SurvivingState};
+use crate::watermark::ledger::{Ledger, SurvivingState, Unchecked};
 use crate::watermark::{Epoch, Epochs, Mark, Record};
 
 /// The record that all participants of the recovery `id` write. `surviving` must include the
@@ -35,8 +35,8 @@ impl Transition {
         Self { record, lifts: LiftedLimits::Nothing, revision: 0 }
     }
 
-    pub(crate) fn with_unchecked(self, is_unchecked: bool) -> Self {
-        Self { record: self.record.with_admission(None, is_unchecked), ..self }
+    pub(crate) fn with_unchecked(self, unchecked: Option<Unchecked>) -> Self {
+        Self { record: self.record.with_admission(None, unchecked), ..self }
     }
 }
 

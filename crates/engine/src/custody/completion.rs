@@ -123,9 +123,13 @@ pub struct Completions {
 }
 
 impl Completions {
-    pub fn observe_peers(&mut self, online: BTreeSet<MemberId>) {
-        self.last.values_mut().for_each(|entry| entry.online_since.extend(&online));
-        self.online = online;
+    /// Call this after [`Self::observe`], because those changes may predate the connections.
+    pub fn observe_peers(&mut self, connected: BTreeSet<MemberId>, peers: &[MemberId]) {
+        self.last.values_mut().for_each(|entry| entry.online_since.extend(&connected));
+
+        // A cosigner outside the majority cannot tell which peers are online.
+        let is_cut_off = connected.len() < peers.len().div_ceil(2);
+        self.online = if is_cut_off { peers.iter().copied().collect() } else { connected };
     }
 
     pub fn observe(&mut self, chain: &ChainId, state: KeyState, now: Instant) {
@@ -257,18 +261,23 @@ mod tests {
     #[test]
     fn only_peers_that_were_online_since_the_action_may_have_proposed_another() {
         let now = Instant::now();
-        let peers = |ids: &[u64]| ids.iter().map(|id| MemberId::new(*id).unwrap()).collect();
-        let mut completions = observed(&[Active], now);
-        completions.observe_peers(peers(&[2, 5]));
-        completions.observe_peers(peers(&[2]));
-        completions.observe(&chain("a"), paused(9), now);
-        completions.observe_peers(peers(&[3]));
-        completions.observe_peers(peers(&[]));
+        let peers =
+            |ids: &[u64]| BTreeSet::from_iter(ids.iter().map(|id| MemberId::new(*id).unwrap()));
+        let all = Vec::from_iter(peers(&[2, 3, 4, 5]));
+        let proposers = |connected_before: &[u64]| {
+            let mut completions = observed(&[Active], now);
+            completions.observe_peers(peers(connected_before), &all);
+            completions.observe(&chain("a"), paused(9), now);
+            completions.observe_peers(peers(&[2, 4]), &all);
 
-        let mut reloaded = Completions::default();
-        reloaded.restore(completions.remaining(now), now);
-        let missed = reloaded.missed(Some(&chain("a")), now).unwrap();
-        assert_eq!(missed.possible_proposers, peers(&[2, 3]));
+            let mut reloaded = Completions::default();
+            reloaded.restore(completions.remaining(now), now);
+            reloaded.observe_peers(peers(&[]), &all);
+            reloaded.missed(Some(&chain("a")), now).unwrap().possible_proposers
+        };
+
+        assert_eq!(proposers(&[2, 3]), peers(&[2, 3, 4]));
+        assert_eq!(proposers(&[2]), peers(&[2, 3, 4, 5]));
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl KeyKeeper {
         let mut inactive_at_start = BTreeSet::new();
         let mut not_dialled = BTreeSet::new();
         let mut completions = Completions::default();
+        completions.observe_peers(BTreeSet::new(), &host.peers());
         for (chain, key, record) in chains {
             keys.insert(chain.clone(), key.clone());
             if let Some(record) = record {
@@ -197,12 +198,12 @@ impl KeyKeeper {
         }
 
         let (mut completions, now) = (lock(&self.completions), self.host.now());
-        completions.observe_peers(snapshot.reachable.into_keys().collect());
         for (chain, own) in &snapshot.chains {
             if let Some(record) = &own.record {
                 completions.observe(chain, record.state(), now);
             }
         }
+        completions.observe_peers(snapshot.reachable.into_keys().collect(), &self.host.peers());
         drop(completions);
         Ok(snapshot.chains)
     }

@@ -95,7 +95,7 @@ const STALE_SHARES_REASON: &str = "it answered, but its shares are stale, so it 
 
 /// Status text for a peer whose answer is needed to confirm what too few peers have reported.
 const UNCONFIRMED_REASON: &str = "its answer is also needed, because the other cosigners disagree about a \
-    new key, a ceiling, a handover, a replaced machine or the share generation in use";
+    ceiling, a handover, a replaced machine or the share generation in use";
 
 /// Why a peer is awaited after a planned stop.
 const CONFIRMER_REASON: &str = "it must confirm the planned stop";

@@ -1,6 +1,6 @@
 //! Opens the disk for a command, with the checks and warnings that several commands share.
 
-use cosigner_core::added_key::{AddedBy, FirstRecord};
+use cosigner_core::added_key::{AddedBy, Admission};
 use cosigner_core::types::{ChainId, KeyId, name_members};
 use cosigner_core::watermark::{FileCondition, FileError, Record, peek};
 
@@ -57,15 +57,9 @@ pub(super) fn is_exactly_at(
         && peek(&home.watermarks(), chain, key).is_ok_and(|stored| is_wanted(stored.record))
 }
 
-/// The content of a missing watermark that the operator supplies.
-pub(super) fn first_record(
-    home: &Home,
-    (chain, key): (&ChainId, KeyId),
-    record: Record,
-) -> Result<FirstRecord, Failure> {
-    let admission = Arrival { is_proven: false, ..Arrival::running(chain, key, AddedBy::Repair) }
-        .admit(home)?;
-    Ok(admission.first_record(record, now()))
+/// The conditions under which the operator may replace a missing or unreadable watermark.
+pub(super) fn admit_repair(home: &Home, chain: &ChainId, key: KeyId) -> Result<Admission, Failure> {
+    Ok(Arrival { is_proven: false, ..Arrival::running(chain, key, AddedBy::Repair) }.admit(home)?)
 }
 
 /// Builds the error for an unusable watermark file, which names the command that repairs it.

@@ -10,7 +10,7 @@ use cosigner_core::watermark::{Fault, KeyEvent, Mark, Record, Refusal, highest, 
 
 use super::StoppedHome;
 use super::describe::{HANDED_OVER_HINT, describe_hrs};
-use super::disk::{check_not_recovered, first_record, warn_of_confirmers, watermark_failure};
+use super::disk::{admit_repair, check_not_recovered, warn_of_confirmers, watermark_failure};
 use super::file::StateFiles;
 use super::history_check::{check_not_below_history, check_votes_seen};
 use super::replicated::last_replicated;
@@ -157,7 +157,8 @@ fn create(
     }
     check_not_below_history(stopped, (chain, &key.id()), Some(mark.hrs()))?;
 
-    let first = first_record(stopped.home, (chain, key.id()), Record::imported(mark, now()))?;
+    let admission = admit_repair(stopped.home, chain, key.id())?;
+    let first = admission.first_record(Record::imported(mark, now()), now());
     stopped.open_disk()?.create(chain, &key.id(), &first)?;
     Ok(ImportEffect::Created(first.record().mark().cloned()))
 }

@@ -4,7 +4,7 @@ use cosigner_core::types::{ChainId, Height};
 use cosigner_core::watermark::{Fault, Record, peek};
 
 use super::StoppedHome;
-use super::disk::{first_record, is_exactly_at};
+use super::disk::{admit_repair, is_exactly_at};
 use super::history_check::check_not_below_history;
 use super::select::select_key;
 use crate::failure::Failure;
@@ -41,6 +41,7 @@ pub fn init<'t>(
     {
         check_not_below_history(stopped, (chain, &key.id()), record.hrs())?;
     }
-    disk.init(chain, &key.id(), &first_record(home, (chain, key.id()), record.clone())?)?;
+    let first = admit_repair(home, chain, key.id())?.first_record(record.clone(), now());
+    disk.init(chain, &key.id(), &first)?;
     Ok(Init { chain, record, is_changed: true })
 }

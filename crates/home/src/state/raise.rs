@@ -14,7 +14,9 @@ use cosigner_core::watermark::{
 
 use super::StoppedHome;
 use super::describe::describe_hrs;
-use super::disk::{check_not_recovered, is_exactly_at, warn_of_confirmers, watermark_failure};
+use super::disk::{
+    admit_repair, check_not_recovered, is_exactly_at, warn_of_confirmers, watermark_failure,
+};
 use super::history_check::{check_not_below_history, check_votes_seen};
 use super::select::{check_unambiguous_chain, select_key};
 use crate::failure::Failure;
@@ -60,6 +62,7 @@ pub fn raise(
                 describe_hrs(Some(recorded))
             )));
         }
+        next if before.record.is_none() => admit_repair(home, chain, key)?.replacement(next?),
         next => next?,
     };
 

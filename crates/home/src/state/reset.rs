@@ -8,7 +8,7 @@ use cosigner_core::watermark::{KeyEvent, Refusal, peek, transition};
 
 use super::StoppedHome;
 use super::describe::describe_hrs;
-use super::disk::check_not_recovered;
+use super::disk::{admit_repair, check_not_recovered};
 use super::select::select_key;
 use crate::failure::Failure;
 use crate::rollback::now;
@@ -41,6 +41,7 @@ pub fn reset(
                  signed here. It stays staged on the new network until you run `cosigner begin`"
             )));
         }
+        next if current_record.is_none() => admit_repair(home, chain, id)?.replacement(next?),
         next => next?,
     };
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use cosigner_core::added_key::{
-    AddedBy, KeyOrigin, KnownRecovery, NewKey, ReportedRecovery, admit, confirm, lost_key, note_use,
+    AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, confirm, lost_key, note_use,
 };
 use cosigner_core::types::UnixMillis;
 use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
@@ -297,16 +297,15 @@ impl ClusterRecovery {
         let peers = peer_reports_of(&state.peer_keys(member));
         let machine = &mut state.members[member].machine;
         machine.restored.take()?;
-        if machine.key.is_none() && peers.is_empty() {
+        // Where an operator may be wrong, the backup lacks the key, as in the recovery.
+        if machine.key.is_none() && (peers.is_empty() || self.wrong_answers > 0) {
             return Some(());
         }
 
         let is_checked = self.enforces(Condition::RestoredImportIsChecked);
-        let id = self.recovery_id(machine.era);
-        let recovery = ReportedRecovery { id, answers: self.members - 1, unanswered: 0 };
+        let latest = is_checked.then(|| self.recovery_id(machine.era));
         let reports = reports(&peers, threshold(self.threshold, self.members));
-        let own = machine.key.map(Key::record);
-        let confirmed = confirm(own.as_ref(), is_checked.then_some(recovery), reports, NOW);
+        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, reports, NOW));
         let own = confirmed.as_ref().map(Key::from_record);
         machine.key = Some(apply(own.or(machine.key), KeyEvent::Recover(reports))?);
         Some(())

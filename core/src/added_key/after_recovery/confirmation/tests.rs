@@ -2,11 +2,12 @@ use super::*;
 use crate::added_key::KeyOrigin::{LostIn, NewSince};
 use crate::added_key::KnownRecovery::{Latest, NoRecords};
 use crate::added_key::after_recovery::tests::{NOW, admitted, first, import, signed, stop_id};
-use crate::added_key::{AddedBy, KnownRecovery, NewKey};
+use crate::added_key::{AddedBy, KnownRecovery, NewKey, lost_key};
 use crate::types::Threshold;
 use crate::watermark::{KeyEvent, transition};
 
-/// The answers of the smallest state recovery of a cluster, which report the recovery 20.
+/// What the peers report about one key, after the recovery 20.
+#[derive(Debug)]
 struct Answers {
     threshold: Threshold,
     peers: Vec<PeerReport>,
@@ -22,46 +23,34 @@ impl Answers {
         Reports { peer_reports: &self.peers, threshold: self.threshold, min_generation: 0 }
     }
 
-    fn recovery(&self) -> ReportedRecovery {
-        let n = usize::from(self.threshold.n());
-        let answers = n.div_ceil(2).max(self.peers.len());
-        ReportedRecovery { id: 20, answers, unanswered: n - 1 - answers }
-    }
-
     /// The recovery stop that the key has after the state recovery.
-    fn stop(&self, own: Option<&Record>) -> Option<u64> {
-        let confirm = |own| confirm(own, Some(self.recovery()), self.reports(), NOW);
-        let confirmed = confirm(own);
+    fn stop(&self, own: &Record) -> Option<u64> {
+        let confirm = |own| confirm(own, Some(20), self.reports(), NOW);
         let event = KeyEvent::Recover(self.reports());
-        let next = transition(confirmed.as_ref().or(own), event, NOW).unwrap();
+        let next = transition(Some(&confirm(own).unwrap()), event, NOW).unwrap();
 
-        assert_eq!(confirm(Some(next.record())), None, "it is decided only once");
-        assert!(next.record().hrs() >= own.and_then(Record::hrs));
+        assert_eq!(confirm(next.record()), None, "it is decided only once");
+        assert!(next.record().hrs() >= own.hrs());
         stop_id(next.record().clone())
     }
-
-    fn is_undecided(&self, own: Option<&Record>) -> bool {
-        self.recovery().is_undecided(own, self.reports())
-    }
 }
 
-fn added_while_stopped(key: NewKey<'_>, known: &KnownRecovery) -> Option<Record> {
-    first(NewKey { is_proven: false, ..key }, known).ok()
+fn added_while_stopped(key: NewKey<'_>, known: &KnownRecovery) -> Record {
+    first(NewKey { is_proven: false, ..key }, known).unwrap()
 }
 
-/// The records of a key about which the operator has said nothing that applies to the recovery 20.
-fn undeclared() -> [Option<Record>; 4] {
-    let repair = NewKey { by: AddedBy::Repair, is_listed: true, ..import(None) };
+/// The imports of a stopped cosigner that do not declare the key new since the recovery 20.
+fn imports() -> [Record; 4] {
     [
-        None,
         added_while_stopped(import(None), &NoRecords),
         added_while_stopped(import(Some(NewSince(10))), &NoRecords),
-        added_while_stopped(repair, &Latest(20)),
+        added_while_stopped(import(Some(LostIn(20))), &NoRecords),
+        added_while_stopped(import(Some(LostIn(20))), &Latest(20)),
     ]
 }
 
-fn declared_lost() -> Option<Record> {
-    added_while_stopped(import(Some(LostIn(20))), &Latest(20))
+fn repaired() -> Record {
+    added_while_stopped(NewKey { by: AddedBy::Repair, is_listed: true, ..import(None) }, &NoRecords)
 }
 
 /// A record that version 0.4.0 has created.
@@ -78,38 +67,23 @@ fn in_use(record: &Record) -> Record {
 }
 
 #[test]
-fn key_that_too_few_cosigners_have_served_is_stopped() {
-    let unchecked = |new_since| signed(5).with_admission(new_since, true);
+fn import_of_a_key_that_too_few_cosigners_have_served_is_stopped() {
+    let unchecked = |new_since| signed(5).with_admission(new_since, Some(Unchecked::Addition));
     let earlier_use = Transition::of_use(&unmarked(), 10).record().clone();
     for answers in [
+        Answers::new(2, 3, &[]),
         Answers::new(2, 3, &[unmarked()]),
         Answers::new(2, 3, &[declared_new()]),
         Answers::new(2, 3, &[earlier_use]),
-        Answers::new(2, 3, &[unchecked(None), unchecked(None)]),
-        Answers::new(2, 3, &[unchecked(Some(20)), unchecked(Some(20))]),
-        Answers::new(2, 2, &[declared_new()]),
-        Answers::new(3, 4, &[declared_new(), declared_new()]),
+        Answers::new(2, 3, &[unchecked(None), unchecked(Some(20))]),
+        Answers::new(2, 3, &[lost_key(20, NOW), lost_key(20, NOW)]),
+        Answers::new(2, 2, &[unmarked()]),
         Answers::new(3, 4, &[declared_new(), unmarked()]),
     ] {
-        for own in undeclared().into_iter().chain([declared_lost()]) {
-            assert_eq!(answers.stop(own.as_ref()), Some(20), "{own:?} {:?}", answers.peers);
+        for own in imports() {
+            assert_eq!(answers.stop(&own), Some(20), "{own:?} {answers:?}");
         }
     }
-}
-
-#[test]
-fn key_that_no_peer_serves_passes_only_if_its_operator_has_declared_it_new() {
-    let mut answers = Answers::new(2, 3, &[]);
-    let [_, imports @ ..] = undeclared();
-    for own in imports.into_iter().chain([declared_lost()]) {
-        assert_eq!(answers.stop(own.as_ref()), Some(20), "{own:?}");
-    }
-    let declared = added_while_stopped(import(Some(NewSince(20))), &NoRecords);
-    assert_eq!(answers.stop(declared.as_ref()), None);
-
-    // A removed chain of a backup is not mistaken for a lost one.
-    answers.peers = vec![PeerReport { record: Record::staged(NOW), is_served: false }; 2];
-    assert_eq!(answers.stop(None), None);
 }
 
 #[test]
@@ -121,60 +95,37 @@ fn key_that_is_in_use_is_never_stopped() {
         Answers::new(3, 4, &[in_use(&declared_new()), in_use(&unmarked())]),
         Answers::new(3, 5, &[in_use(&declared_new()), unmarked()]),
     ] {
-        for own in undeclared().into_iter().chain([declared_lost()]) {
-            assert_eq!(answers.stop(own.as_ref()), None, "{own:?} {:?}", answers.peers);
-            assert!(!answers.is_undecided(own.as_ref()));
+        for own in imports().into_iter().chain([repaired()]) {
+            assert_eq!(answers.stop(&own), None, "{own:?} {answers:?}");
         }
     }
 }
 
 #[test]
-fn key_of_the_previous_release_passes_unless_its_operator_calls_it_lost() {
-    for answers in [
-        Answers::new(2, 2, &[unmarked()]),
-        Answers::new(3, 4, &[in_use(&declared_new()), unmarked()]),
-    ] {
-        for own in undeclared() {
-            assert_eq!(answers.stop(own.as_ref()), None, "{own:?} {:?}", answers.peers);
-        }
-        assert_eq!(answers.stop(declared_lost().as_ref()), Some(20));
+fn repaired_watermark_passes_only_if_a_peer_serves_its_key() {
+    assert_eq!(Answers::new(3, 4, &[unmarked()]).stop(&repaired()), None);
+    for peers in [vec![], vec![repaired()], vec![lost_key(20, NOW)]] {
+        assert_eq!(Answers::new(2, 3, &peers).stop(&repaired()), Some(20), "{peers:?}");
     }
 }
 
 #[test]
 fn one_peer_that_may_be_malicious_vouches_for_no_key() {
-    for claim in [in_use(&declared_new()), lost_key(20, NOW)] {
-        for own in undeclared() {
-            assert_eq!(
-                Answers::new(3, 4, std::slice::from_ref(&claim)).stop(own.as_ref()),
-                Some(20)
-            );
+    for answers in [in_use(&unmarked()), lost_key(20, NOW)].map(|it| Answers::new(3, 4, &[it])) {
+        for own in imports() {
+            assert_eq!(answers.stop(&own), Some(20), "{own:?} {answers:?}");
         }
     }
 }
 
 #[test]
-fn stop_waits_for_the_peers_that_could_be_signing_with_the_key() {
-    let own = declared_lost();
-    let is_undecided =
-        |t, n, peers: &[Record]| Answers::new(t, n, peers).is_undecided(own.as_ref());
+fn key_passes_if_it_is_declared_new_or_there_was_no_recovery() {
+    let answers = Answers::new(2, 3, &[]);
+    assert_eq!(answers.stop(&added_while_stopped(import(Some(NewSince(20))), &NoRecords)), None);
 
-    assert!(is_undecided(3, 4, &[unmarked(), unmarked()]));
-    assert!(is_undecided(3, 5, &[unmarked(), declared_new()]));
-    assert!(!is_undecided(3, 4, &[unmarked()]));
-    assert!(!is_undecided(3, 4, &[lost_key(20, NOW), lost_key(20, NOW)]));
-    assert!(!is_undecided(2, 3, &[unmarked()]));
-}
-
-#[test]
-fn without_a_recovery_every_record_passes() {
-    let answers = Answers::new(2, 3, &[unmarked()]);
-    let [missing, import, ..] = undeclared();
-    let confirm = |own: Option<Record>| confirm(own.as_ref(), None, answers.reports(), NOW);
-
-    assert_eq!(confirm(missing), None);
-    let checked = confirm(import).unwrap();
-    assert!(checked.state().is_active() && !is_unchecked(&checked));
+    let [import, ..] = imports();
+    let checked = confirm(&import, None, answers.reports(), NOW).unwrap();
+    assert!(checked.state().is_active() && checked.ledger().unchecked.is_none());
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! The encoding of a key's ledger.
 
 use cosigner_core::watermark::InactiveReason;
-use cosigner_core::watermark::ledger::{Binding, Ledger, Occasion, RecoveryStop, Stop, Stops};
+use cosigner_core::watermark::ledger::{
+    Binding, Ledger, Occasion, RecoveryStop, Stop, Stops, Unchecked,
+};
 
 use super::{WireError, pb};
 
@@ -28,9 +30,8 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
         resume_no_other_signer,
         recovery_id: ledger.recovery.map(|stop| stop.id),
         was_stopped_before_recovery: ledger.recovery.is_some_and(|stop| stop.was_stopped),
-        new_since_recovery: ledger.new_since,
-        unchecked: ledger.is_unchecked,
         in_use_since_recovery: ledger.in_use_since,
+        unchecked: ledger.unchecked.is_some(),
     }
 }
 
@@ -50,9 +51,10 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
         recovery: ledger
             .recovery_id
             .map(|id| RecoveryStop { id, was_stopped: ledger.was_stopped_before_recovery }),
-        new_since: ledger.new_since_recovery,
         in_use_since: ledger.in_use_since_recovery,
-        is_unchecked: ledger.unchecked,
+        // An operator's answer, and the reason why a record is unchecked, concern only its owner.
+        new_since: None,
+        unchecked: ledger.unchecked.then_some(Unchecked::Addition),
     };
     ledger.is_valid().then_some(ledger).ok_or(INVALID)
 }

@@ -6,7 +6,9 @@
 use std::sync::LazyLock;
 
 use cosigner_core::types::{Cluster, Member};
-use cosigner_core::watermark::ledger::{Binding, Ledger, Occasion, RecoveryStop, Stop, Stops};
+use cosigner_core::watermark::ledger::{
+    Binding, Ledger, Occasion, RecoveryStop, Stop, Stops, Unchecked,
+};
 use cosigner_core::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_engine::protocol::{
     Identity, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, RecoveryAnswer, RecoveryBody,
@@ -161,9 +163,9 @@ fn longest_ledger() -> Ledger {
         pauses: stops([i64::MAX; 3], true),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
-        new_since: Some(u64::MAX),
+        new_since: None,
         in_use_since: Some(u64::MAX - 1),
-        is_unchecked: true,
+        unchecked: Some(Unchecked::Addition),
         first_uses: [2, 3, 4].map(|n| Some(Binding { occasion, at_unix_ms: u64::MAX - n })),
     }
 }

@@ -12,7 +12,7 @@ use crate::types::{ChainId, Cluster, ClusterKey};
 use crate::watermark::Stored;
 pub use after_recovery::{
     AddedBy, Admission, FirstRecord, KeyOrigin, KnownRecovery, NewKey, OriginError, admit, confirm,
-    latest_recovery, lost_key, note_use,
+    is_undecided, latest_recovery, lost_key, note_use, without_undecided_stop,
 };
 
 /// Creating a watermark file writes each of its two slots once. An interrupted addition leaves such

@@ -221,7 +221,9 @@ impl Recovery {
             let records = peers.iter().map(|peer| &peer.record);
             latest_recovery(records, participant.required_limit_reports())
         };
-        let latest = reported.iter().filter_map(recovery_in).max();
+        // A trusted disk may have no answers.
+        let known = participant.latest_recovery().max(unserved.latest_recovery());
+        let latest = reported.iter().filter_map(recovery_in).max().max(known);
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::types::UnixMillis;
 use crate::watermark::ledger::{RecoveryStop, SurvivingState, Unchecked};
 use crate::watermark::{KeyState, Record, Transition, recover_key};
-pub use confirmation::{confirm, note_use};
+pub use confirmation::{confirm, is_undecided, note_use, without_undecided_stop};
 
 /// What the operator says about a key that the cluster does not know. Each has a recovery ID.
 /// The greater one is the safer.
@@ -168,7 +168,12 @@ pub fn latest_recovery<'r>(records: impl Iterator<Item = &'r Record>, count: usi
 
 /// The first record of a key that was lost in the recovery `id`.
 pub fn lost_key(id: u64, now: UnixMillis) -> Record {
-    recover_key(SurvivingState::default(), id, 0, now).record().clone()
+    stopped_key(RecoveryStop { id, was_stopped: false }, now)
+}
+
+fn stopped_key(stop: RecoveryStop, now: UnixMillis) -> Record {
+    let surviving = SurvivingState { is_stopped: stop.was_stopped, ..SurvivingState::default() };
+    recover_key(surviving, stop.base_id(), 0, now).record().clone()
 }
 
 fn is_recovered(record: &Record, id: u64) -> bool {
@@ -211,9 +216,7 @@ impl Admission {
 
     /// The record that replaces the operator's state, if the key may have been lost.
     pub fn lost_record(self, now: UnixMillis) -> Option<Record> {
-        let stop = self.stop?;
-        let surviving = SurvivingState { is_stopped: stop.was_stopped, ..Default::default() };
-        Some(recover_key(surviving, stop.base_id(), 0, now).record().clone())
+        self.stop.map(|stop| stopped_key(stop, now))
     }
 
     /// The record for a key that has no watermark yet. `wanted` is the state that came with it.

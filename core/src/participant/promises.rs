@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checkpoint, Participant};
-use crate::added_key::confirm;
+use crate::added_key::{confirm, latest_recovery};
 use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
@@ -119,6 +119,11 @@ impl Participant {
         self.chains.iter().map(|(chain, state)| (chain.clone(), state.key.id)).collect()
     }
 
+    /// The latest cluster recovery that the records of the served chains show.
+    pub(crate) fn latest_recovery(&self) -> Option<u64> {
+        latest_recovery(self.chains.values().map(|state| &state.record), 1)
+    }
+
     pub(crate) fn key_id(&self, chain: &ChainId) -> Option<KeyId> {
         Some(self.chains.get(chain)?.key.id)
     }
@@ -179,21 +184,21 @@ impl Participant {
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the
-    /// generations of shares below `min_generation`. `latest_recovery` is the cluster recovery that
-    /// the peers report. Returns the record to write, unless the file already holds it.
+    /// generations of shares below `min_generation`. `recovery` is the latest cluster
+    /// recovery. Returns the record to write, unless the file already holds it.
     pub(crate) fn merge(
         &mut self,
         chain: &ChainId,
         peer_reports: &[PeerReport],
         min_generation: u32,
-        latest_recovery: Option<u64>,
+        recovery: Option<u64>,
         now: UnixMillis,
     ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.is_unreadable).then_some(&state.record);
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
-        let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
+        let confirmed = confirm(own, recovery, reports, now);
         let next = transition(confirmed.as_ref().or(own), KeyEvent::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::added_key::without_undecided_stop;
 use crate::protocol::{KnownSigners, KnownWatermark, Predecessor, RecoveryAnswer, RecoveryBody};
 use crate::state_current::Resumption;
 use crate::types::{
@@ -427,7 +428,7 @@ impl RecoveryAnswers {
             KnownWatermark { elsewhere, ledger, is_idle, ..reported.clone() }.to_report(now)
         };
 
-        matching.map(to_report).collect()
+        matching.map(to_report).map(|peer| without_undecided_stop(peer, now)).collect()
     }
 
     /// Every incarnation of a peer in any answer, including ignored answers.

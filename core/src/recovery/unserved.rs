@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::confirm;
+use crate::added_key::{confirm, is_undecided, latest_recovery};
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
@@ -85,6 +85,11 @@ impl UnservedChains {
         self.records.get(&(chain.clone(), *key))
     }
 
+    /// The latest cluster recovery that the records show.
+    pub(super) fn latest_recovery(&self) -> Option<u64> {
+        latest_recovery(self.records.values(), 1)
+    }
+
     /// For each key, the members that may have signed with it.
     pub(super) fn signers(&self) -> impl Iterator<Item = KnownSigners> + '_ {
         self.keys.iter().filter_map(|(id, key)| {
@@ -119,7 +124,7 @@ impl UnservedChains {
         &mut self,
         reported: BTreeSet<(ChainId, KeyId)>,
         reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
-        latest_recovery: Option<u64>,
+        recovery: Option<u64>,
         now: UnixMillis,
     ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
@@ -128,8 +133,13 @@ impl UnservedChains {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
             let peer_reports = &reports_for(&id.0, &id.1);
+            // A copy would count as checked, whatever the key's holder decides.
+            if own.is_none() && recovery.is_some() && is_undecided(peer_reports) {
+                continue;
+            }
+
             let reports = Reports { peer_reports, threshold, min_generation: 0 };
-            let confirmed = own.and_then(|own| confirm(own, latest_recovery, reports, now));
+            let confirmed = confirm(own, recovery, reports, now);
             let event = KeyEvent::RecoverUnserved(reports);
             if let Ok(next) = transition(confirmed.as_ref().or(own), event, now)
                 && own != Some(next.record())
@@ -146,6 +156,7 @@ impl UnservedChains {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::added_key::lost_key;
     use crate::types::Height;
     use crate::watermark::InactiveReason;
     use crate::watermark::ledger::Unchecked;
@@ -161,6 +172,21 @@ mod tests {
         unserved.merge(BTreeSet::new(), |_, _| Vec::new(), Some(20), now);
 
         assert_eq!(unserved.record(&chain, &key).unwrap().recovery_stop().unwrap().id, 20);
+    }
+
+    #[test]
+    fn unknown_chain_is_copied_only_from_a_checked_record_and_with_its_stop() {
+        let (id, now) = ((ChainId::new("c").unwrap(), KeyId::from_bytes([7; 32])), UnixMillis(1));
+        let copy_of = |reported: Record| {
+            let mut unserved = UnservedChains::new(Vec::new(), Vec::new(), 4);
+            let reports_for = |_: &ChainId, _: &KeyId| vec![PeerReport::from(reported.clone())];
+            unserved.merge(BTreeSet::from([id.clone()]), reports_for, Some(20), now);
+            unserved.record(&id.0, &id.1).cloned()
+        };
+
+        let unchecked = Record::never_signed(now).with_admission(None, Some(Unchecked::Repair));
+        assert_eq!(copy_of(unchecked), None);
+        assert_eq!(copy_of(lost_key(20, now)).unwrap().recovery_stop().unwrap().id, 20);
     }
 
     #[test]

@@ -20,8 +20,8 @@ use cosigner_home::failure::Failure;
 use cosigner_home::rollback::{PersistError, RollbackError, StoppedDisk};
 use cosigner_home::store::Store;
 use cosigner_home::{
-    Home, KnownMembers, LoadError, LockedState, known_members, open_keys, write_approval,
-    write_certificates,
+    Home, KnownMembers, LoadError, LockedState, known_members, open_keys, store_recovery,
+    write_approval, write_certificates,
 };
 
 use self::keys::HomeKeys;
@@ -192,6 +192,7 @@ impl<'h> ClusterRecovery<'h> {
 
         let stopped = plan.keys.iter().map(|key| (&key.chain, key.key, key.record(wall())));
         let isolate = || -> Result<(), PersistError> {
+            store_recovery(home)?;
             // Between these two writes of certificates, neither previous nor recovered peers connect.
             write_certificates(home, &cluster, &certificates)?;
             keys.keep_planned_shares(home, &plan)?;

@@ -56,7 +56,7 @@ pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
-pub use recovery_file::{Arrival, store_recovery};
+pub use recovery_file::{Arrival, highest_recovery_id, store_recovery};
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};

@@ -48,6 +48,8 @@ pub enum Condition {
     RenameNamesRecovery,
     /// A restored cosigner checks its import against the recovery that its peers report.
     RestoredImportIsChecked,
+    /// A lost record regains a stop that too few peers hold for a merge to adopt it.
+    MissingRecordKeepsStop,
     /// Fewer than t operators declare a lost key to be new.
     FewWrongAnswers,
 }
@@ -124,6 +126,16 @@ const WRONG_ANSWER: Case<ClusterRecovery> = Case {
     name: "2-of-3, one operator calls a lost key new",
     protocol: ClusterRecovery { wrong_answers: 1, shares_key: false, ..RESTORED.protocol },
 };
+const RESTORED_OF_FOUR: Case<ClusterRecovery> = Case {
+    name: "3-of-4, restored cosigners import",
+    protocol: ClusterRecovery {
+        threshold: 3,
+        members: 4,
+        restores: 3,
+        shares_key: false,
+        ..RESTORED.protocol
+    },
+};
 
 impl Cases for ClusterRecovery {
     type Condition = Condition;
@@ -132,7 +144,10 @@ impl Cases for ClusterRecovery {
         let larger =
             |name, members| Case { name, protocol: Self { threshold: 3, members, ..TWO_OF_THREE } };
         let small = [STRAYS, STOPS, TWICE, NEWER_KEY, SHARED_KEY, RESTORED, WRONG_ANSWER];
-        small.into_iter().chain([larger("3-of-4", 4), larger("3-of-5", 5)]).collect()
+        small
+            .into_iter()
+            .chain([larger("3-of-4", 4), RESTORED_OF_FOUR, larger("3-of-5", 5)])
+            .collect()
     }
 
     fn cases_without_a_condition() -> Vec<(Condition, Case<Self>)> {
@@ -152,6 +167,7 @@ impl Cases for ClusterRecovery {
             (Condition::LostKeyIsStopped, NEWER_KEY),
             (Condition::RenameNamesRecovery, SHARED_KEY),
             (Condition::RestoredImportIsChecked, RESTORED),
+            (Condition::MissingRecordKeepsStop, RESTORED_OF_FOUR),
             (Condition::FewWrongAnswers, WRONG_ANSWER),
         ]
     }

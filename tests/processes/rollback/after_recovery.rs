@@ -5,16 +5,20 @@ use std::path::PathBuf;
 
 use cosigner::types::{ChainId, KeyId, UnixMillis};
 use cosigner::watermark::{Record, WatermarkFile, file_name};
+use serde_json::{Value, json};
+use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::findings::wait_finding;
 use support::key;
 use support::script::{at_once, changes_all, changes_none, script};
 use support::second_chain::{SECOND, SecondChain};
 use support::votes::{signs, started};
+use support::wait::{self, TIMEOUT};
 
 use super::backups::{assert_refuses, backup, lose_machine, restore};
 use super::cluster_recovery::{
-    ALL, assert_refused, back_up, begin, begin_on, import, lose_and_restore, recover, stop_all,
+    ALL, assert_refused, back_up, begin, begin_on, import, lose_and_restore, recover, recovery_id,
+    stop_all, try_recover,
 };
 use crate::keys::rename::wait_proven;
 
@@ -65,6 +69,12 @@ fn key_of(second: &SecondChain) -> KeyId {
 fn watermark_of(cluster: &Cluster, second: &SecondChain, member: usize) -> PathBuf {
     let name = file_name(&ChainId::new(SECOND).unwrap(), &key_of(second));
     cluster.home(member).join("state/watermarks").join(name)
+}
+
+fn second_key_state(cluster: &Cluster, member: usize) -> Value {
+    let status = cluster.try_status(member).unwrap();
+    let mut chains = status["chains"].as_array().unwrap().iter();
+    chains.find(|chain| chain["id"] == SECOND).unwrap()["key_state"].clone()
 }
 
 fn start_proven(cluster: &mut Cluster, members: &[usize]) {
@@ -176,11 +186,66 @@ fn repairing_an_unchecked_watermark_does_not_skip_its_check() {
         assert_eq!(repaired.code, 0, "{repaired:?}");
 
         start_proven(&mut cluster, &[member]);
-        let status = cluster.try_status(member).unwrap();
-        let mut chains = status["chains"].as_array().unwrap().iter();
-        assert_eq!(chains.find(|chain| chain["id"] == SECOND).unwrap()["key_state"], "recovered");
+        assert_eq!(second_key_state(&cluster, member), "recovered");
     }
     second.refuses(6);
+}
+
+#[test]
+fn stop_of_an_import_does_not_spread_before_its_state_recovery_ends() {
+    let (mut cluster, mut second, id) = recovered();
+    stop_all(&mut cluster);
+    for member in [1, 2] {
+        import_on(&cluster, &second, member, &format!("--new-since-recovery {id}"));
+    }
+    start_proven(&mut cluster, &ALL);
+    signs(&mut second.mock_node, 6);
+
+    // Cosigner 3 cannot finish while cosigner 2 is frozen, but it answers cosigner 1.
+    cluster.kill(3);
+    import_on(&cluster, &second, 3, &format!("--recovery {id}"));
+    cluster.kill(1);
+    cluster.pause(2);
+    for member in [1, 3] {
+        cluster.reboot(member);
+        cluster.start(member);
+    }
+    let answered = || cluster.try_status(1).unwrap_or_default()["fence"]["answered"].clone();
+    wait::until(TIMEOUT, || cluster.log(1), || answered() == json!([3]));
+    cluster.resume(2);
+    ALL.into_iter().for_each(|member| wait_proven(&cluster, member));
+    signs(&mut second.mock_node, 7);
+}
+
+#[test]
+fn trusted_disk_checks_a_repaired_watermark_against_its_own_recovery() {
+    let (mut cluster, second, id) = recovered();
+    stop_all(&mut cluster);
+    import_on(&cluster, &second, 1, &format!("--recovery {id}"));
+    fs::remove_file(watermark_of(&cluster, &second, 1)).unwrap();
+    assert_eq!(
+        script(cluster.home(1), &format!("state init --height 5 --chain-id {SECOND}")).code,
+        0
+    );
+    run_ok(cluster.home(1), &["state", "trust-disk"], "trust\n");
+
+    start_proven(&mut cluster, &[1]);
+    assert_eq!(second_key_state(&cluster, 1), "recovered");
+}
+
+#[test]
+fn second_recovery_from_backups_gets_a_higher_id_and_stores_it_at_once() {
+    let (mut cluster, _, _) = recovered();
+    // No random ID could exceed this one.
+    let earlier = 1_u64 << 40;
+    back_up(&cluster, &ALL);
+    lose_and_restore(&mut cluster, &ALL);
+    let file = cluster.home(1).join("recovery.json");
+    fs::write(&file, format!(r#"{{"id":{earlier}}}"#)).unwrap();
+
+    let id = recovery_id(&try_recover(&cluster, &ALL, "--wait 60"));
+    assert!(id > earlier + 1, "{id}");
+    assert_eq!(fs::read_to_string(file).unwrap(), format!(r#"{{"id":{id}}}"#));
 }
 
 #[test]

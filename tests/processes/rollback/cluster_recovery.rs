@@ -22,7 +22,7 @@ use crate::membership::changes::{JoinProcess, wait_change_complete, wait_nodes_a
 pub(super) const ALL: [usize; 3] = [1, 2, 3];
 
 /// Runs the command on these cosigners at once. Returns each exit code with the output.
-fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, String)> {
+pub(super) fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, String)> {
     let start = |id: &usize| {
         let mut command = command();
         command.args(["state", "recover-cluster", "--home"]).arg(cluster.home(*id));
@@ -46,7 +46,7 @@ fn try_recover(cluster: &Cluster, ids: &[usize], flags: &str) -> Vec<(i32, Strin
 
 /// The ID that all commands have printed.
 #[track_caller]
-fn recovery_id(results: &[(i32, String)]) -> u64 {
+pub(super) fn recovery_id(results: &[(i32, String)]) -> u64 {
     let id_in = |text: &str| text.split_once("Recovery ID: ")?.1.lines().next()?.parse().ok();
     let id = id_in(&results[0].1);
     assert!(results.iter().all(|(code, text)| *code == 0 && id_in(text) == id), "{results:#?}");

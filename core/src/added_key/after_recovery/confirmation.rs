@@ -1,23 +1,63 @@
-//! Decides in a state recovery whether an unchecked watermark may belong to a lost key (I2).
+//! Decides in a state recovery whether an unchecked or missing watermark may be a lost key's (I2).
 //!
-//! Such a key gets the stop of the latest cluster recovery, unless this cosigner's operator has
+//! An added key gets the stop of the latest cluster recovery, unless this cosigner's operator has
 //! declared it new, or it is *in use*: t cosigners have served it since that recovery. Another
-//! operator's declaration thus never answers for this cosigner.
+//! operator's declaration thus never answers for this cosigner. The answers need not include t
+//! holders, so running cosigners note a key's use in their ledgers. Version 0.4.0 does not.
 //!
-//! The answers need not include t holders, so running cosigners note a key's use in their ledgers.
-//! Version 0.4.0 writes no such note.
+//! An unchecked record is undecided, so to a peer it shows neither a stop nor that there is none.
 
 #[cfg(test)]
 mod tests;
 
-use super::{is_recovered, stop_existing};
+use super::{is_recovered, stop_existing, stopped_key};
 use crate::types::UnixMillis;
-use crate::watermark::ledger::Unchecked;
+use crate::watermark::ledger::{RecoveryStop, Unchecked};
 use crate::watermark::{PeerReport, Record, Reports, Transition};
 
-/// Decides on an unchecked record, once the peers have reported theirs and the `latest` recovery.
-/// Returns the record that the state recovery continues with.
+/// Decides on an unchecked or missing record, once the peers have reported theirs. `latest` is the
+/// last cluster recovery. Returns the record that the state recovery continues with, if it differs.
 pub fn confirm(
+    own: Option<&Record>,
+    latest: Option<u64>,
+    reports: Reports<'_>,
+    now: UnixMillis,
+) -> Option<Record> {
+    match own {
+        Some(own) => confirm_unchecked(own, latest, reports, now),
+        None => missing_stop(latest?, reports).map(|stop| stopped_key(stop, now)),
+    }
+}
+
+/// A peer's report in a state recovery, without a recovery stop that its owner may yet drop.
+pub fn without_undecided_stop(peer: PeerReport, now: UnixMillis) -> PeerReport {
+    let unchecked = peer.record.stored_ledger().and_then(|ledger| ledger.unchecked);
+    if unchecked.is_none() || peer.record.recovery_stop().is_none() {
+        return peer;
+    }
+    let record = peer.record.without_stops(now).with_admission(None, unchecked);
+    PeerReport { record, is_served: false }
+}
+
+/// Whether no peer has a checked record of the key, so that it may not have been admitted yet.
+pub fn is_undecided(peers: &[PeerReport]) -> bool {
+    !peers.iter().any(|peer| is_checked(&peer.record))
+}
+
+/// The stop that a missing record may have had, and that the merge would not adopt. Fewer than t
+/// cosigners may hold the stop of a lost key, because they add it one by one.
+fn missing_stop(id: u64, reports: Reports<'_>) -> Option<RecoveryStop> {
+    let records = || reports.peer_reports.iter().map(|peer| &peer.record);
+    let has_passed = records().any(|peer| is_checked(peer) && !is_recovered(peer, id));
+    if has_passed || is_reported(reports, |peer| is_recovered(peer, id)) {
+        return None;
+    }
+
+    let was_stopped = records().filter_map(Record::recovery_stop).any(|stop| stop.was_stopped);
+    Some(RecoveryStop { id: id.saturating_add(was_stopped.into()), was_stopped })
+}
+
+fn confirm_unchecked(
     own: &Record,
     latest: Option<u64>,
     reports: Reports<'_>,
@@ -67,5 +107,9 @@ fn is_reported(reports: Reports<'_>, shows: impl Fn(&Record) -> bool) -> bool {
 /// Counts the peers that serve the key with a checked record that the recovery `id` has not seen.
 fn serving(peers: &[PeerReport], id: u64) -> usize {
     let served = peers.iter().filter(|peer| peer.is_served).map(|peer| &peer.record);
-    served.filter(|peer| peer.ledger().unchecked.is_none() && !is_recovered(peer, id)).count()
+    served.filter(|peer| is_checked(peer) && !is_recovered(peer, id)).count()
+}
+
+fn is_checked(record: &Record) -> bool {
+    record.ledger().unchecked.is_none()
 }

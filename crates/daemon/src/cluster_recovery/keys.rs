@@ -18,7 +18,7 @@ use cosigner_home::config::{
 use cosigner_home::keystore::{Keystore, KeystoreError};
 use cosigner_home::rollback::{PersistError, RollbackError};
 use cosigner_home::store::Store;
-use cosigner_home::{Home, LoadError, generation_of, known_shares};
+use cosigner_home::{Home, LoadError, generation_of, highest_recovery_id, known_shares};
 
 use super::RecoveryError;
 use crate::clock::wall;
@@ -51,6 +51,7 @@ impl HomeKeys {
         settings: &Settings,
         state: &Store,
     ) -> Result<Vec<KeyOffer>, RecoveryError> {
+        let earlier = highest_recovery_id(home);
         let files = list(&home.watermarks()).map_err(RollbackError::from)?.into_iter().flatten();
         let mut all: BTreeSet<_> = files.map(|file| (file.chain, file.key)).collect();
         all.extend(self.list.keys().values().map(|key| (key.chain.clone(), key.public_key.id())));
@@ -71,7 +72,7 @@ impl HomeKeys {
                 stored: self.stored(&chain, key).map_err(LoadError::from)?,
                 ..listed.and_then(|listed| self.shares(listed)).unwrap_or_default()
             };
-            Ok(KeyOffer::new(chain, key, record.as_ref(), shares, own.is_some()))
+            Ok(KeyOffer::new(chain, key, record.as_ref(), shares, own.is_some()).after(earlier))
         };
         all.into_iter().map(offer).collect()
     }

@@ -83,6 +83,14 @@ impl KeyOffer {
         };
         Self { chain, key: *key.as_bytes(), surviving, shares }
     }
+
+    /// Keeps the new ID above both IDs of an `earlier` recovery, of which a backup has no record.
+    #[must_use]
+    pub fn after(mut self, earlier: Option<u64>) -> Self {
+        let highest = earlier.map_or(0, |id| id.saturating_add(1));
+        self.surviving.last_number = self.surviving.last_number.max(highest);
+        self
+    }
 }
 
 /// What all participants write.

@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 
-use cosigner_core::added_key::{AddedBy, Admission, KnownRecovery, NewKey, admit};
+use cosigner_core::added_key::{AddedBy, Admission, KnownRecovery, NewKey, admit, latest_recovery};
 use cosigner_core::fs::{read_text, replace_private};
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::{FileError, Stored, list};
@@ -69,6 +69,13 @@ pub fn store_recovery(home: &Home) -> io::Result<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// The highest recovery ID that any readable file of a home directory shows.
+pub fn highest_recovery_id(home: &Home) -> Option<u64> {
+    let files = list(&home.watermarks()).unwrap_or_default();
+    let records = files.iter().flatten().map(|file| &file.record);
+    latest_recovery(records, 1).max(read(home).ok().flatten())
 }
 
 fn recovery_in(home: &Home, files: &[Result<Stored, FileError>]) -> KnownRecovery {

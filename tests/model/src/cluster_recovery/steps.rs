@@ -305,7 +305,9 @@ impl ClusterRecovery {
         let is_checked = self.enforces(Condition::RestoredImportIsChecked);
         let latest = is_checked.then(|| self.recovery_id(machine.era));
         let reports = reports(&peers, threshold(self.threshold, self.members));
-        let confirmed = machine.key.and_then(|own| confirm(&own.record(), latest, reports, NOW));
+        let own = machine.key.map(Key::record);
+        let is_judged = own.is_some() || self.enforces(Condition::MissingRecordKeepsStop);
+        let confirmed = confirm(own.as_ref(), latest.filter(|_| is_judged), reports, NOW);
         let own = confirmed.as_ref().map(Key::from_record);
         machine.key = Some(apply(own.or(machine.key), KeyEvent::Recover(reports))?);
         Some(())

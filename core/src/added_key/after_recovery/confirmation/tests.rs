@@ -15,7 +15,8 @@ struct Answers {
 
 impl Answers {
     fn new(t: u16, n: u16, peers: &[Record]) -> Self {
-        let peers = peers.iter().cloned().map(PeerReport::from).collect();
+        let peers =
+            peers.iter().cloned().map(|peer| without_undecided_stop(peer.into(), NOW)).collect();
         Self { threshold: Threshold::new(t, n).unwrap(), peers }
     }
 
@@ -24,14 +25,16 @@ impl Answers {
     }
 
     /// The recovery stop that the key has after the state recovery.
-    fn stop(&self, own: &Record) -> Option<u64> {
-        let confirm = |own| confirm(own, Some(20), self.reports(), NOW);
+    fn stop<'r>(&self, own: impl Into<Option<&'r Record>>) -> Option<u64> {
+        let own = own.into();
+        let confirmed = confirm(own, Some(20), self.reports(), NOW);
         let event = KeyEvent::Recover(self.reports());
-        let next = transition(Some(&confirm(own).unwrap()), event, NOW).unwrap();
+        let next = transition(confirmed.as_ref().or(own), event, NOW).unwrap().record().clone();
 
-        assert_eq!(confirm(next.record()), None, "it is decided only once");
-        assert!(next.record().hrs() >= own.hrs());
-        stop_id(next.record().clone())
+        assert_eq!(confirm(Some(&next), Some(20), self.reports(), NOW), None, "it is decided once");
+        let known = self.peers.iter().map(|peer| &peer.record).chain(own);
+        assert!(next.hrs() >= known.filter_map(Record::hrs).max());
+        stop_id(next)
     }
 }
 
@@ -110,6 +113,26 @@ fn repaired_watermark_passes_only_if_a_peer_serves_its_key() {
 }
 
 #[test]
+fn missing_watermark_is_stopped_unless_a_peer_has_a_checked_one_without_the_stop() {
+    let [undeclared, .., lost] = imports();
+    for peer in [lost_key(20, NOW), undeclared, lost, repaired()] {
+        assert_eq!(Answers::new(3, 4, &[peer]).stop(None), Some(20));
+    }
+    let handed_over = stopped_key(RecoveryStop { id: 21, was_stopped: true }, NOW);
+    assert_eq!(Answers::new(3, 4, &[handed_over]).stop(None), Some(21));
+
+    assert_eq!(Answers::new(3, 4, &[unmarked()]).stop(None), None);
+    assert_eq!(Answers::new(3, 4, &[unmarked(), lost_key(20, NOW)]).stop(None), None);
+}
+
+#[test]
+fn stop_of_an_unchecked_record_does_not_spread() {
+    let [.., lost] = imports();
+    let answers = Answers::new(2, 3, &[lost, unmarked()]);
+    assert_eq!([answers.stop(&unmarked()), answers.stop(None)], [None, None]);
+}
+
+#[test]
 fn one_peer_that_may_be_malicious_vouches_for_no_key() {
     for answers in [in_use(&unmarked()), lost_key(20, NOW)].map(|it| Answers::new(3, 4, &[it])) {
         for own in imports() {
@@ -124,7 +147,7 @@ fn key_passes_if_it_is_declared_new_or_there_was_no_recovery() {
     assert_eq!(answers.stop(&added_while_stopped(import(Some(NewSince(20))), &NoRecords)), None);
 
     let [import, ..] = imports();
-    let checked = confirm(&import, None, answers.reports(), NOW).unwrap();
+    let checked = confirm(Some(&import), None, answers.reports(), NOW).unwrap();
     assert!(checked.state().is_active() && checked.ledger().unchecked.is_none());
 }
 

@@ -7,7 +7,7 @@ use cosigner_core::added_key::{
     AddedBy, KeyOrigin, KnownRecovery, NewKey, admit, confirm, lost_key, note_use,
 };
 use cosigner_core::types::UnixMillis;
-use cosigner_core::watermark::ledger::{Occasion, SurvivingState};
+use cosigner_core::watermark::ledger::{Ledger, Occasion, SurvivingState};
 use cosigner_core::watermark::{
     FileCondition, KeyEvent, Transition, converge, execute, recover_key,
 };
@@ -297,8 +297,9 @@ impl ClusterRecovery {
         let peers = peer_reports_of(&state.peer_keys(member));
         let machine = &mut state.members[member].machine;
         machine.restored.take()?;
-        // Where an operator may be wrong, the backup lacks the key, as in the recovery.
-        if machine.key.is_none() && (peers.is_empty() || self.wrong_answers > 0) {
+        // A key that peers have only wrongly declared new is not in this cosigner's backup.
+        let is_declared = |ledger: Ledger| ledger.new_since.is_some() && ledger.recovery.is_none();
+        if machine.key.is_none() && peers.iter().all(|peer| is_declared(peer.record.ledger())) {
             return Some(());
         }
 

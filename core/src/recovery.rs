@@ -42,6 +42,7 @@ const MAX_UNKNOWN_CHAINS: usize = 256;
 pub struct Recovery {
     answers: RecoveryAnswers,
     plan: RecoveryPlan,
+    cluster_recovery: Option<u64>,
 }
 
 /// The records that a recovery has adopted. All of them must be written.
@@ -86,7 +87,17 @@ pub fn plan_stop(
 impl Recovery {
     /// Starts a recovery for this cosigner's new incarnation.
     pub fn new(me: MemberId, plan: RecoveryPlan, incarnation: Incarnation) -> Self {
-        Self { answers: RecoveryAnswers::new(me, plan.needed, incarnation), plan }
+        Self {
+            answers: RecoveryAnswers::new(me, plan.needed, incarnation),
+            plan,
+            cluster_recovery: None,
+        }
+    }
+
+    /// Names the cluster recovery that the disk shows. A trusted disk may get no answer that does.
+    #[must_use]
+    pub fn after_cluster_recovery(self, id: Option<u64>) -> Self {
+        Self { cluster_recovery: id, ..self }
     }
 
     /// The plan for the next attempt after [`Progress::BeginAbove`]. A disk that has lost an
@@ -221,9 +232,7 @@ impl Recovery {
             let records = peers.iter().map(|peer| &peer.record);
             latest_recovery(records, participant.required_limit_reports())
         };
-        // A trusted disk may have no answers.
-        let known = participant.latest_recovery().max(unserved.latest_recovery());
-        let latest = reported.iter().filter_map(recovery_in).max().max(known);
+        let latest = reported.iter().filter_map(recovery_in).max().or(self.cluster_recovery);
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {

@@ -132,6 +132,7 @@ impl Startup<'_> {
             announces_incarnation: self.home.incarnations.unannounced,
             keep_open: KEEP_OPEN,
             raft_generation: 1,
+            cluster_recovery: None,
             unconfigured_chains,
             unserved_keys: self
                 .home

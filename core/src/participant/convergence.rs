@@ -1,7 +1,7 @@
 //! Keeps the state of each key in step with the connected peers. `watermark::ledger` has the rules.
 
 use super::{ChainState, Participant};
-use crate::added_key::note_use;
+use crate::added_key::{latest_recovery, note_use};
 use crate::protocol::KnownWatermark;
 use crate::types::{ChainId, UnixMillis};
 use crate::watermark::{PeerReport, Reports, Transition, converge};
@@ -45,7 +45,7 @@ impl Participant {
     ) -> Option<Transition> {
         // State recovery assumes that every watermark write during the recovery is its own.
         self.state_current.as_ref()?;
-        let latest = self.latest_recovery();
+        let latest = latest_recovery(self.chains.values().map(|state| &state.record), 1);
         let state = self.chains.get_mut(chain).filter(|state| !state.stopped)?;
 
         let noted = note_use(&state.record, latest, state.reports(peers));

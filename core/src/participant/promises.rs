@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checkpoint, Participant};
-use crate::added_key::{confirm, latest_recovery};
+use crate::added_key::confirm;
 use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
@@ -117,11 +117,6 @@ impl Participant {
 
     pub(crate) fn keys(&self) -> Vec<(ChainId, KeyId)> {
         self.chains.iter().map(|(chain, state)| (chain.clone(), state.key.id)).collect()
-    }
-
-    /// The latest cluster recovery that the records of the served chains show.
-    pub(crate) fn latest_recovery(&self) -> Option<u64> {
-        latest_recovery(self.chains.values().map(|state| &state.record), 1)
     }
 
     pub(crate) fn key_id(&self, chain: &ChainId) -> Option<KeyId> {

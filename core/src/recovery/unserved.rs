@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::{confirm, is_undecided, latest_recovery};
+use crate::added_key::{confirm, is_undecided};
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
@@ -83,11 +83,6 @@ impl UnservedChains {
     /// The record of a chain and key.
     pub fn record(&self, chain: &ChainId, key: &KeyId) -> Option<&Record> {
         self.records.get(&(chain.clone(), *key))
-    }
-
-    /// The latest cluster recovery that the records show.
-    pub(super) fn latest_recovery(&self) -> Option<u64> {
-        latest_recovery(self.records.values(), 1)
     }
 
     /// For each key, the members that may have signed with it.

@@ -222,11 +222,16 @@ fn trusted_disk_checks_a_repaired_watermark_against_its_own_recovery() {
     let (mut cluster, second, id) = recovered();
     stop_all(&mut cluster);
     import_on(&cluster, &second, 1, &format!("--recovery {id}"));
-    fs::remove_file(watermark_of(&cluster, &second, 1)).unwrap();
-    assert_eq!(
-        script(cluster.home(1), &format!("state init --height 5 --chain-id {SECOND}")).code,
-        0
-    );
+
+    // Only recovery.json is left to show the recovery.
+    for file in fs::read_dir(cluster.home(1).join("state/watermarks")).unwrap() {
+        fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    cluster.reboot(1);
+    for chain in [CHAIN, SECOND] {
+        let repair = script(cluster.home(1), &format!("state init --height 5 --chain-id {chain}"));
+        assert_eq!(repair.code, 0, "{repair:?}");
+    }
     run_ok(cluster.home(1), &["state", "trust-disk"], "trust\n");
 
     start_proven(&mut cluster, &[1]);

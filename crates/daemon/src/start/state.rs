@@ -17,7 +17,9 @@ use cosigner_home::rollback::{
     next_incarnation,
 };
 use cosigner_home::store::Store;
-use cosigner_home::{Home, IncarnationStore, LoadedChain, Membership, StoredShares};
+use cosigner_home::{
+    Home, IncarnationStore, LoadedChain, Membership, StoredShares, highest_recovery_id,
+};
 use cosigner_net::node::Control;
 use cosigner_net::peer::{RaftChannels, Setup, UnsupportedPeers};
 use getrandom::SysRng;
@@ -257,6 +259,7 @@ impl StartupState {
                 || incarnations.unannounced,
             keep_open: KEEP_OPEN,
             raft_generation: raft_generation_of(&state)?.ok_or(RaftError::NoState)?,
+            cluster_recovery: highest_recovery_id(home),
             unconfigured_chains,
             unserved_keys: unserved_keys(me, &cluster, &stored_shares),
             members: cluster.members().keys().copied().collect(),
@@ -324,6 +327,7 @@ impl StartupState {
             announces_incarnation: false,
             keep_open: KEEP_OPEN,
             raft_generation: 1,
+            cluster_recovery: None,
             unconfigured_chains,
             unserved_keys: Vec::new(),
             members: BTreeSet::from([MemberId::FIRST]),

@@ -45,6 +45,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct StateRecovery {
     signed_incarnation: SignedIncarnation,
     raft_generation: u64,
+    cluster_recovery: Option<u64>,
     phase: Phase,
     /// The number of answers that are normally required.
     required_answers: usize,
@@ -131,7 +132,8 @@ impl StateRecovery {
             Start::StateCurrent(_) => (Phase::StateCurrent, 0, false, None),
             Start::StateRecovery(plan) => {
                 let stop_waiting_at = plan.is_operator_trusted().then(|| now + ANSWER_TIMEOUT);
-                let recovery = Recovery::new(options.me, plan, signed_incarnation.incarnation());
+                let recovery = Recovery::new(options.me, plan, signed_incarnation.incarnation())
+                    .after_cluster_recovery(options.cluster_recovery);
                 let needed = recovery.needed();
                 (Phase::Asking(Box::new(recovery)), needed, plan.is_lost(), stop_waiting_at)
             }
@@ -147,6 +149,7 @@ impl StateRecovery {
         Self {
             signed_incarnation,
             raft_generation: options.raft_generation,
+            cluster_recovery: options.cluster_recovery,
             phase,
             required_answers,
             reported_incarnations: BTreeMap::new(),
@@ -540,7 +543,9 @@ impl StateRecovery {
         cx.participant.begin_recovery(plan);
         cx.coordinator.record_standing(cx.me, incarnation, false);
         self.signed_incarnation = signed;
-        self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, plan, incarnation)));
+        let recovery =
+            Recovery::new(cx.me, plan, incarnation).after_cluster_recovery(self.cluster_recovery);
+        self.phase = Phase::Asking(Box::new(recovery));
 
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {

@@ -134,6 +134,7 @@ impl<O> Driver<O> {
             announces_incarnation,
             keep_open,
             raft_generation: 1,
+            cluster_recovery: None,
             unconfigured_chains: unconfigured_chains.collect(),
             unserved_keys: Vec::new(),
             members: self.members.clone(),

@@ -42,6 +42,8 @@ pub struct EngineOptions {
     /// How long a failing request is retried before the node receives the failure.
     pub keep_open: Duration,
     pub raft_generation: u64,
+    /// The ID of the latest cluster recovery that the disk shows.
+    pub cluster_recovery: Option<u64>,
     /// Watermark files of chains that are not among `chains`.
     pub unconfigured_chains: Vec<UnservedWatermark>,
     /// The keys of the member list whose chains are not among `chains`.

@@ -7,7 +7,7 @@ use cosigner_core::watermark::{FileCondition, FileError, Record, peek};
 use super::{Note, StoppedHome};
 use crate::failure::Failure;
 use crate::home::{Arrival, Home, LoadError, LockedState};
-use crate::rollback::{StoppedDisk, now};
+use crate::rollback::StoppedDisk;
 
 const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this \
      cosigner's last start. If the cosigner runs in a container with a mount for the boot record, \

@@ -168,12 +168,12 @@ pub fn latest_recovery<'r>(records: impl Iterator<Item = &'r Record>, count: usi
 
 /// The first record of a key that was lost in the recovery `id`.
 pub fn lost_key(id: u64, now: UnixMillis) -> Record {
-    stopped_key(RecoveryStop { id, was_stopped: false }, now)
+    stopped_key(id, false, now)
 }
 
-fn stopped_key(stop: RecoveryStop, now: UnixMillis) -> Record {
-    let surviving = SurvivingState { is_stopped: stop.was_stopped, ..SurvivingState::default() };
-    recover_key(surviving, stop.base_id(), 0, now).record().clone()
+fn stopped_key(id: u64, was_stopped: bool, now: UnixMillis) -> Record {
+    let surviving = SurvivingState { is_stopped: was_stopped, ..SurvivingState::default() };
+    recover_key(surviving, id, 0, now).record().clone()
 }
 
 fn is_recovered(record: &Record, id: u64) -> bool {
@@ -216,7 +216,7 @@ impl Admission {
 
     /// The record that replaces the operator's state, if the key may have been lost.
     pub fn lost_record(self, now: UnixMillis) -> Option<Record> {
-        self.stop.map(|stop| stopped_key(stop, now))
+        self.stop.map(|stop| stopped_key(stop.base_id(), stop.was_stopped, now))
     }
 
     /// The record for a key that has no watermark yet. `wanted` is the state that came with it.

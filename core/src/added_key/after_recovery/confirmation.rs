@@ -12,7 +12,7 @@ mod tests;
 
 use super::{is_recovered, stop_existing, stopped_key};
 use crate::types::UnixMillis;
-use crate::watermark::ledger::{RecoveryStop, Unchecked};
+use crate::watermark::ledger::Unchecked;
 use crate::watermark::{PeerReport, Record, Reports, Transition};
 
 /// Decides on an unchecked or missing record, once the peers have reported theirs. `latest` is the
@@ -25,7 +25,7 @@ pub fn confirm(
 ) -> Option<Record> {
     match own {
         Some(own) => confirm_unchecked(own, latest, reports, now),
-        None => missing_stop(latest?, reports).map(|stop| stopped_key(stop, now)),
+        None => confirm_missing(latest?, reports, now),
     }
 }
 
@@ -44,9 +44,9 @@ pub fn is_undecided(peers: &[PeerReport]) -> bool {
     !peers.iter().any(|peer| is_checked(&peer.record))
 }
 
-/// The stop that a missing record may have had, and that the merge would not adopt. Fewer than t
-/// cosigners may hold the stop of a lost key, because they add it one by one.
-fn missing_stop(id: u64, reports: Reports<'_>) -> Option<RecoveryStop> {
+/// Recreates a missing record with the stop, if it may have had one that the merge would not adopt.
+/// Fewer than t cosigners may hold the stop of a lost key, because they add it one by one.
+fn confirm_missing(id: u64, reports: Reports<'_>, now: UnixMillis) -> Option<Record> {
     let records = || reports.peer_reports.iter().map(|peer| &peer.record);
     let has_passed = records().any(|peer| is_checked(peer) && !is_recovered(peer, id));
     if has_passed || is_reported(reports, |peer| is_recovered(peer, id)) {
@@ -54,7 +54,7 @@ fn missing_stop(id: u64, reports: Reports<'_>) -> Option<RecoveryStop> {
     }
 
     let was_stopped = records().filter_map(Record::recovery_stop).any(|stop| stop.was_stopped);
-    Some(RecoveryStop { id: id.saturating_add(was_stopped.into()), was_stopped })
+    Some(stopped_key(id, was_stopped, now))
 }
 
 fn confirm_unchecked(

@@ -118,7 +118,7 @@ fn missing_watermark_is_stopped_unless_a_peer_has_a_checked_one_without_the_stop
     for peer in [lost_key(20, NOW), undeclared, lost, repaired()] {
         assert_eq!(Answers::new(3, 4, &[peer]).stop(None), Some(20));
     }
-    let handed_over = stopped_key(RecoveryStop { id: 21, was_stopped: true }, NOW);
+    let handed_over = stopped_key(20, true, NOW);
     assert_eq!(Answers::new(3, 4, &[handed_over]).stop(None), Some(21));
 
     assert_eq!(Answers::new(3, 4, &[unmarked()]).stop(None), None);

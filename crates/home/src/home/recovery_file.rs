@@ -61,9 +61,7 @@ impl<'a> Arrival<'a> {
 
 /// Stores the recovery that the readable watermarks show, unless `recovery.json` has it.
 pub fn store_recovery(home: &Home) -> io::Result<()> {
-    let files = list(&home.watermarks()).unwrap_or_default();
-    let records = files.iter().flatten().map(|file| &file.record);
-    match KnownRecovery::from_records(records, None).id() {
+    match id_in_watermarks(home) {
         Some(id) if read(home).ok() != Some(Some(id)) => {
             replace_private(&home.recovery_json(), &serde_json::to_vec(&RecoveryFile { id })?)
         }
@@ -73,9 +71,12 @@ pub fn store_recovery(home: &Home) -> io::Result<()> {
 
 /// The highest recovery ID that any readable file of a home directory shows.
 pub fn highest_recovery_id(home: &Home) -> Option<u64> {
+    id_in_watermarks(home).max(read(home).ok().flatten())
+}
+
+fn id_in_watermarks(home: &Home) -> Option<u64> {
     let files = list(&home.watermarks()).unwrap_or_default();
-    let records = files.iter().flatten().map(|file| &file.record);
-    latest_recovery(records, 1).max(read(home).ok().flatten())
+    latest_recovery(files.iter().flatten().map(|file| &file.record), 1)
 }
 
 fn recovery_in(home: &Home, files: &[Result<Stored, FileError>]) -> KnownRecovery {

@@ -84,7 +84,8 @@ impl KeyOffer {
         Self { chain, key: *key.as_bytes(), surviving, shares }
     }
 
-    /// Keeps the new ID above both IDs of an `earlier` recovery, of which a backup has no record.
+    /// Keeps the new ID above that of an `earlier` recovery, which a restored home has only in
+    /// `recovery.json`. That recovery also used the next ID, for keys that were already stopped.
     #[must_use]
     pub fn after(mut self, earlier: Option<u64>) -> Self {
         let highest = earlier.map_or(0, |id| id.saturating_add(1));

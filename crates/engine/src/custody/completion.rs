@@ -111,7 +111,7 @@ struct Entry {
     goal: Goal,
     stage: Stage,
     expiry: Instant,
-    online_since: BTreeSet<MemberId>,
+    possible_proposers: BTreeSet<MemberId>,
 }
 
 /// The last action on each chain.
@@ -125,7 +125,7 @@ pub struct Completions {
 impl Completions {
     /// Call this after [`Self::observe`], because those changes may predate the connections.
     pub fn observe_peers(&mut self, connected: BTreeSet<MemberId>, peers: &[MemberId]) {
-        self.last.values_mut().for_each(|entry| entry.online_since.extend(&connected));
+        self.last.values_mut().for_each(|entry| entry.possible_proposers.extend(&connected));
 
         // A cosigner outside the majority cannot tell which peers are online.
         let is_cut_off = connected.len() < peers.len().div_ceil(2);
@@ -161,8 +161,8 @@ impl Completions {
     }
 
     fn insert(&mut self, chain: &ChainId, goal: Goal, stage: Stage, now: Instant) {
-        let (expiry, online_since) = (now + APPROVAL_TIMEOUT, self.online.clone());
-        self.last.insert(chain.clone(), Entry { goal, stage, expiry, online_since });
+        let (expiry, possible_proposers) = (now + APPROVAL_TIMEOUT, self.online.clone());
+        self.last.insert(chain.clone(), Entry { goal, stage, expiry, possible_proposers });
     }
 
     /// The last action, if it has just completed without this cosigner's approval. Without a chain,
@@ -181,10 +181,10 @@ impl Completions {
     }
 
     pub fn restore(&mut self, missed: Vec<(MissedAction, Duration)>, now: Instant) {
-        for (MissedAction { chain, goal, possible_proposers: online_since }, left) in missed {
+        for (MissedAction { chain, goal, possible_proposers }, left) in missed {
             let (stage, expiry) =
                 (Stage::CompletedWithoutApproval, now + left.min(APPROVAL_TIMEOUT));
-            self.last.insert(chain, Entry { goal, stage, expiry, online_since });
+            self.last.insert(chain, Entry { goal, stage, expiry, possible_proposers });
         }
     }
 }
@@ -195,7 +195,7 @@ impl Entry {
         is_missed.then(|| MissedAction {
             chain: chain.clone(),
             goal: self.goal.clone(),
-            possible_proposers: self.online_since.clone(),
+            possible_proposers: self.possible_proposers.clone(),
         })
     }
 }

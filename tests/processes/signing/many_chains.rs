@@ -15,7 +15,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::Output;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Barrier};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -36,9 +36,13 @@ const MAX_VOTE_LATENCY: Duration = Duration::from_millis(900);
 /// The block hash in all requests that do not conflict.
 const BLOCK: [u8; 32] = [7; 32];
 
+/// A disturbance lasts until the background chain has requested this many heights.
+const MIN_BACKGROUND_HEIGHTS: i64 = 10;
+
 /// A chain that signs continuously in its own thread.
 struct BackgroundChain {
     stop: Arc<AtomicBool>,
+    heights: Arc<AtomicI64>,
     thread: JoinHandle<BackgroundResults>,
 }
 
@@ -52,7 +56,8 @@ struct BackgroundResults {
 impl BackgroundChain {
     fn start(mut mock_node: MockNode) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
+        let heights = Arc::new(AtomicI64::new(0));
+        let (stopped, finished) = (Arc::clone(&stop), Arc::clone(&heights));
         let thread = thread::spawn(move || {
             let mut results = BackgroundResults::default();
             while !stopped.load(Ordering::Relaxed) {
@@ -69,15 +74,21 @@ impl BackgroundChain {
                         }
                     }
                 }
+                finished.store(results.heights, Ordering::Relaxed);
                 // Advance slowly enough to stay within the height jump limit.
                 thread::sleep(Duration::from_millis(20));
             }
             results
         });
-        Self { stop, thread }
+        Self { stop, heights, thread }
+    }
+
+    fn needs_more_heights(&self) -> bool {
+        self.heights.load(Ordering::Relaxed) < MIN_BACKGROUND_HEIGHTS && !self.thread.is_finished()
     }
 
     fn stop_and_check(self) {
+        wait::until(wait::TIMEOUT, || "the background chain".into(), || !self.needs_more_heights());
         self.stop.store(true, Ordering::Relaxed);
         let results = self.thread.join().unwrap();
         println!(
@@ -85,7 +96,6 @@ impl BackgroundChain {
             results.heights, results.slowest
         );
         assert!(results.lost.is_empty(), "lost votes: {:#?}", results.lost);
-        assert!(results.heights >= 10, "only {} heights: nothing was tested", results.heights);
     }
 }
 
@@ -262,10 +272,10 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
     assert!(shown, "`cosigner status` must show the denial");
     sign(&mut partly_served_node, 21);
 
+    background.stop_and_check();
     stop.store(true, Ordering::Relaxed);
     let signed: usize = floods.into_iter().map(|flood| flood.join().unwrap()).sum();
     assert!(signed > 0);
-    background.stop_and_check();
     cluster.assert_running();
 
     // The message appears at most once per peer connection, not once per request.
@@ -316,8 +326,11 @@ fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() 
     sign(&mut second, 2);
     let connections = (first.accepted(), second.accepted());
 
-    let mut wins = 0;
-    for height in (10..).step_by(2).take(25) {
+    let (mut races, mut wins) = (0, 0);
+    while races < 25 || background.needs_more_heights() {
+        let height = 10 + 2 * races;
+        races += 1;
+
         // Send conflicting votes at the same instant.
         let requests =
             [[1; 32], [2; 32]].map(|block| NodeRequest::new(Kind::Prevote, height, block));
@@ -347,7 +360,7 @@ fn two_nodes_with_conflicting_votes_get_at_most_one_signed_and_stay_connected() 
         }
     }
 
-    assert!(wins >= 20, "only {wins} of 25 were signed");
+    assert!(i64::try_from(wins).unwrap() * 5 >= races * 4, "only {wins} of {races} were signed");
     assert_eq!((first.accepted(), second.accepted()), connections, "a connection was dropped");
     background.stop_and_check();
 }

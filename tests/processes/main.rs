@@ -105,6 +105,7 @@ mod ops {
     pub mod several_chains;
     pub mod supervisor;
     pub mod systemd;
+    pub mod unapproved_pause;
 }
 
 /// Real CometBFT nodes.

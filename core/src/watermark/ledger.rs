@@ -8,6 +8,7 @@
 //! - `converge` merges the peers' records into this cosigner's.
 //! - `left_out` has the rules for a key that is inactive on single cosigners.
 //! - `first_use` binds a scripted command to the stops of its first use.
+//! - `pause_origin` records whether t operators have asked for a pause.
 //! - `recovery_stop` stops every key after a cluster recovery.
 //! - `legacy` translates for version 0.3.0, which has no ledger.
 //!
@@ -19,6 +20,7 @@ mod converge;
 mod first_use;
 mod left_out;
 pub(super) mod legacy;
+mod pause_origin;
 mod recovery_stop;
 mod stops;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use crate::types::Height;
 pub(super) use converge::{Round, Source};
 pub use first_use::{Binding, Form, Occasion};
 pub use legacy::HandoverPosition;
+pub use pause_origin::{PauseOrigin, PauseOrigins};
 pub use recovery_stop::{RecoveryStop, SurvivingState};
 pub use stops::{Stop, Stops};
 
@@ -39,6 +42,9 @@ pub use stops::{Stop, Stops};
 pub struct Ledger {
     /// The pauses, each with its ceiling.
     pub pauses: Stops<i64>,
+    /// Who has asked for them.
+    #[serde(default, rename = "origins", skip_serializing_if = "PauseOrigins::is_empty")]
+    pub pause_origins: PauseOrigins,
     /// The handovers. Staging a key is the first, and removing its chain everywhere is one too.
     pub handovers: Stops<InactiveReason>,
     /// This cosigner alone is inactive, for example because its settings lacked the chain. If too
@@ -83,7 +89,8 @@ impl Ledger {
     /// Whether the ceilings are heights, and the number of stops is within its bound.
     pub fn is_valid(&self) -> bool {
         let has_valid_ceilings = self.pauses.held.iter().all(|stop| stop.level > 0);
-        has_valid_ceilings && self.pauses.is_bounded() && self.handovers.is_bounded()
+        let is_bounded = self.pauses.is_bounded() && self.handovers.is_bounded();
+        has_valid_ceilings && is_bounded && self.pause_origins.len() <= stops::MAX_HELD
     }
 
     /// Whether the key is inactive only until peers confirm a lifting.
@@ -122,6 +129,7 @@ impl Ledger {
     /// a laxer one approves the lifting of the stops that this cosigner holds.
     pub(super) fn follow(&mut self, record: &Record) {
         self.pauses.follow(record.configured_ceiling().map(Height::get));
+        self.prune_pause_origins();
 
         // A suspension hides whether the key is also left out.
         let levels = [self.handovers.strictest(), self.handovers.strictest_unapproved()];

@@ -315,7 +315,7 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
     ledger.follow(&next);
     legacy::date_approvals(&mut ledger, own);
     match event {
-        KeyEvent::SetCeiling(Some(ceiling)) => ledger.pauses.impose(ceiling.get()),
+        KeyEvent::SetCeiling(Some(ceiling)) => ledger.impose_pause(ceiling.get(), &own.ledger()),
         KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
         KeyEvent::Reset => ledger.forget_heights(),
         // One operator can lift a suspension, and must not bring the chain back with that.

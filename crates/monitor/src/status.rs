@@ -344,11 +344,15 @@ pub struct ChainStatus {
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<KeyStateCode>,
-    /// Why the cluster deliberately does not sign for this chain. Absent if it should be signing.
+    /// The stop that keeps the cluster from signing for this chain. Absent if it should be signing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Stop>,
     /// The height above which nothing is signed. It is 1 if the key is not active.
     pub ceiling: Option<i64>,
+    /// Whether this cosigner knows that a threshold of operators want the key to stop at its
+    /// ceiling. Older releases do not report it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pause_approved: bool,
     /// The last signature for one of this cosigner's nodes.
     pub last_signed: Option<LastSigned>,
     /// The last request from this cosigner's nodes that the double-sign rule denied.

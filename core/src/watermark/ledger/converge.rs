@@ -6,7 +6,7 @@
 //! The caller must reject implausible heights ([`Record::allows_rise_to`]).
 
 use super::stops::{Quorums, is_laxer, reached_by};
-use super::{Ledger, legacy};
+use super::{Ledger, legacy, pause_origin};
 use crate::types::{Height, Threshold, UnixMillis};
 use crate::watermark::{PeerReport, Record, Reports, merge};
 
@@ -95,8 +95,10 @@ impl<'a> Round<'a> {
 
     fn merge_ledgers(self, own: Option<&Record>, record: &Record) -> Ledger {
         let peers: Vec<Ledger> = self.records().map(Record::ledger).collect();
+        let pauses = legacy::PAUSES.merge(record, self);
         let mut ledger = Ledger {
-            pauses: legacy::PAUSES.merge(record, self),
+            pause_origins: pause_origin::merge(record, &peers, &pauses, self),
+            pauses,
             handovers: legacy::HANDOVERS.merge(record, self),
             ..record.ledger()
         };

@@ -110,6 +110,13 @@ impl<L: Copy + Ord> Kind<L> {
         all.iter().filter(is_new).any(|peer| peer.verdict(&all, round) == Verdict::Undecided)
     }
 
+    /// Whether this cosigner has a legacy stop that any peer has lifted later.
+    pub(super) fn is_lifted_on_a_peer(&self, own: &Record, round: Round<'_>) -> bool {
+        let all = self.dated(own, round);
+        let Some((own, peers)) = all.split_first() else { return false };
+        own.stops.is_legacy && peers.iter().any(|peer| peer.has_lifted(own))
+    }
+
     /// Runs [`Stops::merge`] on the translated records.
     pub(super) fn merge(&self, own: &Record, round: Round<'_>) -> Stops<L> {
         let all = self.dated(own, round);

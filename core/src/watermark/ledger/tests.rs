@@ -1,12 +1,14 @@
 //! Small histories of a cluster's records. `scripts/model convergence` searches all of them.
 
-use super::{Binding, Form, Ledger, Occasion, Stop, Stops};
-use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
+use super::{
+    Binding, Form, Ledger, Occasion, PauseOrigin, PauseOrigins, Stop, Stops, SurvivingState,
+};
+use crate::types::{ChainId, Height, Hrs, KeyId, Round, Step, Threshold, UnixMillis};
 use crate::watermark::pair::newest;
 use crate::watermark::slot::{decode, encode};
 use crate::watermark::{
-    FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
-    converge, execute, transition,
+    FileCondition, InactiveReason, KeyEvent, KeyState, Mark, PeerReport, Record, Reports, Stored,
+    bind, converge, execute, transition,
 };
 
 /// The clock stands still, so it can order nothing.
@@ -253,6 +255,7 @@ fn ledger_is_bounded() {
     let (left_out, new_since) = (Some(u64::MAX), Some(u64::MAX));
     let mut ledger = Ledger {
         pauses,
+        pause_origins: [0, 1, 2].map(|less| (i64::MAX - less, PauseOrigin::Threshold)).into(),
         handovers,
         left_out,
         first_uses: [None; 3],
@@ -378,4 +381,111 @@ fn suspended_chain_that_most_settings_have_dropped_is_not_resumed() {
     cluster.run(&[0, 1], KeyEvent::LeaveOut).connect(ALL);
     assert_eq!(cluster.records[0].state(), KeyState::Suspended(height(5)));
     assert_eq!(cluster.run(ALL, KeyEvent::Resume(height(9))).connect(ALL).signers(), NONE);
+}
+
+impl Cluster {
+    /// Runs `chain pause`, which a threshold has approved.
+    fn pause(&mut self, members: &[usize], at: i64) -> &mut Self {
+        let reports = Reports { peer_reports: &[], threshold: self.threshold, min_generation: 0 };
+        for &member in members {
+            let next = execute(&self.records[member], ceiling(at), reports, NOW).unwrap();
+            self.records[member] = next.record().clone();
+        }
+        self
+    }
+
+    /// Rewrites the records as version 0.4.0 stores them.
+    fn forget_origins(&mut self, members: &[usize]) -> &mut Self {
+        for &member in members {
+            let own = &mut self.records[member];
+            let ledger = Ledger { pause_origins: PauseOrigins::new(), ..own.ledger() };
+            *own = own.clone().with_ledger(Some(ledger.into()));
+        }
+        self
+    }
+
+    /// The cosigners that would silence the alerts.
+    fn quiet(&self) -> Vec<usize> {
+        let is_quiet = |at: &usize| self.records[*at].is_pause_approved(self.threshold.t());
+        (0..self.records.len()).filter(is_quiet).collect()
+    }
+}
+
+#[test]
+fn pause_is_approved_only_by_a_threshold_of_operators() {
+    let mut cluster = Cluster::new(2, 3);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).signers(), NONE);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.run(&[1], ceiling(9)).connect(&[0, 1]).quiet(), [0, 1]);
+    assert_eq!(cluster.connect(&[1, 2]).run(ALL, ceiling(9)).quiet(), ALL);
+
+    assert_eq!(cluster.restore(0, None, ALL).quiet(), ALL);
+    assert_eq!(cluster.run(&[2], ceiling(8)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.pause(&[0], 8).connect(ALL).quiet(), ALL);
+}
+
+#[test]
+fn raised_ceiling_needs_its_own_approval() {
+    let mut cluster = Cluster::new(2, 3);
+    assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.run(&[1], CLEAR).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.records[1].ceiling(), Some(height(50)));
+    assert_eq!(cluster.run(&[1], ceiling(50)).connect(ALL).quiet(), ALL);
+}
+
+#[test]
+fn approval_of_a_lifted_pause_does_not_cover_the_next() {
+    let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.signers(), NONE);
+}
+
+#[test]
+fn pause_that_returns_in_two_of_two_is_not_approved() {
+    let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
+    let image = cluster.pause(both, 9).connect(both).records[1].clone();
+    assert_eq!(cluster.run(both, CLEAR).connect(both).signers(), both);
+
+    assert_eq!(cluster.restore(1, Some(&image), both).signers(), [0]);
+    assert_eq!(cluster.quiet(), NONE);
+    assert_eq!(cluster.connect(both).quiet(), NONE);
+    assert_eq!(cluster.pause(both, 9).connect(both).quiet(), both);
+}
+
+#[test]
+fn pause_from_before_the_upgrade_is_approved_but_confirms_no_command() {
+    let mut cluster = Cluster::new(2, 3);
+    assert_eq!(cluster.pause(ALL, 9).forget_origins(ALL).connect(ALL).quiet(), ALL);
+
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(&[0], ceiling(9)).connect(ALL).forget_origins(&[1]);
+    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+}
+
+#[test]
+fn pause_is_not_approved_once_the_watermark_has_left_it_behind() {
+    let is_quiet_at = |hrs: Hrs| {
+        let mut cluster = Cluster::new(2, 3);
+        cluster.records.fill(Record::at_mark(Mark::bytes_unknown(hrs), NOW));
+        cluster.pause(ALL, 9).connect(ALL).quiet() == ALL
+    };
+    let at = |at, round| Hrs { height: height(at), round, step: Step::Precommit };
+    let first_round = Round::new(0).unwrap();
+
+    assert!(is_quiet_at(at(1009, first_round)) && !is_quiet_at(at(1010, first_round)));
+    assert!(is_quiet_at(at(9, Round::MAX)) && !is_quiet_at(at(10, Round::MAX)));
+}
+
+#[test]
+fn pause_that_survives_a_cluster_recovery_is_not_approved() {
+    let mut cluster = Cluster::new(2, 3);
+    let state = SurvivingState::from_record(&cluster.pause(ALL, 90).records[0]);
+    cluster.records.fill(state.ledger(20).applied_to(Record::never_signed(NOW)));
+    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+}
+
+#[test]
+fn standalone_signer_approves_its_own_pause() {
+    let paused = &Cluster::new(2, 3).run(&[0], ceiling(9)).records[0].clone();
+    assert!(paused.is_pause_approved(1) && !paused.is_pause_approved(2));
 }

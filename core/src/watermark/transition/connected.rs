@@ -29,6 +29,7 @@ pub fn execute(
 
     let mut ledger = next.ledger();
     match event {
+        KeyEvent::SetCeiling(Some(ceiling)) => ledger.approve_pause(ceiling.get()),
         KeyEvent::SetCeiling(None) => ledger.pauses.remove_through(ledger.pauses.approved),
         KeyEvent::Activate { .. } => ledger.handovers.remove_through(ledger.handovers.approved),
         KeyEvent::LeaveOut => ledger.remove_chain(own),

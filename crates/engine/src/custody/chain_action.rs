@@ -235,6 +235,9 @@ pub struct HolderReport {
     /// The same for an activation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_activating: bool,
+    /// Its ceiling is not known to come from a threshold of operators.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_pause_unapproved: bool,
 }
 
 const fn is_zero(number: &u64) -> bool {
@@ -362,7 +365,7 @@ impl HolderReports {
         match action {
             ChainAction::Pause(height) => {
                 let ceiling = height.unwrap_or_else(|| self.default_ceiling());
-                self.reports().all(|report| report.holds_ceiling(ceiling))
+                self.reports().all(|it| it.holds_ceiling(ceiling) && !it.is_pause_unapproved)
             }
             ChainAction::Resume(_) => !self.reports().any(HolderReport::is_paused),
             ChainAction::Export => self.final_state().is_ok(),

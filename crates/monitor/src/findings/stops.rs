@@ -95,7 +95,14 @@ impl<'v> ChainSurvey<'v> {
         }
 
         let is_unanimous = self.local_stops().count() == self.servers.len();
+        let is_unapproved = stop == Stop::Paused && !self.is_pause_approved();
+        let stop = if is_unapproved { Stop::UnapprovedPause } else { stop };
         (is_unanimous || !self.others_could_sign()).then_some(stop)
+    }
+
+    fn is_pause_approved(&self) -> bool {
+        let mut chains = self.servers.iter().map(|(_, chain)| chain);
+        chains.any(|chain| chain.pause_approved && self.local_stop(chain).is_some())
     }
 }
 
@@ -168,6 +175,22 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let text = format!("signing is paused at height {ceiling} (ceiling_reached)");
             Finding::warning(Code::CeilingReached, text, resume_advice(id, has_rpc, &approval))
                 .with_summary("signing is paused (ceiling_reached)")
+        }
+        Stop::UnapprovedPause => {
+            let ceiling = all().filter_map(|chain| chain.ceiling).min()?;
+            let text = format!(
+                "signing has stopped at a ceiling of {ceiling}, which was lifted before or lacks \
+                 the approval of a threshold of operators (ceiling_reached)"
+            );
+            let mut remedy = resume_advice(id, has_rpc, &approval);
+            if all().filter_map(|chain| chain.watermark).all(|mark| mark.height <= ceiling) {
+                remedy += &format!(
+                    ". To confirm the pause instead, run `cosigner chain pause --chain-id {id}`",
+                    id = shell_quote(&id)
+                );
+            }
+            let finding = Finding::warning(Code::CeilingReached, text, remedy).problem_if(true);
+            finding.with_summary("signing has stopped at an unapproved ceiling (ceiling_reached)")
         }
         Stop::HandedOver => {
             let text = "the key was handed over to another signer (ceiling_reached)";

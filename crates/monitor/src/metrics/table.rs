@@ -210,8 +210,8 @@ pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
             "cosigner_chain_state",
             Gauge,
             &["chain_id", "state"],
-            "1 for the chain's current state in the cluster: active, paused, staged, handed_over, \
-             suspended, recovered or removed",
+            "1 for the chain's current state in the cluster: active, paused, unapproved_pause, \
+             staged, handed_over, suspended, recovered or removed",
             chain_states,
         ),
         chain_gauge(

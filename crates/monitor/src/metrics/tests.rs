@@ -57,6 +57,7 @@ fn status(chain: &str, validator: &str) -> Status {
             chain_check: crate::ChainCheckStatus::default(),
             standing: None,
             standing_error: None,
+            pause_approved: false,
             suspended_height: None,
             recovery: None,
             compared_height: None,

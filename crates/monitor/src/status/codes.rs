@@ -324,11 +324,13 @@ impl Code {
 }
 
 code_enum! {
-    /// Why the cluster deliberately does not sign for a chain. If the cosigners differ, the variant
-    /// that is listed last applies.
+    /// The stop that keeps the cluster from signing for a chain. If the cosigners differ, the
+    /// variant that is listed last applies.
     pub enum Stop {
         /// The chain has reached its ceiling.
         Paused,
+        /// The same, but no threshold of operators is known to want that.
+        UnapprovedPause,
         Staged,
         HandedOver,
         Suspended,

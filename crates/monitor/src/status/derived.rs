@@ -54,7 +54,7 @@ impl ChainStatus {
     /// The state of the key, as operators see it.
     pub fn describe_state(&self) -> String {
         match (&self.stopped, self.state()) {
-            (Some(Stop::Paused), KeyState::ActiveUpTo(ceiling)) => {
+            (Some(Stop::Paused | Stop::UnapprovedPause), KeyState::ActiveUpTo(ceiling)) => {
                 format!("paused at height {ceiling}")
             }
             _ if self.recovery.is_some() => "recovered".to_owned(),

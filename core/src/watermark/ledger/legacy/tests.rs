@@ -358,3 +358,19 @@ fn lost_disk_regains_the_date_of_a_lifting_only_from_a_threshold() {
         }
     }
 }
+
+#[test]
+fn legacy_pause_is_approved_unless_a_peer_shows_its_lifting() {
+    let [image, b, c] = image_and_upgraded_peers(KeyEvent::SetCeiling(Some(height(9))));
+    assert!(upgraded_recovery(Some(&image), &[&b, &c], 30).is_pause_approved(2));
+
+    // One lifter was restored, and the third cosigner has missed the lifting.
+    let lifted = after_event(&image, KeyEvent::SetCeiling(None), 20);
+    let restored = upgraded_recovery(Some(&image), &[&lifted, &image], 30);
+    let lifter = upgraded_recovery(Some(&lifted), &[&restored, &image], 31);
+    let third = upgraded_recovery(Some(&image), &[&restored, &lifter], 32);
+    for own in [restored, lifter, third] {
+        assert_eq!(own.ceiling(), Some(height(9)));
+        assert!(!own.is_pause_approved(2));
+    }
+}

@@ -29,6 +29,7 @@ pub(in crate::custody) fn report(state: HolderState, height: i64) -> HolderRepor
         handover_rank: None,
         first_uses: Vec::new(),
         is_resuming: false,
+        is_pause_unapproved: false,
         is_activating: false,
     }
 }
@@ -150,4 +151,15 @@ fn approval_is_dropped_once_its_goal_holds() {
     assert_eq!(approvals.open(now).len(), 1);
     approvals.drop_if_reached(&resume.chain, &approving([None; 3]), now);
     assert_eq!(approvals.open(now), []);
+}
+
+#[test]
+fn pause_is_not_reached_while_its_ceiling_lacks_approvals() {
+    let approved = HolderReport { ceiling: Some(6), ..report(HolderState::Active, 5) };
+    let unapproved = HolderReport { is_pause_unapproved: true, ..approved.clone() };
+    let is_reached = |report: HolderReport| {
+        two_of_three([Some(report.clone()), Some(report), None])
+            .has_reached(ChainAction::Pause(None))
+    };
+    assert!(is_reached(approved) && !is_reached(unapproved));
 }

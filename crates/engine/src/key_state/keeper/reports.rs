@@ -32,6 +32,7 @@ fn report_of(record: &Record, setup: Option<SetupHash>) -> HolderReport {
         first_uses: first_uses::spent(record),
         is_resuming: ledger.pauses.is_lifting(),
         is_activating: ledger.is_awaiting_activation(),
+        is_pause_unapproved: false,
     }
 }
 
@@ -93,6 +94,7 @@ impl KeyKeeper {
         let read = self.host.queue(chain, KeyCommand::Read);
         let record = within(&*self.host, REPORT_TIMEOUT, read).await?.ok()?;
 
+        let threshold = own.threshold.map_or(u16::MAX, Threshold::t);
         let mut proposals = lock(&self.proposals);
         proposals.drop_if_outdated(chain, &record);
         Some(HolderReport {
@@ -100,6 +102,7 @@ impl KeyKeeper {
             may_begin: may_begin && !record.state().is_active(),
             approved: proposals.approved(chain, self.host.now()).cloned(),
             applied,
+            is_pause_unapproved: record.ledger().is_pause_unapproved(threshold),
             ..report_of(&record, own.settled_setup)
         })
     }

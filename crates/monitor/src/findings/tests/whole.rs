@@ -65,7 +65,7 @@ type Change = fn(&mut ChainStatus);
 /// The ways to stop a chain on purpose.
 fn stops() -> [(Stop, Change); 4] {
     [
-        (Stop::Paused, |chain| chain.ceiling = Some(50)),
+        (Stop::Paused, |chain| (chain.ceiling, chain.pause_approved) = (Some(50), true)),
         (Stop::Staged, |chain| chain.key_state = Some("staged".into())),
         (Stop::HandedOver, |chain| chain.key_state = Some("handed_over".into())),
         (Stop::Suspended, |chain| chain.suspended_height = Some(50)),
@@ -144,6 +144,28 @@ fn chain_stopped_on_purpose_leaves_everyone_ready_and_needs_no_node() {
         assert_eq!(finding.level == Level::Problem, stop == Stop::Suspended);
         assert_eq!(view.own().unwrap().margin().unwrap(), "the cluster can lose 1 cosigner");
     }
+}
+
+#[test]
+fn pause_that_no_cosigner_knows_to_be_approved_is_a_problem() {
+    let diagnose_with = |change: fn(&mut [Status])| {
+        let mut all = healthy();
+        on_first_chain(&mut all, |chain| chain.ceiling = Some(50));
+        change(&mut all);
+        let view = diagnose(all, 1);
+        assert!(view.statuses().all(|status| status.ready));
+        (view.own().unwrap().chains[0].stopped.clone().unwrap(), view.findings[0].clone())
+    };
+
+    let (stop, finding) = diagnose_with(|_| {});
+    assert_eq!((stop, finding.level), (Stop::UnapprovedPause, Level::Problem));
+    assert!(finding.remedy.contains("`cosigner chain pause --chain-id c-0`"), "{finding}");
+
+    let (_, finding) = diagnose_with(|all| all[0].chains[0].ceiling = Some(5));
+    assert!(!finding.remedy.contains("chain pause"), "{finding}");
+
+    let (stop, finding) = diagnose_with(|all| all[2].chains[0].pause_approved = true);
+    assert_eq!((stop, finding.level), (Stop::Paused, Level::Warning));
 }
 
 #[test]

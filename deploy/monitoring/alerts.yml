@@ -13,7 +13,7 @@ groups:
           max by (job, chain_id) (
             cosigner_chain_state{state=~"paused|staged|removed"} and on (job, instance) cosigner_ready == 1
           )
-            unless on (job, chain_id) cosigner_chain_state{state=~"active|unapproved_pause"}
+            unless on (job, chain_id) cosigner_chain_state{state!~"paused|staged|removed"}
           or
           max by (job, chain_id) (max_over_time(cosigner_validators_connected[1d]))
             unless on (job, chain_id) max_over_time(cosigner_validators_connected[30m])

@@ -323,6 +323,9 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
     }
+    if matches!(event, KeyEvent::Raise(_, file) if file != FileCondition::Current) {
+        ledger.doubt_pauses();
+    }
     next.with_ledger(Some(ledger.into()))
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Ledger, Round, Stop, Stops, legacy};
-use crate::types::Round as VoteRound;
+use crate::types::Height;
 use crate::watermark::Record;
 
 /// How many heights a pause may have taken to reach all cosigners.
@@ -56,12 +56,12 @@ impl Ledger {
         self.pause_origins.get(&ceiling).copied()
     }
 
-    /// Sets a ceiling on the local operator's command. Repeating an approved pause changes nothing.
+    /// Sets a ceiling on the local operator's command. A repeat withdraws no approval.
     pub(in crate::watermark) fn impose_pause(&mut self, ceiling: i64, before: &Self) {
         self.pauses.impose(ceiling);
 
         let is_repeat = self.pause_at(ceiling) == before.pause_at(ceiling);
-        if !is_repeat || self.origin(ceiling) != Some(PauseOrigin::Threshold) {
+        if !is_repeat || self.origin(ceiling) == Some(PauseOrigin::Other) {
             self.pause_origins.insert(ceiling, PauseOrigin::Operator);
         }
         self.prune_pause_origins();
@@ -73,34 +73,34 @@ impl Ledger {
         self.prune_pause_origins();
     }
 
+    /// Notes that the pauses come from a disk that may have missed their lifting.
+    pub(in crate::watermark) fn doubt_pauses(&mut self) {
+        let ceilings = self.pauses.held.iter().map(|stop| stop.level);
+        self.pause_origins = ceilings.map(|ceiling| (ceiling, PauseOrigin::Other)).collect();
+    }
+
     /// Forgets the origins of pauses that have ended.
     pub(super) fn prune_pause_origins(&mut self) {
         let held = &self.pauses.held;
         self.pause_origins.retain(|ceiling, _| held.iter().any(|stop| stop.level == *ceiling));
     }
-
-    /// Whether the lowest ceiling is not known to come from a threshold of operators.
-    pub fn is_pause_unapproved(&self, threshold: u16) -> bool {
-        self.pauses.strictest().is_some_and(|ceiling| match self.origin(ceiling) {
-            Some(PauseOrigin::Threshold) => false,
-            Some(PauseOrigin::Operator) | None => threshold > 1,
-            Some(PauseOrigin::Other) => true,
-        })
-    }
 }
 
 impl Record {
-    /// Whether a threshold of operators want the key to stop at its ceiling. They cannot have meant
-    /// that if it has signed far beyond, or if a command has raised its watermark further.
+    /// Whether the key has a ceiling that a threshold of operators are known to want.
     #[doc(hidden)]
     pub fn is_pause_approved(&self, threshold: u16) -> bool {
-        let Some(ceiling) = self.configured_ceiling() else { return false };
+        let Some(ceiling) = self.configured_ceiling().map(Height::get) else { return false };
+        match self.ledger().origin(ceiling) {
+            Some(PauseOrigin::Threshold) => true,
+            Some(PauseOrigin::Operator) | None => threshold == 1 && !self.has_overrun(ceiling),
+            Some(PauseOrigin::Other) => false,
+        }
+    }
 
-        let is_overrun = self.hrs().is_some_and(|hrs| {
-            let allowed = if hrs.round == VoteRound::MAX { 0 } else { MAX_PAUSE_DELAY };
-            hrs.height.get().saturating_sub(ceiling.get()) > allowed
-        });
-        !is_overrun && !self.ledger().is_pause_unapproved(threshold)
+    /// Whether the watermark is so far above a ceiling that this was probably mistyped.
+    fn has_overrun(&self, ceiling: i64) -> bool {
+        self.hrs().is_some_and(|hrs| hrs.height.get().saturating_sub(ceiling) > MAX_PAUSE_DELAY)
     }
 }
 
@@ -121,32 +121,33 @@ pub(super) fn merge(
         stop.is_some_and(|stop| stop.number > merged.lifted || !has_final_number)
     };
 
-    let origin = |stop: &Stop<i64>| {
-        let is_lifted = peers.iter().any(|peer| peer.pauses.lifted >= stop.number);
-        if is_legacy_lifted || (is_lifted && !merged.is_provisional) {
+    let origin = |&Stop { number, level: ceiling }: &Stop<i64>| {
+        // In 2-of-2, a peer that has lost its disk since the lifting regains only `contested`.
+        let has_lifted =
+            |peer: &Ledger| peer.pauses.contested >= number && peer.pause_at(ceiling).is_none();
+        if is_legacy_lifted || (peers.iter().any(has_lifted) && !merged.is_provisional) {
             return Some(PauseOrigin::Other);
         }
 
-        let holders = peers.iter().filter(|peer| holds(peer, stop.level));
-        let reported: Vec<_> = holders.map(|peer| peer.origin(stop.level)).collect();
-        let own = holds(&before, stop.level).then(|| before.origin(stop.level));
-        combine(own.unwrap_or(Some(PauseOrigin::Other)), &reported, round.quorums.approvals)
+        let holders = peers.iter().filter(|peer| holds(peer, ceiling));
+        let reported: Vec<_> = holders.map(|peer| peer.origin(ceiling)).collect();
+        let known =
+            if holds(&before, ceiling) { before.origin(ceiling) } else { Some(PauseOrigin::Other) };
+
+        let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));
+        let is_approved = reported.contains(&Some(PauseOrigin::Threshold))
+            || (!is_overrun && approvals(known, &reported) >= round.quorums.approvals);
+        if is_approved { Some(PauseOrigin::Threshold) } else { known }
     };
     merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop)?))).collect()
 }
 
-/// A pause without an origin predates the upgrade, and counts as approved if t cosigners had it.
-/// It confirms no later command, because a peer with an earlier version may only have adopted that.
-fn combine(
-    own: Option<PauseOrigin>,
-    peers: &[Option<PauseOrigin>],
-    threshold: usize,
-) -> Option<PauseOrigin> {
-    let alike = peers.iter().filter(|peer| **peer == own).count() + 1;
-    let is_approved = own != Some(PauseOrigin::Other) && alike >= threshold;
-    if is_approved || peers.contains(&Some(PauseOrigin::Threshold)) {
-        Some(PauseOrigin::Threshold)
-    } else {
-        own
+/// How many operators have set a ceiling, judging by the origins of its holders. A holder without
+/// one may only have adopted it, so it counts only if the pause predates the upgrade on all.
+fn approvals(own: Option<PauseOrigin>, peers: &[Option<PauseOrigin>]) -> usize {
+    let holders = || peers.iter().chain([&own]);
+    if holders().all(Option::is_none) {
+        return holders().count();
     }
+    holders().filter(|origin| **origin == Some(PauseOrigin::Operator)).count()
 }

@@ -3,12 +3,12 @@
 use super::{
     Binding, Form, Ledger, Occasion, PauseOrigin, PauseOrigins, Stop, Stops, SurvivingState,
 };
-use crate::types::{ChainId, Height, Hrs, KeyId, Round, Step, Threshold, UnixMillis};
+use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
 use crate::watermark::pair::newest;
 use crate::watermark::slot::{decode, encode};
 use crate::watermark::{
-    FileCondition, InactiveReason, KeyEvent, KeyState, Mark, PeerReport, Record, Reports, Stored,
-    bind, converge, execute, transition,
+    FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
+    converge, execute, transition,
 };
 
 /// The clock stands still, so it can order nothing.
@@ -453,27 +453,35 @@ fn pause_that_returns_in_two_of_two_is_not_approved() {
 }
 
 #[test]
+fn pause_that_returns_beside_a_peer_that_has_lost_its_disk_is_not_approved() {
+    let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
+    let image = cluster.pause(both, 9).connect(both).records[1].clone();
+    cluster.run(both, CLEAR).connect(both).restore(0, None, both);
+
+    assert_eq!(cluster.restore(1, Some(&image), both).connect(both).signers(), NONE);
+    assert_eq!(cluster.quiet(), NONE);
+}
+
+#[test]
 fn pause_from_before_the_upgrade_is_approved_but_confirms_no_command() {
     let mut cluster = Cluster::new(2, 3);
-    assert_eq!(cluster.pause(ALL, 9).forget_origins(ALL).connect(ALL).quiet(), ALL);
+    cluster.pause(ALL, 9).connect(ALL).forget_origins(ALL).run(&[0], ceiling(9));
+    assert_eq!(cluster.connect(ALL).quiet(), ALL);
 
     let mut cluster = Cluster::new(2, 3);
-    cluster.run(&[0], ceiling(9)).connect(ALL).forget_origins(&[1]);
+    cluster.run(&[0], ceiling(9)).connect(ALL).forget_origins(&[1, 2]);
     assert_eq!(cluster.connect(ALL).quiet(), NONE);
 }
 
 #[test]
-fn pause_is_not_approved_once_the_watermark_has_left_it_behind() {
-    let is_quiet_at = |hrs: Hrs| {
+fn ceiling_far_below_the_watermark_needs_a_confirmation() {
+    for (watermark, expected) in [(1009, ALL), (1010, &NONE)] {
         let mut cluster = Cluster::new(2, 3);
-        cluster.records.fill(Record::at_mark(Mark::bytes_unknown(hrs), NOW));
-        cluster.pause(ALL, 9).connect(ALL).quiet() == ALL
-    };
-    let at = |at, round| Hrs { height: height(at), round, step: Step::Precommit };
-    let first_round = Round::new(0).unwrap();
-
-    assert!(is_quiet_at(at(1009, first_round)) && !is_quiet_at(at(1010, first_round)));
-    assert!(is_quiet_at(at(9, Round::MAX)) && !is_quiet_at(at(10, Round::MAX)));
+        cluster.run(&[2], raise(watermark)).run(ALL, ceiling(9));
+        assert_eq!(cluster.records[2].is_pause_approved(1), watermark == 1009);
+        assert_eq!(cluster.connect(ALL).quiet(), expected);
+        assert_eq!(cluster.pause(ALL, 9).run(ALL, raise(9000)).connect(ALL).quiet(), ALL);
+    }
 }
 
 #[test]
@@ -485,7 +493,11 @@ fn pause_that_survives_a_cluster_recovery_is_not_approved() {
 }
 
 #[test]
-fn standalone_signer_approves_its_own_pause() {
-    let paused = &Cluster::new(2, 3).run(&[0], ceiling(9)).records[0].clone();
-    assert!(paused.is_pause_approved(1) && !paused.is_pause_approved(2));
+fn standalone_signer_approves_its_own_pause_unless_its_disk_may_be_restored() {
+    let mut cluster = Cluster::new(2, 3);
+    let mut is_approved = |event| cluster.run(&[0], event).records[0].is_pause_approved(1);
+
+    assert!(is_approved(ceiling(9)) && is_approved(raise(20)));
+    assert!(!is_approved(KeyEvent::Raise(height(30), FileCondition::Unverified)));
+    assert!(is_approved(ceiling(9)));
 }

@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use cosigner_core::types::{
     Algorithm, ChainId, Cluster, Height, Hrs, Member, MemberId, Refusal, UnixMillis,
 };
-use cosigner_core::watermark::{KeyState, Record};
+use cosigner_core::watermark::{Epoch, KeyState, Record};
 use cosigner_engine::VERSION;
 use cosigner_engine::history::{Explanation, MissedVotes, Vote};
 use cosigner_engine::protocol::Misbehaviour;
@@ -501,10 +501,30 @@ impl Observed {
 }
 
 /// A key is still shown as staged while it waits for the peers to confirm its activation. Its
-/// watermark has already risen, which would otherwise look like a handover.
+/// watermark has already risen, which would otherwise look like a handover. A key that was stopped
+/// again before its first signature only looks staged: no old signer is voting for it.
 fn shown_state(record: &Record) -> &'static str {
+    let is_activating = record.ledger().is_awaiting_activation();
+    let was_activated = record.epochs().handover != Epoch::NONE && !is_activating;
     match record.state() {
-        KeyState::LeftOut if record.ledger().is_awaiting_activation() => KeyState::Staged.code(),
+        KeyState::LeftOut if is_activating => KeyState::Staged.code(),
+        KeyState::Staged if was_activated => KeyState::LeftOut.code(),
         _ => key_state_code(record),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cosigner_core::watermark::Epochs;
+
+    use super::*;
+
+    #[test]
+    fn key_that_is_staged_again_after_its_activation_is_shown_as_handed_over() {
+        let staged = Record::staged_at_genesis(UnixMillis(0));
+        assert_eq!(shown_state(&staged), "staged");
+
+        let returned = staged.with_epochs(Epochs { handover: Epoch(5), ..Epochs::NONE });
+        assert_eq!(shown_state(&returned), "handed_over");
     }
 }

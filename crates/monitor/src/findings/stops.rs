@@ -179,16 +179,15 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
         Stop::UnapprovedPause => {
             let ceiling = all().filter_map(|chain| chain.ceiling).min()?;
             let text = format!(
-                "signing has stopped at a ceiling of {ceiling}, which was lifted before or lacks \
-                 the approval of a threshold of operators (ceiling_reached)"
+                "signing has stopped at a ceiling of {ceiling}, which may have been lifted or \
+                 lacks the approval of a threshold of operators (ceiling_reached)"
             );
-            let mut remedy = resume_advice(id, has_rpc, &approval);
-            if all().filter_map(|chain| chain.watermark).all(|mark| mark.height <= ceiling) {
-                remedy += &format!(
-                    ". To confirm the pause instead, run `cosigner chain pause --chain-id {id}`",
-                    id = shell_quote(&id)
-                );
-            }
+            let remedy = format!(
+                "if the pause is intended, run `cosigner chain pause --chain-id {}`{approval}. \
+                 Otherwise, {}",
+                shell_quote(&id),
+                resume_advice(id, has_rpc, &approval)
+            );
             let finding = Finding::warning(Code::CeilingReached, text, remedy).problem_if(true);
             finding.with_summary("signing has stopped at an unapproved ceiling (ceiling_reached)")
         }

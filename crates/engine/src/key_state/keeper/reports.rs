@@ -102,7 +102,8 @@ impl KeyKeeper {
             may_begin: may_begin && !record.state().is_active(),
             approved: proposals.approved(chain, self.host.now()).cloned(),
             applied,
-            is_pause_unapproved: record.ledger().is_pause_unapproved(threshold),
+            is_pause_unapproved: record.configured_ceiling().is_some()
+                && !record.is_pause_approved(threshold),
             ..report_of(&record, own.settled_setup)
         })
     }

@@ -161,9 +161,6 @@ fn pause_that_no_cosigner_knows_to_be_approved_is_a_problem() {
     assert_eq!((stop, finding.level), (Stop::UnapprovedPause, Level::Problem));
     assert!(finding.remedy.contains("`cosigner chain pause --chain-id c-0`"), "{finding}");
 
-    let (_, finding) = diagnose_with(|all| all[0].chains[0].ceiling = Some(5));
-    assert!(!finding.remedy.contains("chain pause"), "{finding}");
-
     let (stop, finding) = diagnose_with(|all| all[2].chains[0].pause_approved = true);
     assert_eq!((stop, finding.level), (Stop::Paused, Level::Warning));
 }

@@ -323,7 +323,8 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
     }
-    if matches!(event, KeyEvent::Raise(_, file) if file != FileCondition::Current) {
+    // A standalone signer learns of its restore only from this command.
+    if matches!(event, KeyEvent::Raise(..)) {
         ledger.doubt_pauses();
     }
     next.with_ledger(Some(ledger.into()))

@@ -110,11 +110,11 @@ impl<L: Copy + Ord> Kind<L> {
         all.iter().filter(is_new).any(|peer| peer.verdict(&all, round) == Verdict::Undecided)
     }
 
-    /// Whether this cosigner has a legacy stop that any peer has lifted later.
-    pub(super) fn is_lifted_on_a_peer(&self, own: &Record, round: Round<'_>) -> bool {
+    /// Whether one cosigner has a legacy stop at this level, and another has lifted it later.
+    pub(super) fn is_lifted_on_any(&self, level: L, own: &Record, round: Round<'_>) -> bool {
         let all = self.dated(own, round);
-        let Some((own, peers)) = all.split_first() else { return false };
-        own.stops.is_legacy && peers.iter().any(|peer| peer.has_lifted(own))
+        let holds = |it: &&Dated<L>| it.stops.is_legacy && it.stops.strictest() == Some(level);
+        all.iter().filter(holds).any(|stale| all.iter().any(|other| other.has_lifted(stale)))
     }
 
     /// Runs [`Stops::merge`] on the translated records.

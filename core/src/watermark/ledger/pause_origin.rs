@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Ledger, Round, Stop, Stops, legacy};
-use crate::types::Height;
 use crate::watermark::Record;
 
 /// How many heights a pause may have taken to reach all cosigners.
@@ -44,12 +43,19 @@ impl From<PauseOrigin> for u32 {
     }
 }
 
-/// The origins of a ledger's pauses, by ceiling. Version 0.4.0 and earlier record none.
+/// The origins of a ledger's pauses, by ceiling. A pause of version 0.4.0 or earlier has none. It
+/// counts as approved, as it did there, unless another holder has recorded an origin for it.
 pub type PauseOrigins = BTreeMap<i64, PauseOrigin>;
 
 impl Ledger {
     fn pause_at(&self, ceiling: i64) -> Option<&Stop<i64>> {
         self.pauses.held.iter().find(|stop| stop.level == ceiling)
+    }
+
+    /// Whether the pause at this ceiling is later than the stop `number`, or may turn out to be.
+    fn holds_pause_after(&self, number: u64, ceiling: i64) -> bool {
+        let has_final_number = !self.pauses.is_legacy && !self.pauses.is_provisional;
+        self.pause_at(ceiling).is_some_and(|stop| stop.number > number || !has_final_number)
     }
 
     fn origin(&self, ceiling: i64) -> Option<PauseOrigin> {
@@ -90,11 +96,20 @@ impl Record {
     /// Whether the key has a ceiling that a threshold of operators are known to want.
     #[doc(hidden)]
     pub fn is_pause_approved(&self, threshold: u16) -> bool {
-        let Some(ceiling) = self.configured_ceiling().map(Height::get) else { return false };
-        match self.ledger().origin(ceiling) {
+        let ledger = self.ledger();
+        let Some(stop) = self.configured_ceiling().and_then(|it| ledger.pause_at(it.get())) else {
+            return false;
+        };
+
+        // Even a cosigner that has lost its disk learns this much of a lifting from a single peer.
+        if stop.number <= ledger.pauses.contested {
+            return false;
+        }
+        match ledger.origin(stop.level) {
             Some(PauseOrigin::Threshold) => true,
-            Some(PauseOrigin::Operator) | None => threshold == 1 && !self.has_overrun(ceiling),
+            Some(PauseOrigin::Operator) => threshold == 1 && !self.has_overrun(stop.level),
             Some(PauseOrigin::Other) => false,
+            None => !self.has_overrun(stop.level),
         }
     }
 
@@ -112,42 +127,32 @@ pub(super) fn merge(
     round: Round<'_>,
 ) -> PauseOrigins {
     let before = own.ledger();
-    let is_legacy_lifted = legacy::PAUSES.is_lifted_on_a_peer(own, round);
 
-    // A lifted pause says nothing about a later one with the same ceiling.
-    let holds = |ledger: &Ledger, ceiling| {
-        let has_final_number = !ledger.pauses.is_legacy && !ledger.pauses.is_provisional;
-        let stop = ledger.pause_at(ceiling);
-        stop.is_some_and(|stop| stop.number > merged.lifted || !has_final_number)
-    };
-
-    let origin = |&Stop { number, level: ceiling }: &Stop<i64>| {
-        // In 2-of-2, a peer that has lost its disk since the lifting regains only `contested`.
-        let has_lifted =
-            |peer: &Ledger| peer.pauses.contested >= number && peer.pause_at(ceiling).is_none();
-        if is_legacy_lifted || (peers.iter().any(has_lifted) && !merged.is_provisional) {
+    let origin = |ceiling: i64| {
+        if legacy::PAUSES.is_lifted_on_any(ceiling, own, round) {
             return Some(PauseOrigin::Other);
         }
 
-        let holders = peers.iter().filter(|peer| holds(peer, ceiling));
-        let reported: Vec<_> = holders.map(|peer| peer.origin(ceiling)).collect();
-        let known =
-            if holds(&before, ceiling) { before.origin(ceiling) } else { Some(PauseOrigin::Other) };
+        // A pause whose lifting has begun says nothing about a later one with the same ceiling.
+        let holders = peers.iter().chain([&before]);
+        let holders = holders.filter(|ledger| ledger.holds_pause_after(merged.contested, ceiling));
+        let origins: Vec<_> = holders.map(|ledger| ledger.origin(ceiling)).collect();
+        let operators = origins.iter().filter(|it| **it == Some(PauseOrigin::Operator)).count();
+        let is_plausible = !round.records().chain([own]).any(|it| it.has_overrun(ceiling));
 
-        let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));
-        let is_approved = reported.contains(&Some(PauseOrigin::Threshold))
-            || (!is_overrun && approvals(known, &reported) >= round.quorums.approvals);
-        if is_approved { Some(PauseOrigin::Threshold) } else { known }
+        // Operators who raise a ceiling in turn give it a new number each.
+        let is_wanted_here = before.origin(ceiling) == Some(PauseOrigin::Operator)
+            && before.holds_pause_after(merged.approved, ceiling);
+
+        if origins.contains(&Some(PauseOrigin::Threshold))
+            || (is_plausible && operators >= round.quorums.approvals)
+        {
+            Some(PauseOrigin::Threshold)
+        } else if is_plausible && !origins.is_empty() && origins.iter().all(Option::is_none) {
+            None
+        } else {
+            Some(if is_wanted_here { PauseOrigin::Operator } else { PauseOrigin::Other })
+        }
     };
-    merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop)?))).collect()
-}
-
-/// How many operators have set a ceiling, judging by the origins of its holders. A holder without
-/// one may only have adopted it, so it counts only if the pause predates the upgrade on all.
-fn approvals(own: Option<PauseOrigin>, peers: &[Option<PauseOrigin>]) -> usize {
-    let holders = || peers.iter().chain([&own]);
-    if holders().all(Option::is_none) {
-        return holders().count();
-    }
-    holders().filter(|origin| **origin == Some(PauseOrigin::Operator)).count()
+    merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop.level)?))).collect()
 }

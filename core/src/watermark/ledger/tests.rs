@@ -427,10 +427,12 @@ fn pause_is_approved_only_by_a_threshold_of_operators() {
 #[test]
 fn raised_ceiling_needs_its_own_approval() {
     let mut cluster = Cluster::new(2, 3);
-    assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).quiet(), ALL);
-    assert_eq!(cluster.run(&[1], CLEAR).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.records[1].ceiling(), Some(height(50)));
+    assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).quiet(), NONE);
     assert_eq!(cluster.run(&[1], ceiling(50)).connect(ALL).quiet(), ALL);
+
+    cluster.run(&[0], ceiling(70)).connect(ALL).run(&[1], ceiling(90)).connect(ALL);
+    assert!(cluster.records[2].ceiling() > Some(height(50)));
+    assert_eq!(cluster.quiet(), NONE);
 }
 
 #[test]
@@ -453,24 +455,38 @@ fn pause_that_returns_in_two_of_two_is_not_approved() {
 }
 
 #[test]
+fn pause_that_returns_without_an_origin_or_a_final_number_is_not_approved() {
+    let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
+    let image = cluster.run(both, ceiling(9)).forget_origins(both).records[1].clone();
+    cluster.connect(both).run(both, CLEAR).connect(both);
+    assert_eq!(cluster.restore(1, Some(&image), both).signers(), [0]);
+    assert_eq!(cluster.quiet(), NONE);
+}
+
+#[test]
 fn pause_that_returns_beside_a_peer_that_has_lost_its_disk_is_not_approved() {
     let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
     let image = cluster.pause(both, 9).connect(both).records[1].clone();
     cluster.run(both, CLEAR).connect(both).restore(0, None, both);
 
-    assert_eq!(cluster.restore(1, Some(&image), both).connect(both).signers(), NONE);
+    // The peer reboots too, and hears of the pause first.
+    let peer = cluster.records[0].clone();
+    cluster.records[1] = image.clone();
+    cluster.restore(0, Some(&peer), both).restore(1, Some(&image), both);
+    assert_eq!(cluster.connect(both).signers(), NONE);
     assert_eq!(cluster.quiet(), NONE);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(both).quiet(), NONE);
 }
 
 #[test]
 fn pause_from_before_the_upgrade_is_approved_but_confirms_no_command() {
     let mut cluster = Cluster::new(2, 3);
     cluster.pause(ALL, 9).connect(ALL).forget_origins(ALL).run(&[0], ceiling(9));
-    assert_eq!(cluster.connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.connect(ALL).restore(1, None, ALL).quiet(), ALL);
 
     let mut cluster = Cluster::new(2, 3);
     cluster.run(&[0], ceiling(9)).connect(ALL).forget_origins(&[1, 2]);
-    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.connect(&[1, 2]).connect(ALL).quiet(), NONE);
 }
 
 #[test]
@@ -480,7 +496,7 @@ fn ceiling_far_below_the_watermark_needs_a_confirmation() {
         cluster.run(&[2], raise(watermark)).run(ALL, ceiling(9));
         assert_eq!(cluster.records[2].is_pause_approved(1), watermark == 1009);
         assert_eq!(cluster.connect(ALL).quiet(), expected);
-        assert_eq!(cluster.pause(ALL, 9).run(ALL, raise(9000)).connect(ALL).quiet(), ALL);
+        assert_eq!(cluster.pause(ALL, 9).run(&[0], raise(9000)).connect(ALL).quiet(), ALL);
     }
 }
 
@@ -497,7 +513,7 @@ fn standalone_signer_approves_its_own_pause_unless_its_disk_may_be_restored() {
     let mut cluster = Cluster::new(2, 3);
     let mut is_approved = |event| cluster.run(&[0], event).records[0].is_pause_approved(1);
 
-    assert!(is_approved(ceiling(9)) && is_approved(raise(20)));
-    assert!(!is_approved(KeyEvent::Raise(height(30), FileCondition::Unverified)));
+    assert!(is_approved(ceiling(9)));
+    assert!(!is_approved(raise(20)));
     assert!(is_approved(ceiling(9)));
 }

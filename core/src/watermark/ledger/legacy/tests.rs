@@ -369,7 +369,8 @@ fn legacy_pause_is_approved_unless_a_peer_shows_its_lifting() {
     let restored = upgraded_recovery(Some(&image), &[&lifted, &image], 30);
     let lifter = upgraded_recovery(Some(&lifted), &[&restored, &image], 31);
     let third = upgraded_recovery(Some(&image), &[&restored, &lifter], 32);
-    for own in [restored, lifter, third] {
+    let informed_first = upgraded_recovery(Some(&lifted), &[&image, &image], 30);
+    for own in [restored, lifter, third, informed_first] {
         assert_eq!(own.ceiling(), Some(height(9)));
         assert!(!own.is_pause_approved(2));
     }

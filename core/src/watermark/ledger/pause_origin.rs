@@ -137,12 +137,16 @@ pub(super) fn merge(
         let holders = peers.iter().chain([&before]);
         let holders = holders.filter(|ledger| ledger.holds_pause_after(merged.contested, ceiling));
         let origins: Vec<_> = holders.map(|ledger| ledger.origin(ceiling)).collect();
-        let operators = origins.iter().filter(|it| **it == Some(PauseOrigin::Operator)).count();
         let is_plausible = !round.records().chain([own]).any(|it| it.has_overrun(ceiling));
 
-        // Operators who raise a ceiling in turn give it a new number each.
-        let is_wanted_here = before.origin(ceiling) == Some(PauseOrigin::Operator)
-            && before.holds_pause_after(merged.approved, ceiling);
+        // Operators who raise a ceiling in turn each approve lifting the others' numbers for it.
+        let is_wanted = |ledger: &&Ledger| {
+            matches!(ledger.origin(ceiling), Some(PauseOrigin::Operator | PauseOrigin::Threshold))
+                && ledger.holds_pause_after(ledger.pauses.approved.max(merged.lifted), ceiling)
+        };
+        let operators = peers.iter().chain([&before]).filter(is_wanted).count();
+        let is_set_here =
+            before.origin(ceiling) == Some(PauseOrigin::Operator) && is_wanted(&&before);
 
         if origins.contains(&Some(PauseOrigin::Threshold))
             || (is_plausible && operators >= round.quorums.approvals)
@@ -151,7 +155,7 @@ pub(super) fn merge(
         } else if is_plausible && !origins.is_empty() && origins.iter().all(Option::is_none) {
             None
         } else {
-            Some(if is_wanted_here { PauseOrigin::Operator } else { PauseOrigin::Other })
+            Some(if is_set_here { PauseOrigin::Operator } else { PauseOrigin::Other })
         }
     };
     merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop.level)?))).collect()

@@ -436,6 +436,20 @@ fn raised_ceiling_needs_its_own_approval() {
 }
 
 #[test]
+fn ceiling_that_a_bare_threshold_raises_in_turn_is_approved() {
+    for (t, n) in [(2, 2), (2, 3), (3, 4), (3, 5), (4, 6), (5, 7)] {
+        let (mut cluster, all) = (Cluster::new(t, n), &Vec::from_iter(0..usize::from(n)));
+        cluster.pause(all, 9).connect(all);
+        for at in 0..t.into() {
+            assert!(at == 0 || cluster.quiet().is_empty(), "{at} of {t}-of-{n}");
+            cluster.run(&[at], ceiling(50)).connect(all);
+        }
+        assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(50))));
+        assert!(!cluster.quiet().is_empty(), "{t}-of-{n}");
+    }
+}
+
+#[test]
 fn approval_of_a_lifted_pause_does_not_cover_the_next() {
     let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);

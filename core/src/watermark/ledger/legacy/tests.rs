@@ -365,13 +365,15 @@ fn legacy_pause_is_approved_unless_a_peer_shows_its_lifting() {
     assert!(upgraded_recovery(Some(&image), &[&b, &c], 30).is_pause_approved(2));
 
     // One lifter was restored, and the third cosigner has missed the lifting.
-    let lifted = after_event(&image, KeyEvent::SetCeiling(None), 20);
-    let restored = upgraded_recovery(Some(&image), &[&lifted, &image], 30);
-    let lifter = upgraded_recovery(Some(&lifted), &[&restored, &image], 31);
-    let third = upgraded_recovery(Some(&image), &[&restored, &lifter], 32);
-    let informed_first = upgraded_recovery(Some(&lifted), &[&image, &image], 30);
-    for own in [restored, lifter, third, informed_first] {
-        assert_eq!(own.ceiling(), Some(height(9)));
-        assert!(!own.is_pause_approved(2));
+    let resume = KeyEvent::SetCeiling(None);
+    for lifted in [after_event(&image, resume, 20), lifted_with_a_peer(&b, resume, &c, 20)] {
+        let restored = upgraded_recovery(Some(&image), &[&lifted, &image], 30);
+        let lifter = upgraded_recovery(Some(&lifted), &[&restored, &image], 31);
+        let third = upgraded_recovery(Some(&image), &[&restored, &lifter], 32);
+        let informed_first = upgraded_recovery(Some(&lifted), &[&image, &image], 30);
+        for own in [restored, lifter, third, informed_first] {
+            assert_eq!(own.ceiling(), Some(height(9)));
+            assert!(!own.is_pause_approved(2));
+        }
     }
 }

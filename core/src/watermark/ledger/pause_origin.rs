@@ -127,8 +127,9 @@ pub(super) fn merge(
     round: Round<'_>,
 ) -> PauseOrigins {
     let before = own.ledger();
+    let lifted = peers.iter().map(|peer| peer.pauses.lifted).fold(merged.lifted, u64::max);
 
-    let origin = |ceiling: i64| {
+    let origin = |&Stop { number, level: ceiling }: &Stop<i64>| {
         if legacy::PAUSES.is_lifted_on_any(ceiling, own, round) {
             return Some(PauseOrigin::Other);
         }
@@ -140,23 +141,22 @@ pub(super) fn merge(
         let is_plausible = !round.records().chain([own]).any(|it| it.has_overrun(ceiling));
 
         // Operators who raise a ceiling in turn each approve lifting the others' numbers for it.
-        let is_wanted = |ledger: &&Ledger| {
-            matches!(ledger.origin(ceiling), Some(PauseOrigin::Operator | PauseOrigin::Threshold))
-                && ledger.holds_pause_after(ledger.pauses.approved.max(merged.lifted), ceiling)
+        // Those keep counting for the latest number.
+        let has_set = |ledger: &&Ledger| {
+            ledger.origin(ceiling) == Some(PauseOrigin::Operator)
+                && ledger.holds_pause_after(ledger.pauses.approved.max(lifted), ceiling)
         };
-        let operators = peers.iter().chain([&before]).filter(is_wanted).count();
-        let is_set_here =
-            before.origin(ceiling) == Some(PauseOrigin::Operator) && is_wanted(&&before);
+        let operators = peers.iter().chain([&before]).filter(has_set).count();
+        let is_approved = origins.contains(&Some(PauseOrigin::Threshold))
+            || (is_plausible && operators >= round.quorums.approvals);
 
-        if origins.contains(&Some(PauseOrigin::Threshold))
-            || (is_plausible && operators >= round.quorums.approvals)
-        {
+        if is_approved && (number > merged.contested || merged.is_provisional) {
             Some(PauseOrigin::Threshold)
         } else if is_plausible && !origins.is_empty() && origins.iter().all(Option::is_none) {
             None
         } else {
-            Some(if is_set_here { PauseOrigin::Operator } else { PauseOrigin::Other })
+            Some(if has_set(&&before) { PauseOrigin::Operator } else { PauseOrigin::Other })
         }
     };
-    merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop.level)?))).collect()
+    merged.held.iter().filter_map(|stop| Some((stop.level, origin(stop)?))).collect()
 }

@@ -478,6 +478,21 @@ fn pause_that_returns_without_an_origin_or_a_final_number_is_not_approved() {
 }
 
 #[test]
+fn pause_that_returns_does_not_second_one_operator() {
+    let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
+    let before_approval = cluster.run(&[1], ceiling(9)).connect(both).records[1].clone();
+    let approved = cluster.pause(both, 9).connect(both).records[1].clone();
+    let resumed = cluster.run(both, CLEAR).connect(both).records.clone();
+
+    for image in [before_approval, approved] {
+        cluster.records.clone_from(&resumed);
+        cluster.run(&[0], ceiling(9)).restore(1, Some(&image), both).connect(both);
+        assert_eq!(cluster.signers(), NONE);
+        assert_eq!(cluster.quiet(), NONE);
+    }
+}
+
+#[test]
 fn pause_that_returns_beside_a_peer_that_has_lost_its_disk_is_not_approved() {
     let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
     let image = cluster.pause(both, 9).connect(both).records[1].clone();

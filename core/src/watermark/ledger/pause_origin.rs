@@ -52,10 +52,10 @@ impl Ledger {
         self.pauses.held.iter().find(|stop| stop.level == ceiling)
     }
 
-    /// Whether the pause at this ceiling is later than the stop `number`, or may turn out to be.
+    /// Whether the pause at this ceiling is later than the stop `number`. A provisional number that
+    /// is too low does not count, because it looks the same as a lifted pause.
     fn holds_pause_after(&self, number: u64, ceiling: i64) -> bool {
-        let has_final_number = !self.pauses.is_legacy && !self.pauses.is_provisional;
-        self.pause_at(ceiling).is_some_and(|stop| stop.number > number || !has_final_number)
+        self.pause_at(ceiling).is_some_and(|stop| stop.number > number || self.pauses.is_legacy)
     }
 
     fn origin(&self, ceiling: i64) -> Option<PauseOrigin> {
@@ -150,7 +150,7 @@ pub(super) fn merge(
         let is_approved = origins.contains(&Some(PauseOrigin::Threshold))
             || (is_plausible && operators >= round.quorums.approvals);
 
-        if is_approved && (number > merged.contested || merged.is_provisional) {
+        if is_approved && number > merged.contested {
             Some(PauseOrigin::Threshold)
         } else if is_plausible && !origins.is_empty() && origins.iter().all(Option::is_none) {
             None

@@ -454,6 +454,11 @@ fn approval_of_a_lifted_pause_does_not_cover_the_next() {
     let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
     assert_eq!(cluster.signers(), NONE);
+
+    // A repeat makes the lifted pause provisional again.
+    let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
+    assert_eq!(cluster.run(&[0, 2], ceiling(9)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.pause(&[0, 2], 9).connect(ALL).quiet(), ALL);
 }
 
 #[test]
@@ -480,11 +485,12 @@ fn pause_that_returns_without_an_origin_or_a_final_number_is_not_approved() {
 #[test]
 fn pause_that_returns_does_not_second_one_operator() {
     let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
-    let before_approval = cluster.run(&[1], ceiling(9)).connect(both).records[1].clone();
+    let provisional = cluster.run(&[1], ceiling(9)).records[1].clone();
+    let before_approval = cluster.connect(both).records[1].clone();
     let approved = cluster.pause(both, 9).connect(both).records[1].clone();
     let resumed = cluster.run(both, CLEAR).connect(both).records.clone();
 
-    for image in [before_approval, approved] {
+    for image in [provisional, before_approval, approved] {
         cluster.records.clone_from(&resumed);
         cluster.run(&[0], ceiling(9)).restore(1, Some(&image), both).connect(both);
         assert_eq!(cluster.signers(), NONE);

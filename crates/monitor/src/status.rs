@@ -349,8 +349,8 @@ pub struct ChainStatus {
     pub stopped: Option<Stop>,
     /// The height above which nothing is signed. It is 1 if the key is not active.
     pub ceiling: Option<i64>,
-    /// Whether this cosigner knows that a threshold of operators want the key to stop at its
-    /// ceiling. Older releases do not report it.
+    /// Whether this cosigner's ceiling counts as approved by a threshold of operators. Older
+    /// releases do not report it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pause_approved: bool,
     /// The last signature for one of this cosigner's nodes.

@@ -3,7 +3,8 @@
 //!
 //! A ceiling spreads from a single cosigner, and a restored disk can bring a lifted one back. The
 //! number of its holders therefore says nothing about its approval. An origin never affects what is
-//! signed, so one peer's report is enough.
+//! signed, so one peer's report is enough. A pause without an origin is trusted unchecked: see
+//! [`PauseOrigins`].
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ const MAX_PAUSE_DELAY: i64 = 1000;
 pub enum PauseOrigin {
     /// Its own operator has set the ceiling.
     Operator = 1,
-    /// A threshold of operators have.
+    /// A threshold of operators have set or approved it.
     Threshold = 2,
     /// It has adopted the ceiling, or the pause may have been lifted since.
     Other = 0,
@@ -44,7 +45,8 @@ impl From<PauseOrigin> for u32 {
 }
 
 /// The origins of a ledger's pauses, by ceiling. A pause of version 0.4.0 or earlier has none. It
-/// counts as approved, as it did there, unless another holder has recorded an origin for it.
+/// counts as approved, as it did there, unless it is far below a watermark, or a cosigner whose
+/// pause is uncontested has recorded an origin for it.
 pub type PauseOrigins = BTreeMap<i64, PauseOrigin>;
 
 impl Ledger {
@@ -76,7 +78,6 @@ impl Ledger {
     /// Notes that a threshold of operators have approved the pause at this ceiling.
     pub(in crate::watermark) fn approve_pause(&mut self, ceiling: i64) {
         self.pause_origins.insert(ceiling, PauseOrigin::Threshold);
-        self.prune_pause_origins();
     }
 
     /// Notes that the pauses come from a disk that may have missed their lifting.
@@ -93,7 +94,7 @@ impl Ledger {
 }
 
 impl Record {
-    /// Whether the key has a ceiling that a threshold of operators are known to want.
+    /// Whether the key has a ceiling that counts as approved by a threshold of operators.
     #[doc(hidden)]
     pub fn is_pause_approved(&self, threshold: u16) -> bool {
         let ledger = self.ledger();
@@ -101,7 +102,7 @@ impl Record {
             return false;
         };
 
-        // Even a cosigner that has lost its disk learns this much of a lifting from a single peer.
+        // Unlike `lifted`, `contested` spreads from a single peer, so a restored cosigner has it too.
         if stop.number <= ledger.pauses.contested {
             return false;
         }
@@ -138,21 +139,21 @@ pub(super) fn merge(
         let holders = peers.iter().chain([&before]);
         let holders = holders.filter(|ledger| ledger.holds_pause_after(merged.contested, ceiling));
         let origins: Vec<_> = holders.map(|ledger| ledger.origin(ceiling)).collect();
-        let is_plausible = !round.records().chain([own]).any(|it| it.has_overrun(ceiling));
+        let is_overrun = round.records().chain([own]).any(|it| it.has_overrun(ceiling));
 
-        // Operators who raise a ceiling in turn each approve lifting the others' numbers for it.
-        // Those keep counting for the latest number.
+        // Raising a ceiling on one cosigner after another contests the earlier commands. An operator
+        // therefore counts until the pause is lifted, or until that operator agrees to lift it.
         let has_set = |ledger: &&Ledger| {
             ledger.origin(ceiling) == Some(PauseOrigin::Operator)
                 && ledger.holds_pause_after(ledger.pauses.approved.max(lifted), ceiling)
         };
         let operators = peers.iter().chain([&before]).filter(has_set).count();
         let is_approved = origins.contains(&Some(PauseOrigin::Threshold))
-            || (is_plausible && operators >= round.quorums.approvals);
+            || (!is_overrun && operators >= round.quorums.approvals);
 
         if is_approved && number > merged.contested {
             Some(PauseOrigin::Threshold)
-        } else if is_plausible && !origins.is_empty() && origins.iter().all(Option::is_none) {
+        } else if !is_overrun && !origins.is_empty() && origins.iter().all(Option::is_none) {
             None
         } else {
             Some(if has_set(&&before) { PauseOrigin::Operator } else { PauseOrigin::Other })

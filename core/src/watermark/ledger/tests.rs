@@ -483,7 +483,7 @@ fn pause_that_returns_without_an_origin_or_a_final_number_is_not_approved() {
 }
 
 #[test]
-fn pause_that_returns_does_not_second_one_operator() {
+fn pause_that_returns_does_not_count_as_a_second_approval() {
     let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
     let provisional = cluster.run(&[1], ceiling(9)).records[1].clone();
     let before_approval = cluster.connect(both).records[1].clone();

@@ -501,8 +501,10 @@ impl Observed {
 }
 
 /// A key is still shown as staged while it waits for the peers to confirm its activation. Its
-/// watermark has already risen, which would otherwise look like a handover. A key that was stopped
-/// again before its first signature only looks staged: no old signer is voting for it.
+/// watermark has already risen, which would otherwise look like a handover.
+///
+/// A key that was activated, and stopped again before its first signature, is stored like a staged
+/// key. It is shown as handed over, because no old signer is voting for it.
 fn shown_state(record: &Record) -> &'static str {
     let is_activating = record.ledger().is_awaiting_activation();
     let was_activated = record.epochs().handover != Epoch::NONE && !is_activating;

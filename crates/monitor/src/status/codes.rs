@@ -329,7 +329,7 @@ code_enum! {
     pub enum Stop {
         /// The chain has reached its ceiling.
         Paused,
-        /// The same, but no threshold of operators is known to want that.
+        /// The chain has reached a ceiling that lacks the approval of a threshold of operators.
         UnapprovedPause,
         Staged,
         HandedOver,

@@ -68,7 +68,7 @@ pub use rule::{Decision, InactiveReason, JumpLimit, MAX_CREDIT, Mark, Record, de
 pub use slot::{SLOT_BYTES, Stored, file_name};
 pub use transition::{FileCondition, KeyEvent, Refusal, Reports, Transition, transition};
 #[doc(hidden)]
-pub use transition::{bind, converge, execute, recover_key};
+pub use transition::{bind, converge, doubt_pause, execute, recover_key};
 
 // The names that earlier releases used. See `deprecated.rs`.
 #[doc(hidden)]

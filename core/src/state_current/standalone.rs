@@ -73,6 +73,22 @@ impl StandaloneDisk {
         }
     }
 
+    /// Whether a boot record shows that a file is current. Otherwise it may have missed a resume.
+    pub fn is_verified(&self, chain: &ChainId, key: &KeyId) -> bool {
+        let name = file_name(chain, key);
+        self.seen.get(&name).is_some_and(|count| *count > 0) && self.stale([name]).is_empty()
+    }
+
+    /// The files whose pause must lose its approval before a boot record counts them. A stale file
+    /// is left to `state raise`, because a write could make it look current.
+    pub fn doubtful_pauses(&self) -> impl Iterator<Item = &Stored> {
+        self.files.iter().filter(|file| {
+            file.record.ledger().pause_approval.is_some()
+                && !self.is_verified(&file.chain, &file.key)
+                && self.stale([file.file_name()]).is_empty()
+        })
+    }
+
     /// What has to be noted on the disk, so that this verdict outlasts a reboot.
     pub fn notes(&self) -> WriteCounts {
         // Another home directory on this machine may be using a key that is handed over here. A
@@ -133,6 +149,7 @@ impl StandaloneDisk {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Height;
     use crate::watermark::{KeyEvent, Record, transition};
 
     const KEY: KeyId = KeyId::from_bytes([8; 32]);
@@ -184,6 +201,23 @@ mod tests {
         assert_eq!(started.verdict(), DiskVerdict::Current);
         assert_eq!(disk().condition_of(&served, &KEY), FileCondition::Unverified);
         assert_eq!(written.condition_of(&served, &KEY), FileCondition::Current);
+    }
+
+    #[test]
+    fn pause_is_doubted_unless_its_file_is_verified_or_stale() {
+        let pause = KeyEvent::SetCeiling(Height::new(9).ok());
+        let count_doubted = |mut disk: StandaloneDisk| {
+            for file in disk.files.iter_mut().take(2) {
+                let paused = transition(Some(&file.record), pause, UnixMillis(1)).unwrap();
+                file.record = paused.record().clone();
+            }
+            disk.doubtful_pauses().count()
+        };
+        let seen = |count| StandaloneDisk { seen: [(name("unserved"), count)].into(), ..disk() };
+
+        assert_eq!([disk(), seen(100), seen(101)].map(count_doubted), [2, 1, 1]);
+        assert!(seen(100).is_verified(&chain("unserved"), &KEY));
+        assert!(!seen(101).is_verified(&chain("unserved"), &KEY));
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! - `converge` merges the peers' records into this cosigner's.
 //! - `left_out` has the rules for a key that is inactive on single cosigners.
 //! - `first_use` binds a scripted command to the stops of its first use.
-//! - `pause_origin` records whether t operators have asked for a pause.
+//! - `pause_approval` records whether t operators have asked for a pause.
 //! - `recovery_stop` stops every key after a cluster recovery.
 //! - `legacy` translates for version 0.3.0, which has no ledger.
 //!
@@ -20,7 +20,7 @@ mod converge;
 mod first_use;
 mod left_out;
 pub(super) mod legacy;
-mod pause_origin;
+mod pause_approval;
 mod recovery_stop;
 mod stops;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use crate::types::Height;
 pub(super) use converge::{Round, Source};
 pub use first_use::{Binding, Form, Occasion};
 pub use legacy::HandoverPosition;
-pub use pause_origin::{PauseOrigin, PauseOrigins};
+pub use pause_approval::PauseApproval;
 pub use recovery_stop::{RecoveryStop, SurvivingState};
 pub use stops::{Stop, Stops};
 
@@ -42,9 +42,9 @@ pub use stops::{Stop, Stops};
 pub struct Ledger {
     /// The pauses, each with its ceiling.
     pub pauses: Stops<i64>,
-    /// Who has asked for them.
-    #[serde(default, rename = "origins", skip_serializing_if = "PauseOrigins::is_empty")]
-    pub pause_origins: PauseOrigins,
+    /// Who has asked for one of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause_approval: Option<PauseApproval>,
     /// The handovers. Staging a key is the first, and removing its chain everywhere is one too.
     pub handovers: Stops<InactiveReason>,
     /// This cosigner alone is inactive, for example because its settings lacked the chain. If too
@@ -89,8 +89,7 @@ impl Ledger {
     /// Whether the ceilings are heights, and the number of stops is within its bound.
     pub fn is_valid(&self) -> bool {
         let has_valid_ceilings = self.pauses.held.iter().all(|stop| stop.level > 0);
-        let is_bounded = self.pauses.is_bounded() && self.handovers.is_bounded();
-        has_valid_ceilings && is_bounded && self.pause_origins.len() <= stops::MAX_HELD
+        has_valid_ceilings && self.pauses.is_bounded() && self.handovers.is_bounded()
     }
 
     /// Whether the key is inactive only until peers confirm a lifting.
@@ -129,7 +128,7 @@ impl Ledger {
     /// a laxer one approves the lifting of the stops that this cosigner holds.
     pub(super) fn follow(&mut self, record: &Record) {
         self.pauses.follow(record.configured_ceiling().map(Height::get));
-        self.prune_pause_origins();
+        self.prune_pause_approval();
 
         // A suspension hides whether the key is also left out.
         let levels = [self.handovers.strictest(), self.handovers.strictest_unapproved()];

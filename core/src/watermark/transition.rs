@@ -23,7 +23,7 @@ mod suspension;
 mod tests;
 
 use super::key_state::KeyState;
-use super::ledger::{Round, Source, legacy};
+use super::ledger::{Ledger, Round, Source, legacy};
 use super::peer_report::PeerReport;
 use super::rule::{InactiveReason, Mark, Record};
 use crate::privval::Fields;
@@ -210,6 +210,19 @@ impl Transition {
         self.lifts == LiftedLimits::Nothing && self.revision == 0
     }
 
+    /// The same transition for a file that may have missed a resume. Its pause is unapproved
+    /// afterwards, unless the transition is the operator's own choice of a ceiling.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn doubting_pause(&self) -> Self {
+        let ledger = self.record.ledger();
+        if self.lifts == LiftedLimits::Ceiling || ledger.pause_approval.is_none() {
+            return self.clone();
+        }
+        let ledger = Ledger { pause_approval: None, ..ledger };
+        Self { record: self.record.clone().with_ledger(Some(ledger.into())), ..*self }
+    }
+
     /// The next record, with the limits of `current` that are not lifted.
     pub(super) fn applied_to(&self, current: &Record) -> Record {
         match self.lifts {
@@ -222,6 +235,12 @@ impl Transition {
             }
         }
     }
+}
+
+/// Ends the approval of a pause that may have been lifted. The pause itself stays.
+#[doc(hidden)]
+pub fn doubt_pause(own: &Record) -> Transition {
+    Transition { record: own.clone(), lifts: LiftedLimits::Nothing, revision: 0 }.doubting_pause()
 }
 
 /// Applies an event to the record of a key. `own` is `None` if no record can be read.
@@ -315,17 +334,13 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
     ledger.follow(&next);
     legacy::date_approvals(&mut ledger, own);
     match event {
-        KeyEvent::SetCeiling(Some(ceiling)) => ledger.impose_pause(ceiling.get(), &own.ledger()),
+        KeyEvent::SetCeiling(Some(ceiling)) => ledger.impose_pause(ceiling.get()),
         KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
         KeyEvent::Reset => ledger.forget_heights(),
         // One operator can lift a suspension, and must not bring the chain back with that.
         KeyEvent::LeaveOut if ledger.inactive_since().is_none() => ledger.leave_out(),
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
-    }
-    // A standalone signer learns of its restore only from this command.
-    if matches!(event, KeyEvent::Raise(..)) {
-        ledger.doubt_pauses();
     }
     next.with_ledger(Some(ledger.into()))
 }

@@ -148,7 +148,8 @@ impl RunningCosigner {
         // Handle signals and open the ports first: a port in use must stop the start before it
         // changes anything on the disk.
         let mut signals = Signals::new().map_err(DaemonError::System)?;
-        let Loaded { home, settings, membership, chains, noise_identity, service, lock } = loaded;
+        let Loaded { home, settings, membership, mut chains, noise_identity, service, lock } =
+            loaded;
         let (ops, service_listener) = open_ports(&settings, service.as_ref())?;
 
         // Create the channels between the two runtimes.
@@ -165,7 +166,7 @@ impl RunningCosigner {
             Some((membership, own)) => {
                 StartupState::for_member(&home, own, membership, &chains, &raft, &memory)?
             }
-            None => StartupState::for_standalone(start_standalone(&home, &chains)?, &raft)?,
+            None => StartupState::for_standalone(start_standalone(&home, &mut chains)?, &raft)?,
         };
         let history_saver = HistorySaver::start(&history, &home);
 

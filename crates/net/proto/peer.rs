@@ -310,17 +310,20 @@ pub struct Ledger {
     /// The sender has created the record while it was stopped, and no peer has confirmed it yet.
     #[prost(bool, tag = "10")]
     pub unchecked: bool,
-    /// Who has asked for each pause, by ceiling. At most 3. Version 0.4.0 sends none.
-    #[prost(message, repeated, tag = "11")]
-    pub pause_origins: ::prost::alloc::vec::Vec<PauseOrigin>,
+    /// Who has asked for a pause. Version 0.4.0 sends none.
+    #[prost(message, optional, tag = "11")]
+    pub pause_approval: ::core::option::Option<PauseApproval>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PauseOrigin {
+pub struct PauseApproval {
     #[prost(int64, tag = "1")]
     pub ceiling: i64,
-    /// 1 for the sender's operator, and 2 for a threshold of operators. Any other value means neither.
-    #[prost(uint32, tag = "2")]
-    pub origin: u32,
+    /// The number of the stop with which the sender's operator has set the ceiling, or 0.
+    #[prost(uint64, tag = "2")]
+    pub by_operator: u64,
+    /// The highest number under which a threshold of operators have approved it, or 0.
+    #[prost(uint64, tag = "3")]
+    pub by_threshold: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stops {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use cosigner_core::privval::{Fields, Vote, VoteKind};
 use cosigner_core::types::{self, ChainId, Round, Threshold, Timestamp, UnixMillis};
-use cosigner_core::watermark::ledger::{Ledger, PauseOrigins};
+use cosigner_core::watermark::ledger::Ledger;
 use cosigner_core::watermark::{
     Decision, InactiveReason, JumpLimit, KeyEvent, KeyState, KeyUse, Mark, PeerReport, Record,
     Reports, decide, transition,
@@ -155,7 +155,7 @@ impl Key {
         Self {
             watermark: record.hrs().map_or(0, |hrs| small(hrs.height)),
             has_content: record.mark().is_some_and(|mark| mark.fields().is_some()),
-            ledger: record.stored_ledger().map(|ledger| LEDGERS.number(&without_origins(ledger))),
+            ledger: record.stored_ledger().map(|ledger| LEDGERS.number(&without_approval(ledger))),
             ceiling: record.configured_ceiling().map(small),
             activity: match record.inactive_reason() {
                 None => Activity::Active,
@@ -166,12 +166,12 @@ impl Key {
     }
 }
 
-/// The origins of pauses affect only alerts, and would multiply the states.
-fn without_origins(ledger: &Arc<Ledger>) -> Arc<Ledger> {
-    if ledger.pause_origins.is_empty() {
+/// The approval of a pause affects only alerts, and would multiply the states.
+fn without_approval(ledger: &Arc<Ledger>) -> Arc<Ledger> {
+    if ledger.pause_approval.is_none() {
         return Arc::clone(ledger);
     }
-    Ledger { pause_origins: PauseOrigins::new(), ..Ledger::clone(ledger) }.into()
+    Ledger { pause_approval: None, ..Ledger::clone(ledger) }.into()
 }
 
 impl fmt::Display for Key {

@@ -235,6 +235,10 @@ fn cluster_with_one_upgraded_cosigner_cuts_over_pauses_and_reshares() {
 }
 
 /// The cosigners in `older` run the previous release. Each one's commands come from its own binary.
+fn is_pause_approved(cluster: &Cluster, id: usize) -> bool {
+    cluster.status(id)["chains"][0]["pause_approved"] == true
+}
+
 fn cut_over_pause_and_reshare(older: &[usize]) {
     let program = |id| if older.contains(&id) { Program::Released } else { Program::Present };
     let released = Program::Released.path();
@@ -274,10 +278,46 @@ fn cut_over_pause_and_reshare(older: &[usize]) {
         [1, 2].map(|id| drop(scope.spawn(move || run_on(id, "chain pause --wait 30"))))
     });
     assert_eq!(count_ceilings(), 3);
+    for id in cluster.ids().into_iter().filter(|id| !older.contains(id)) {
+        wait::until(TIMEOUT, || cluster.log(id), || is_pause_approved(&cluster, id));
+    }
 
     let rpc = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", rpc.local_addr().unwrap());
     run_on(1, &format!("keygen --chain-id new-1 --threshold 2 --rpc {url}"));
     let settings = |id| fs::read_to_string(cluster.home(id).join("cosigner.toml")).unwrap();
     assert!(cluster.ids().into_iter().all(|id| settings(id).contains(&url)));
+}
+
+#[test]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
+fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
+    let released = Program::Released.path();
+    let mut node = MockNode::listen();
+    let spec = ClusterSpec::new(2, 3).made_by(&released).with_state_recovery();
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
+    node.verify_with(cluster.public_key());
+    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released));
+    cluster.wait_all_ready();
+    signs(&mut node, 1);
+
+    let run_on = |cluster: &Cluster, id: usize, program: Program, line: &str| {
+        let mut command = command_of(&program.path());
+        let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
+        assert!(output.as_ref().unwrap().status.success(), "cosigner {id}: {line}: {output:?}");
+    };
+    for id in [2, 3] {
+        run_on(&cluster, id, Program::Released, "chain pause --at-height 2");
+    }
+    signs(&mut node, 2);
+
+    cluster.terminate(1);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+    let has_state = |state: &str| cluster.status(1)["chains"][0]["stopped"] == state;
+    wait::until(TIMEOUT, || cluster.log(1), || has_state("unapproved_pause"));
+
+    run_on(&cluster, 1, Program::Present, "chain pause");
+    run_on(&cluster, 2, Program::Released, "approve --yes");
+    wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
 }

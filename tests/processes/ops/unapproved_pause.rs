@@ -1,11 +1,15 @@
 //! A ceiling that no threshold of operators wants must not look like a pause to the alerts.
 
+use std::fs;
+
+use cosigner::types::PublicKey;
 use support::cli::run_ok;
-use support::cluster::{CHAIN, Cluster, ClusterSpec};
-use support::disk;
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use support::findings::{command_in, get, wait_finding};
+use support::mock_node::MockNode;
 use support::votes::{signs, started};
 use support::wait::{self, TIMEOUT};
+use support::{disk, key};
 
 fn wait_state(cluster: &Cluster, state: &str) {
     let series = format!("cosigner_chain_state{{chain_id=\"{CHAIN}\",state=\"{state}\"}} 1");
@@ -60,4 +64,69 @@ fn lifted_pause_that_a_restored_disk_brings_back_is_unapproved() {
     run_on_two(&cluster, &["resume", "--height", "7"]);
     signs(&mut node, 8);
     wait_state(&cluster, "active");
+}
+
+#[test]
+fn lifted_pause_on_a_restored_standalone_signer_is_unapproved() {
+    let mut node = MockNode::listen();
+    let mut cluster = Cluster::new(ClusterSpec::file(1).shared_node(&node.address()));
+    node.verify_with(cluster.public_key());
+    add_whole_key_chain(&cluster, "other-1");
+    cluster.start(1);
+    signs(&mut node, 2);
+
+    run_standalone(&cluster, &format!("chain pause --chain-id {CHAIN} --at-height 2"));
+    cluster.terminate(1);
+    let image = cluster.directory().join("paused");
+    disk::copy(cluster.home(1), &image);
+    cluster.start(1);
+    wait_state(&cluster, "paused");
+    run_standalone(&cluster, &format!("resume --chain-id {CHAIN} --no-other-signer"));
+
+    for (command, state) in [
+        (format!("ceiling --chain-id {CHAIN} --height 2"), "paused"),
+        (format!("raise --chain-id {CHAIN} --height 3"), "unapproved_pause"),
+        ("ceiling --chain-id other-1 --height 3".into(), "unapproved_pause"),
+        ("raise --chain-id other-1 --height 3".into(), "unapproved_pause"),
+        ("show".into(), "unapproved_pause"),
+    ] {
+        cluster.terminate(1);
+        cluster.reboot(1);
+        disk::copy(&image, cluster.home(1));
+        run_standalone(&cluster, &format!("state {command}"));
+
+        // The second start finds the boot record of the first.
+        cluster.start(1);
+        wait_state(&cluster, state);
+        cluster.terminate(1);
+        cluster.start(1);
+        wait_state(&cluster, state);
+    }
+
+    let finding = wait_finding(&cluster, 1, "ceiling_reached");
+    run_standalone(&cluster, &command_in(&finding, "chain pause").join(" "));
+    wait_state(&cluster, "paused");
+}
+
+/// Runs a command with the signer's own boot record directory, which a reboot empties.
+fn run_standalone(cluster: &Cluster, line: &str) {
+    let mut command = command();
+    command.env("XDG_RUNTIME_DIR", cluster.boot_record_dir(1)).args(line.split(' '));
+    let output = command.arg("--home").arg(cluster.home(1)).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+fn add_whole_key_chain(cluster: &Cluster, id: &str) {
+    let file = cluster.directory().join("other.json");
+    let public_key = PublicKey::ed25519(key::write_throwaway(&file)).base64();
+    let tables = format!(
+        "\n[[chain]]\nid = {id:?}\nkey = {{ backend = \"file\", path = {file:?} }}\n\
+         public_key = {public_key:?}\n\n\
+         [[validator]]\nchain_id = {id:?}\naddress = \"unix://{}.sock\"\n",
+        file.display()
+    );
+
+    let settings = cluster.home(1).join("cosigner.toml");
+    fs::write(&settings, fs::read_to_string(&settings).unwrap() + &tables).unwrap();
+    run_standalone(cluster, &format!("state init --chain-id {id} --never-signed"));
 }

@@ -6,7 +6,7 @@
 //! The caller must reject implausible heights ([`Record::allows_rise_to`]).
 
 use super::stops::{Quorums, is_laxer, reached_by};
-use super::{Ledger, legacy, pause_origin};
+use super::{Ledger, legacy};
 use crate::types::{Height, Threshold, UnixMillis};
 use crate::watermark::{PeerReport, Record, Reports, merge};
 
@@ -95,10 +95,8 @@ impl<'a> Round<'a> {
 
     fn merge_ledgers(self, own: Option<&Record>, record: &Record) -> Ledger {
         let peers: Vec<Ledger> = self.records().map(Record::ledger).collect();
-        let pauses = legacy::PAUSES.merge(record, self);
         let mut ledger = Ledger {
-            pause_origins: pause_origin::merge(record, &peers, &pauses, self),
-            pauses,
+            pauses: legacy::PAUSES.merge(record, self),
             handovers: legacy::HANDOVERS.merge(record, self),
             ..record.ledger()
         };
@@ -106,6 +104,7 @@ impl<'a> Round<'a> {
         let recoveries = peers.iter().filter_map(|peer| peer.recovery);
         ledger.recovery = ledger.recovery.max(reached_by(self.quorums.reports, recoveries));
 
+        ledger.merge_pause_approval(record, &peers, self);
         self.merge_left_out(own, &mut ledger, &peers);
         ledger
     }

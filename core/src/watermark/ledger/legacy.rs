@@ -110,13 +110,6 @@ impl<L: Copy + Ord> Kind<L> {
         all.iter().filter(is_new).any(|peer| peer.verdict(&all, round) == Verdict::Undecided)
     }
 
-    /// Whether one cosigner has a legacy stop at this level, and another has lifted it later.
-    pub(super) fn is_lifted_on_any(&self, level: L, own: &Record, round: Round<'_>) -> bool {
-        let all = self.dated(own, round);
-        let holds = |it: &&Dated<L>| it.stops.is_legacy && it.stops.strictest() == Some(level);
-        all.iter().filter(holds).any(|stale| all.iter().any(|other| other.has_lifted(stale)))
-    }
-
     /// Runs [`Stops::merge`] on the translated records.
     pub(super) fn merge(&self, own: &Record, round: Round<'_>) -> Stops<L> {
         let all = self.dated(own, round);

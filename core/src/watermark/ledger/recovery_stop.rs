@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Binding, Ledger, Occasion, PauseOrigins, Stop, Stops, Unchecked};
+use super::{Binding, Ledger, Occasion, Stop, Stops, Unchecked};
 use crate::types::{Height, Hrs, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
 
@@ -74,9 +74,9 @@ impl SurvivingState {
 
     pub(in crate::watermark) fn ledger(self, id: u64) -> Ledger {
         let stop = self.stop(id);
-        let mut ledger = Ledger {
+        Ledger {
             pauses: self.stops(stop.id, self.ceiling.map(|height| height.max(1))),
-            pause_origins: PauseOrigins::new(),
+            pause_approval: None,
             handovers: self.stops(stop.id, Some(InactiveReason::HandedOver)),
             left_out: None,
             // Any command may have been used before.
@@ -85,9 +85,7 @@ impl SurvivingState {
             new_since: None,
             in_use_since: None,
             unchecked: None,
-        };
-        ledger.doubt_pauses();
-        ledger
+        }
     }
 
     fn stops<L>(self, number: u64, level: Option<L>) -> Stops<L> {

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 /// More stops than this are held only if a ceiling is raised repeatedly on too few cosigners.
-pub(super) const MAX_HELD: usize = 3;
+const MAX_HELD: usize = 3;
 
 /// How far one peer can advance a number. A malicious peer could otherwise use up the numbers.
 /// It leaves room for the times that `legacy` uses as numbers.

@@ -1,14 +1,12 @@
 //! Small histories of a cluster's records. `scripts/model convergence` searches all of them.
 
-use super::{
-    Binding, Form, Ledger, Occasion, PauseOrigin, PauseOrigins, Stop, Stops, SurvivingState,
-};
+use super::{Binding, Form, Ledger, Occasion, Stop, Stops, SurvivingState};
 use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
 use crate::watermark::pair::newest;
 use crate::watermark::slot::{decode, encode};
 use crate::watermark::{
     FileCondition, InactiveReason, KeyEvent, KeyState, PeerReport, Record, Reports, Stored, bind,
-    converge, execute, transition,
+    converge, doubt_pause, execute, transition,
 };
 
 /// The clock stands still, so it can order nothing.
@@ -255,7 +253,7 @@ fn ledger_is_bounded() {
     let (left_out, new_since) = (Some(u64::MAX), Some(u64::MAX));
     let mut ledger = Ledger {
         pauses,
-        pause_origins: [0, 1, 2].map(|less| (i64::MAX - less, PauseOrigin::Threshold)).into(),
+        pause_approval: Some((i64::MAX, u64::MAX, u64::MAX).into()),
         handovers,
         left_out,
         first_uses: [None; 3],
@@ -395,10 +393,10 @@ impl Cluster {
     }
 
     /// Rewrites the records as version 0.4.0 stores them.
-    fn forget_origins(&mut self, members: &[usize]) -> &mut Self {
+    fn forget_approvals(&mut self, members: &[usize]) -> &mut Self {
         for &member in members {
             let own = &mut self.records[member];
-            let ledger = Ledger { pause_origins: PauseOrigins::new(), ..own.ledger() };
+            let ledger = Ledger { pause_approval: None, ..own.ledger() };
             *own = own.clone().with_ledger(Some(ledger.into()));
         }
         self
@@ -445,7 +443,7 @@ fn ceiling_that_a_bare_threshold_raises_in_turn_is_approved() {
             cluster.run(&[at], ceiling(50)).connect(all);
         }
         assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(50))));
-        assert!(!cluster.quiet().is_empty(), "{t}-of-{n}");
+        assert_eq!(&cluster.quiet(), all, "{t}-of-{n}");
     }
 }
 
@@ -474,9 +472,9 @@ fn pause_that_returns_in_two_of_two_is_not_approved() {
 }
 
 #[test]
-fn pause_that_returns_without_an_origin_or_a_final_number_is_not_approved() {
+fn pause_that_returns_without_an_approval_or_a_final_number_is_not_approved() {
     let (mut cluster, both) = (Cluster::new(2, 2), &[0, 1]);
-    let image = cluster.run(both, ceiling(9)).forget_origins(both).records[1].clone();
+    let image = cluster.run(both, ceiling(9)).forget_approvals(both).records[1].clone();
     cluster.connect(both).run(both, CLEAR).connect(both);
     assert_eq!(cluster.restore(1, Some(&image), both).signers(), [0]);
     assert_eq!(cluster.quiet(), NONE);
@@ -514,14 +512,20 @@ fn pause_that_returns_beside_a_peer_that_has_lost_its_disk_is_not_approved() {
 }
 
 #[test]
-fn pause_from_before_the_upgrade_is_approved_but_confirms_no_command() {
+fn pause_from_before_the_upgrade_needs_a_confirmation() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.pause(ALL, 9).connect(ALL).forget_origins(ALL).run(&[0], ceiling(9));
-    assert_eq!(cluster.connect(ALL).restore(1, None, ALL).quiet(), ALL);
+    cluster.run(&[0], ceiling(9)).connect(ALL).forget_approvals(ALL);
+    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+    assert!(!cluster.records[0].is_pause_approved(1));
 
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.pause(&[2], 9).connect(ALL).quiet(), ALL);
+}
+
+#[test]
+fn approval_outlasts_a_raised_watermark() {
     let mut cluster = Cluster::new(2, 3);
-    cluster.run(&[0], ceiling(9)).connect(ALL).forget_origins(&[1, 2]);
-    assert_eq!(cluster.connect(&[1, 2]).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.pause(ALL, 9).run(ALL, raise(9000)).connect(ALL).quiet(), ALL);
 }
 
 #[test]
@@ -536,19 +540,29 @@ fn ceiling_far_below_the_watermark_needs_a_confirmation() {
 }
 
 #[test]
-fn pause_that_survives_a_cluster_recovery_is_not_approved() {
+fn pause_from_before_a_cluster_recovery_is_not_approved() {
     let mut cluster = Cluster::new(2, 3);
     let state = SurvivingState::from_record(&cluster.pause(ALL, 90).records[0]);
+    let image = cluster.pause(ALL, 80).records[2].clone();
     cluster.records.fill(state.ledger(20).applied_to(Record::never_signed(NOW)));
     assert_eq!(cluster.connect(ALL).quiet(), NONE);
+
+    // The recovery has not seen the number of the image's pause.
+    assert_eq!(cluster.restore(2, Some(&image), ALL).connect(ALL).quiet(), NONE);
+
+    cluster.records.iter_mut().for_each(|own| *own = own.clone().with_inactive_reason(None));
+    assert_eq!(cluster.connect(ALL).pause(ALL, 80).connect(ALL).quiet(), ALL);
 }
 
 #[test]
-fn standalone_signer_approves_its_own_pause_unless_its_disk_may_be_restored() {
-    let mut cluster = Cluster::new(2, 3);
-    let mut is_approved = |event| cluster.run(&[0], event).records[0].is_pause_approved(1);
+fn doubt_ends_every_approval_except_that_of_a_new_ceiling_command() {
+    let own = Cluster::new(2, 3).run(&[0], ceiling(9)).records[0].clone();
+    let doubted = doubt_pause(&own).record().clone();
+    assert!(own.is_pause_approved(1) && !doubted.is_pause_approved(1));
+    assert_eq!(doubted.ceiling(), Some(height(9)));
 
-    assert!(is_approved(ceiling(9)));
-    assert!(!is_approved(raise(20)));
-    assert!(is_approved(ceiling(9)));
+    for (event, expected) in [(raise(20), false), (ceiling(9), true)] {
+        let next = transition(Some(&own), event, NOW).unwrap().doubting_pause();
+        assert_eq!(next.record().is_pause_approved(1), expected);
+    }
 }

@@ -120,7 +120,7 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        self.update(chain, |watermarks| watermarks.commit(chain, key, next))
+        self.update(chain, |watermarks| watermarks.commit(chain, key, &self.vet(chain, key, next)))
     }
 
     /// Like [`Self::commit`], for handing a key over to another signer. A proven disk stays proven,
@@ -131,7 +131,9 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        self.update(chain, |watermarks| watermarks.commit(chain, key, next))?;
+        self.update(chain, |watermarks| {
+            watermarks.commit(chain, key, &self.vet(chain, key, next))
+        })?;
         match self.signer {
             Signer::Member(member) if self.verdict == DiskVerdict::Current => Ok(member.prove()?),
             _ => Ok(()),
@@ -175,8 +177,9 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        let count = self.count_above_every_copy(chain, key);
-        self.write(chain, |watermarks| watermarks.replace(chain, key, next, count))?;
+        let (next, count) = (self.vet(chain, key, next), self.count_above_every_copy(chain, key));
+        self.doubt_pauses()?;
+        self.write(chain, |watermarks| watermarks.replace(chain, key, &next, count))?;
         match &self.signer {
             Signer::Member(_) => Ok(()),
             Signer::Standalone(standalone) => record_current_counts(standalone),
@@ -221,6 +224,7 @@ impl<'t> StoppedDisk<'t> {
         write: impl FnOnce(&Watermarks) -> Result<(), FileError>,
     ) -> Result<(), RollbackError> {
         self.check_standalone()?;
+        self.doubt_pauses()?;
 
         // Invalidate the snapshots before the write as well, because this command may be killed.
         self.invalidate_snapshots()?;
@@ -242,6 +246,22 @@ impl<'t> StoppedDisk<'t> {
             let home = self.home.root().to_owned();
             LoadError::Watermark { chain, home, source: Box::new(source) }.into()
         })
+    }
+
+    /// See [`Standalone::doubt_pauses`]. A cluster member learns of a lifting from its peers.
+    fn doubt_pauses(&self) -> Result<(), RollbackError> {
+        match &self.signer {
+            Signer::Member(_) => Ok(()),
+            Signer::Standalone(standalone) => standalone.doubt_pauses(),
+        }
+    }
+
+    /// Applies the same doubt to `next`, which the command has derived from the file as it was.
+    fn vet(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Transition {
+        match &self.signer {
+            Signer::Standalone(it) if !it.disk.is_verified(chain, key) => next.doubting_pause(),
+            _ => next.clone(),
+        }
     }
 
     /// Makes every earlier snapshot of a standalone signer's disk stale, by rewriting each served

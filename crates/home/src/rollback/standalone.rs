@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use cosigner_core::state_current::{INCARNATIONS, StandaloneDisk, StateCurrent, WriteCounts};
 use cosigner_core::types::ChainId;
 use cosigner_core::watermark::{
-    BootRecord, BootRecordError, Sharing, Stored, file_name, sequence_at,
+    BootRecord, BootRecordError, Sharing, Stored, doubt_pause, file_name, sequence_at,
 };
 use cosigner_engine::log::warn;
 use sha2::{Digest as _, Sha256};
@@ -28,6 +28,7 @@ use super::inventory::{Inventory, Keys, keys_of};
 use super::notes::{note_lost_writes, noted_lost_writes};
 use super::places::BootRecordPlaces;
 use super::start_count::StartCount;
+use super::watermarks::Watermarks;
 use crate::home::{Home, Loaded};
 
 /// Records a rollback of a standalone signer's disk, without its settings or its lock. A start or a
@@ -142,6 +143,16 @@ impl Standalone {
 
         check_no_other_home(&self.places, keys)?;
         Ok(BootRecords { current, previous })
+    }
+
+    /// Ends the approval of each pause that a restore may have brought back, so that it pages.
+    /// Call this before a boot record counts the files.
+    pub(super) fn doubt_pauses(&self) -> Result<(), RollbackError> {
+        let watermarks = Watermarks::after_verdict(&self.home);
+        for Stored { chain, key, record, .. } in self.disk.doubtful_pauses() {
+            watermarks.commit(chain, key, &doubt_pause(record))?;
+        }
+        Ok(())
     }
 
     /// Writes `counts` to the boot records of `keys`, so that every other copy of the disk is

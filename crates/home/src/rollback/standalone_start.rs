@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{Start, WriteCounts};
 use cosigner_core::types::ChainId;
-use cosigner_core::watermark::{file_name, sequence_at};
+use cosigner_core::watermark::{WatermarkFile, file_name, sequence_at};
 use cosigner_engine::log::warn;
 
 use super::boot_record_writer::BootRecordWriter;
@@ -26,12 +26,12 @@ use super::standalone::{BootRecords, Standalone};
 use super::start_count::StartCount;
 use super::watermarks::Watermarks;
 use super::{OpenDisk, now};
-use crate::home::{Home, LoadedChain};
+use crate::home::{Home, LoadedChain, LoadedWatermark};
 
 /// Opens the disk of a standalone signer, unless the watermark of a configured chain is stale.
 pub fn start_standalone(
     home: &Home,
-    chains: &BTreeMap<ChainId, LoadedChain>,
+    chains: &mut BTreeMap<ChainId, LoadedChain>,
 ) -> Result<OpenDisk, RollbackError> {
     let places = BootRecordPlaces::locate(home, None);
     let check = || {
@@ -44,9 +44,20 @@ pub fn start_standalone(
     let (BootRecords { current, previous }, receipt, judged) =
         check().inspect_err(|_| places.save_if_unset(home))?;
 
+    // A loaded file is locked, so release it while the approval of its pause is being removed.
+    let is_doubtful = |chain: &ChainId| judged.disk.doubtful_pauses().any(|it| it.chain == *chain);
+    let mut doubtful: Vec<_> = chains.iter_mut().filter(|(chain, _)| is_doubtful(chain)).collect();
+    doubtful.iter_mut().for_each(|(_, loaded)| loaded.watermark = LoadedWatermark::Absent);
+
+    let unconfigured_chains = leave_out(&judged, |_| true)?;
+    for (chain, loaded) in doubtful {
+        let file = WatermarkFile::read(&home.watermarks(), chain, &loaded.public_key.id())?;
+        loaded.watermark = LoadedWatermark::Intact(file);
+    }
+
     Ok(OpenDisk {
         start: Start::StateCurrent(receipt),
-        unconfigured_chains: leave_out(&judged, |_| true)?,
+        unconfigured_chains,
         watermarks: Watermarks::after_verdict(home),
         boot_record: BootRecordWriter::new(current, previous, home.watermarks()),
         places,
@@ -77,6 +88,8 @@ fn leave_out(
     judged: &Standalone,
     is_selected: impl Fn(&UnservedWatermark) -> bool,
 ) -> Result<Vec<UnservedWatermark>, RollbackError> {
+    judged.doubt_pauses()?;
+
     let Standalone { home, disk, .. } = judged;
     let inventory = Inventory::read(&home.watermarks())?;
     let mut files = inventory.unconfigured_chains(&disk.served);

@@ -360,20 +360,10 @@ fn lost_disk_regains_the_date_of_a_lifting_only_from_a_threshold() {
 }
 
 #[test]
-fn legacy_pause_is_approved_unless_a_peer_shows_its_lifting() {
+fn legacy_pause_is_not_approved() {
     let [image, b, c] = image_and_upgraded_peers(KeyEvent::SetCeiling(Some(height(9))));
-    assert!(upgraded_recovery(Some(&image), &[&b, &c], 30).is_pause_approved(2));
+    let restored = upgraded_recovery(Some(&image), &[&b, &c], 30);
 
-    // One lifter was restored, and the third cosigner has missed the lifting.
-    let resume = KeyEvent::SetCeiling(None);
-    for lifted in [after_event(&image, resume, 20), lifted_with_a_peer(&b, resume, &c, 20)] {
-        let restored = upgraded_recovery(Some(&image), &[&lifted, &image], 30);
-        let lifter = upgraded_recovery(Some(&lifted), &[&restored, &image], 31);
-        let third = upgraded_recovery(Some(&image), &[&restored, &lifter], 32);
-        let informed_first = upgraded_recovery(Some(&lifted), &[&image, &image], 30);
-        for own in [restored, lifter, third, informed_first] {
-            assert_eq!(own.ceiling(), Some(height(9)));
-            assert!(!own.is_pause_approved(2));
-        }
-    }
+    assert_eq!(restored.ceiling(), Some(height(9)));
+    assert!(!restored.is_pause_approved(2) && !image.is_pause_approved(1));
 }

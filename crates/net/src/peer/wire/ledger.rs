@@ -2,7 +2,7 @@
 
 use cosigner_core::watermark::InactiveReason;
 use cosigner_core::watermark::ledger::{
-    Binding, Ledger, Occasion, PauseOrigin, RecoveryStop, Stop, Stops, Unchecked,
+    Binding, Ledger, Occasion, PauseApproval, RecoveryStop, Stop, Stops, Unchecked,
 };
 
 use super::{WireError, pb};
@@ -23,7 +23,7 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
 
     pb::Ledger {
         pauses: Some(encode_stops(&ledger.pauses, |ceiling| ceiling)),
-        pause_origins: ledger.pause_origins.iter().map(encode_origin).collect(),
+        pause_approval: ledger.pause_approval.map(encode_approval),
         handovers: Some(encode_stops(&ledger.handovers, level)),
         left_out: ledger.left_out,
         begin_from_chain,
@@ -46,7 +46,7 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
 
     let ledger = Ledger {
         pauses: decode_stops(ledger.pauses, Some).ok_or(INVALID)?,
-        pause_origins: ledger.pause_origins.into_iter().map(decode_origin).collect(),
+        pause_approval: ledger.pause_approval.map(decode_approval),
         handovers: decode_stops(ledger.handovers, reason).ok_or(INVALID)?,
         left_out: ledger.left_out,
         first_uses: first_uses.map(|binding| binding.map(decode_binding)),
@@ -90,12 +90,14 @@ fn decode_stops<L>(stops: Option<pb::Stops>, level: impl Fn(i64) -> Option<L>) -
     })
 }
 
-fn encode_origin((&ceiling, &origin): (&i64, &PauseOrigin)) -> pb::PauseOrigin {
-    pb::PauseOrigin { ceiling, origin: origin.into() }
+const fn encode_approval(approval: PauseApproval) -> pb::PauseApproval {
+    let PauseApproval { ceiling, by_operator, by_threshold } = approval;
+    pb::PauseApproval { ceiling, by_operator, by_threshold }
 }
 
-fn decode_origin(pause: pb::PauseOrigin) -> (i64, PauseOrigin) {
-    (pause.ceiling, pause.origin.into())
+const fn decode_approval(approval: pb::PauseApproval) -> PauseApproval {
+    let pb::PauseApproval { ceiling, by_operator, by_threshold } = approval;
+    PauseApproval { ceiling, by_operator, by_threshold }
 }
 
 const fn encode_binding(binding: Binding) -> pb::FirstUse {

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use cosigner_core::types::{Cluster, Member};
 use cosigner_core::watermark::ledger::{
-    Binding, Ledger, Occasion, PauseOrigin, RecoveryStop, Stop, Stops, Unchecked,
+    Binding, Ledger, Occasion, RecoveryStop, Stop, Stops, Unchecked,
 };
 use cosigner_core::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_engine::protocol::{
@@ -157,12 +157,11 @@ fn longest_ledger() -> Ledger {
     }
 
     let reasons = [InactiveReason::HandedOver, InactiveReason::LeftOut, InactiveReason::LeftOut];
-    let origins = [PauseOrigin::Operator, PauseOrigin::Threshold, PauseOrigin::Other];
     let occasion = Occasion { pause: u64::MAX, handover: u64::MAX - 1, suspension: i64::MIN };
     Ledger {
         recovery: Some(RecoveryStop { id: u64::MAX, was_stopped: true }),
         pauses: stops([i64::MAX; 3], true),
-        pause_origins: (i64::MAX - 2..=i64::MAX).zip(origins).collect(),
+        pause_approval: Some((i64::MAX, u64::MAX - 1, u64::MAX).into()),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
         new_since: None,

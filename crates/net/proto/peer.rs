@@ -318,12 +318,12 @@ pub struct Ledger {
 pub struct PauseApproval {
     #[prost(int64, tag = "1")]
     pub ceiling: i64,
-    /// The number of the stop with which the sender's operator has set the ceiling, or 0.
+    /// The lowest and highest number of the stops with which a threshold of operators have set it.
     #[prost(uint64, tag = "2")]
-    pub by_operator: u64,
-    /// The highest number under which a threshold of operators have approved it, or 0.
+    pub first: u64,
+    /// 0 if only the sender's operator has set it.
     #[prost(uint64, tag = "3")]
-    pub by_threshold: u64,
+    pub last: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stops {

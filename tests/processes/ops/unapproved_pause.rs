@@ -7,6 +7,7 @@ use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
 use support::findings::{command_in, get, wait_finding};
 use support::mock_node::MockNode;
+use support::staged::wait_recovered;
 use support::votes::{signs, started};
 use support::wait::{self, TIMEOUT};
 use support::{disk, key};
@@ -67,6 +68,52 @@ fn lifted_pause_that_a_restored_disk_brings_back_is_unapproved() {
 }
 
 #[test]
+fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    let start_all = |cluster: &mut Cluster| (1..=3).for_each(|id| cluster.start(id));
+    signs(&mut node, 2);
+    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+
+    for id in cluster.ids() {
+        cluster.kill(id);
+        cluster.reboot(id);
+        cluster.start(id);
+        wait_recovered(&cluster, id);
+        let is_approved = || cluster.status(id)["chains"][0]["pause_approved"] == true;
+        wait::until(TIMEOUT, || cluster.log(id), is_approved);
+    }
+
+    for id in cluster.ids() {
+        cluster.terminate(id);
+        run_on(&cluster, id, "state raise --height 3");
+    }
+    start_all(&mut cluster);
+    (1..=3).for_each(|id| wait_recovered(&cluster, id));
+    wait_state(&cluster, "paused");
+
+    let snapshots = [1, 2, 3].map(|id| disk::snapshot(&mut cluster, id, "state", &format!("{id}")));
+    run_on_two(&cluster, &["resume", "--no-other-signer"]);
+    for is_rebooted in [false, true] {
+        for (id, snapshot) in (1..).zip(&snapshots) {
+            cluster.kill(id);
+            if is_rebooted {
+                cluster.reboot(id);
+            }
+            disk::restore_state(&cluster, id, snapshot);
+            run_on(&cluster, id, "state raise --height 4");
+        }
+        start_all(&mut cluster);
+        wait_state(&cluster, "unapproved_pause");
+    }
+
+    // A restart in the same boot trusts the disk.
+    (1..=3).for_each(|id| wait_recovered(&cluster, id));
+    cluster.terminate(1);
+    cluster.start(1);
+    wait_state(&cluster, "unapproved_pause");
+}
+
+#[test]
 fn lifted_pause_on_a_restored_standalone_signer_is_unapproved() {
     let mut node = MockNode::listen();
     let mut cluster = Cluster::new(ClusterSpec::file(1).shared_node(&node.address()));
@@ -75,13 +122,13 @@ fn lifted_pause_on_a_restored_standalone_signer_is_unapproved() {
     cluster.start(1);
     signs(&mut node, 2);
 
-    run_standalone(&cluster, &format!("chain pause --chain-id {CHAIN} --at-height 2"));
+    run_on(&cluster, 1, &format!("chain pause --chain-id {CHAIN} --at-height 2"));
     cluster.terminate(1);
     let image = cluster.directory().join("paused");
     disk::copy(cluster.home(1), &image);
     cluster.start(1);
     wait_state(&cluster, "paused");
-    run_standalone(&cluster, &format!("resume --chain-id {CHAIN} --no-other-signer"));
+    run_on(&cluster, 1, &format!("resume --chain-id {CHAIN} --no-other-signer"));
 
     for (command, state) in [
         (format!("ceiling --chain-id {CHAIN} --height 2"), "paused"),
@@ -93,7 +140,7 @@ fn lifted_pause_on_a_restored_standalone_signer_is_unapproved() {
         cluster.terminate(1);
         cluster.reboot(1);
         disk::copy(&image, cluster.home(1));
-        run_standalone(&cluster, &format!("state {command}"));
+        run_on(&cluster, 1, &format!("state {command}"));
 
         // The second start finds the boot record of the first.
         cluster.start(1);
@@ -104,15 +151,15 @@ fn lifted_pause_on_a_restored_standalone_signer_is_unapproved() {
     }
 
     let finding = wait_finding(&cluster, 1, "ceiling_reached");
-    run_standalone(&cluster, &command_in(&finding, "chain pause").join(" "));
+    run_on(&cluster, 1, &command_in(&finding, "chain pause").join(" "));
     wait_state(&cluster, "paused");
 }
 
-/// Runs a command with the signer's own boot record directory, which a reboot empties.
-fn run_standalone(cluster: &Cluster, line: &str) {
+/// Runs a command with the cosigner's own boot record directory, which a reboot empties.
+fn run_on(cluster: &Cluster, id: usize, line: &str) {
     let mut command = command();
-    command.env("XDG_RUNTIME_DIR", cluster.boot_record_dir(1)).args(line.split(' '));
-    let output = command.arg("--home").arg(cluster.home(1)).output().unwrap();
+    command.env("XDG_RUNTIME_DIR", cluster.boot_record_dir(id)).args(line.split(' '));
+    let output = command.arg("--home").arg(cluster.home(id)).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");
 }
 
@@ -128,5 +175,5 @@ fn add_whole_key_chain(cluster: &Cluster, id: &str) {
 
     let settings = cluster.home(1).join("cosigner.toml");
     fs::write(&settings, fs::read_to_string(&settings).unwrap() + &tables).unwrap();
-    run_standalone(cluster, &format!("state init --chain-id {id} --never-signed"));
+    run_on(cluster, 1, &format!("state init --chain-id {id} --never-signed"));
 }

@@ -415,7 +415,7 @@ fn pause_is_approved_only_by_a_threshold_of_operators() {
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).signers(), NONE);
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
     assert_eq!(cluster.run(&[1], ceiling(9)).connect(&[0, 1]).quiet(), [0, 1]);
-    assert_eq!(cluster.connect(&[1, 2]).run(ALL, ceiling(9)).quiet(), ALL);
+    assert_eq!(cluster.connect(&[1, 2]).run(&[0], ceiling(9)).connect(ALL).quiet(), ALL);
 
     assert_eq!(cluster.restore(0, None, ALL).quiet(), ALL);
     assert_eq!(cluster.run(&[2], ceiling(8)).connect(ALL).quiet(), NONE);
@@ -445,6 +445,17 @@ fn ceiling_that_a_bare_threshold_raises_in_turn_is_approved() {
         assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(50))));
         assert_eq!(&cluster.quiet(), all, "{t}-of-{n}");
     }
+}
+
+#[test]
+fn resume_without_the_last_raiser_ends_the_approval() {
+    let (mut cluster, all) = (Cluster::new(3, 4), &[0, 1, 2, 3]);
+    cluster.pause(all, 9).connect(all);
+    (0..3).for_each(|at| _ = cluster.run(&[at], ceiling(50)).connect(all));
+    cluster.run(&[0, 1, 3], CLEAR).connect(&[0, 1, 3]);
+
+    assert_eq!(cluster.connect(all).run(&[0], ceiling(50)).connect(all).signers(), NONE);
+    assert_eq!(cluster.quiet(), NONE);
 }
 
 #[test]

@@ -127,6 +127,9 @@ impl MemberStart {
             is_rolled_back,
             mut unconfigured_chains,
         } = self;
+        let may_be_restored = is_rolled_back
+            || membership.incarnations.refuted
+            || !evidence.boot_records().any(BootRecord::is_of_this_boot);
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;
@@ -150,7 +153,9 @@ impl MemberStart {
 
         // Write counts that jump would no longer match the boot record.
         let watermarks = match start {
-            Start::StateRecovery(_) if !keeps_boot_record => Watermarks::after_verdict(&home),
+            Start::StateRecovery(_) if !keeps_boot_record => {
+                Watermarks::for_state_recovery(&home, may_be_restored)
+            }
             _ => Watermarks::for_proven_disk(&home),
         };
         for file in &mut unconfigured_chains {

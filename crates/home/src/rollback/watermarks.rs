@@ -19,9 +19,10 @@ use std::path::PathBuf;
 use cosigner_core::added_key::FirstRecord;
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::types::{ChainId, KeyId};
+use cosigner_core::watermark::ledger::PauseApproval;
 use cosigner_core::watermark::{
     BootRecordSlot, Fault, FileError, KeyEvent, Opened, ReadFile, Record, Repair, Transition,
-    WatermarkFile, Watermarked, list, sequence_at, transition,
+    WatermarkFile, Watermarked, doubt_pause, list, sequence_at, transition,
 };
 use cosigner_engine::log::info;
 
@@ -35,6 +36,8 @@ pub struct Watermarks {
     dir: PathBuf,
     /// Whether a boot record matches every file.
     is_proven: bool,
+    /// Whether these are a cluster member's files, and no boot record rules out a restore.
+    may_be_restored: bool,
 }
 
 /// Creates the watermark of a new home.
@@ -61,7 +64,12 @@ pub fn create_first_watermarks<'w>(
 impl Watermarks {
     /// Write access to files that may be stale copies.
     pub(super) fn after_verdict(home: &Home) -> Self {
-        Self { dir: home.watermarks(), is_proven: false }
+        Self { dir: home.watermarks(), is_proven: false, may_be_restored: false }
+    }
+
+    /// The same for a start that runs state recovery.
+    pub(super) fn for_state_recovery(home: &Home, may_be_restored: bool) -> Self {
+        Self { may_be_restored, ..Self::after_verdict(home) }
     }
 
     /// Write access to a home without watermarks, which has nothing that could have been rolled back.
@@ -70,12 +78,12 @@ impl Watermarks {
         if !list(&dir)?.is_empty() {
             return Err(FileError { path: dir, fault: Fault::Exists });
         }
-        Ok(Self { dir, is_proven: false })
+        Ok(Self::after_verdict(home))
     }
 
     /// Write access to files that match a boot record.
     pub(super) fn for_proven_disk(home: &Home) -> Self {
-        Self { dir: home.watermarks(), is_proven: true }
+        Self { is_proven: true, ..Self::after_verdict(home) }
     }
 
     /// Opens the file of a configured chain, and returns its record and the receipt for it. A
@@ -88,10 +96,17 @@ impl Watermarks {
     ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
         let (state, record, receipt) = match loaded {
             LoadedWatermark::Intact(file) => {
-                let (file, record, receipt) = open_for_writing(file, !self.is_proven)?;
+                let (mut file, record, mut receipt) = open_for_writing(file, !self.is_proven)?;
+                if let Some(doubted) = self.doubt(&record) {
+                    receipt = file.commit(&doubted)?;
+                }
+                let record = file.record().clone();
                 (FileState::Open(Box::new(file)), Some(record), Some(receipt))
             }
-            LoadedWatermark::Damaged { best, repair } => (FileState::Damaged(repair), best, None),
+            LoadedWatermark::Damaged { best, repair } => {
+                let doubted = best.as_ref().and_then(|record| self.doubt(record));
+                (FileState::Damaged(repair), doubted.map(|it| it.record().clone()).or(best), None)
+            }
             LoadedWatermark::Absent => {
                 let dir = self.dir.clone();
                 let chain = chain.clone();
@@ -100,6 +115,14 @@ impl Watermarks {
         };
 
         Ok((WritableWatermark(Some(state)), record, receipt))
+    }
+
+    /// Drops a threshold's approval from a file that may have missed a resume. A peer whose disk is
+    /// current passes it back. If there is none, all disks may be restored, and the pause must page.
+    fn doubt(&self, record: &Record) -> Option<Transition> {
+        let approval = record.ledger().pause_approval;
+        let is_approved = matches!(approval, Some(PauseApproval::Threshold { .. }));
+        (self.may_be_restored && is_approved).then(|| doubt_pause(record))
     }
 
     /// Creates a file. Its count starts at the current time, so that another cosigner's file does
@@ -272,7 +295,7 @@ mod tests {
     use super::*;
 
     fn watermarks(dir: &Path) -> Watermarks {
-        Watermarks { dir: dir.to_owned(), is_proven: false }
+        Watermarks { dir: dir.to_owned(), is_proven: false, may_be_restored: false }
     }
 
     #[test]

@@ -90,14 +90,13 @@ fn decode_stops<L>(stops: Option<pb::Stops>, level: impl Fn(i64) -> Option<L>) -
     })
 }
 
-const fn encode_approval(approval: PauseApproval) -> pb::PauseApproval {
-    let PauseApproval { ceiling, by_operator, by_threshold } = approval;
-    pb::PauseApproval { ceiling, by_operator, by_threshold }
+fn encode_approval(approval: PauseApproval) -> pb::PauseApproval {
+    let (ceiling, first, last) = approval.into();
+    pb::PauseApproval { ceiling, first, last }
 }
 
-const fn decode_approval(approval: pb::PauseApproval) -> PauseApproval {
-    let pb::PauseApproval { ceiling, by_operator, by_threshold } = approval;
-    PauseApproval { ceiling, by_operator, by_threshold }
+fn decode_approval(approval: pb::PauseApproval) -> PauseApproval {
+    (approval.ceiling, approval.first, approval.last).into()
 }
 
 const fn encode_binding(binding: Binding) -> pb::FirstUse {

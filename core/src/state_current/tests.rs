@@ -289,6 +289,25 @@ fn waiting_record_survives_a_reboot_only_with_the_same_watermarks() {
 }
 
 #[test]
+fn waiting_record_survives_the_end_of_a_pause_approval() {
+    use crate::types::{Height, KeyId, UnixMillis};
+    use crate::watermark::{KeyEvent, Record, Stored, doubt_pause, transition};
+
+    let hash = |record: &Record| {
+        let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+        ContentHash::new(&[Stored { chain, key, seq: 1, record: record.clone() }])
+    };
+    let active = Record::never_signed(UnixMillis(1));
+    let pause = KeyEvent::SetCeiling(Height::new(9).ok());
+    let paused = transition(Some(&active), pause, UnixMillis(1)).unwrap().record().clone();
+    let doubted = doubt_pause(&paused).record().clone();
+
+    assert_ne!(paused, doubted);
+    assert_eq!(hash(&paused), hash(&doubted));
+    assert_ne!(hash(&paused), hash(&active));
+}
+
+#[test]
 fn waiting_disk_is_trusted_only_if_the_setting_has_applied_to_every_start() {
     fn set(disk: &mut DiskAtStart<'_>) {
         disk.never_restored_since = Some(BootId([9; 16]));

@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 use sha2::{Digest as _, Sha256};
 
 use super::{PlannedStop, Resumption};
-use crate::watermark::{Stored, Tag};
+use crate::watermark::{Stored, Tag, doubt_pause};
 
-/// A hash of all watermark files without their write counts, which every start raises.
+/// A hash of all watermark files without their write counts and the approvals of their pauses. A
+/// start changes both, and neither affects what is signed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContentHash([u8; 32]);
 
@@ -29,7 +30,8 @@ impl ContentHash {
         let mut hash = Sha256::new();
         for (name, file) in files {
             hash.update(name);
-            let content = Stored { seq: 0, ..file.clone() }.to_full_bytes();
+            let record = doubt_pause(&file.record).record().clone();
+            let content = Stored { seq: 0, record, ..file.clone() }.to_full_bytes();
             // The write count also changes whenever the content does.
             hash.update(content.unwrap_or_else(|_| file.seq.to_be_bytes().to_vec()));
         }

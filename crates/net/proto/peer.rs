@@ -318,11 +318,13 @@ pub struct Ledger {
 pub struct PauseApproval {
     #[prost(int64, tag = "1")]
     pub ceiling: i64,
-    /// The lowest and highest number of the stops with which a threshold of operators have set it.
+    /// The number of the stop with which the sender's operator has set it, or 0.
     #[prost(uint64, tag = "2")]
-    pub first: u64,
-    /// 0 if only the sender's operator has set it.
+    pub by_operator: u64,
+    /// The first and last stop with which a threshold of operators have set or approved it, or 0.
     #[prost(uint64, tag = "3")]
+    pub first: u64,
+    #[prost(uint64, tag = "4")]
     pub last: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

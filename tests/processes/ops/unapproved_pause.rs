@@ -4,9 +4,10 @@ use std::fs;
 
 use cosigner::types::PublicKey;
 use support::cli::run_ok;
-use support::cluster::{CHAIN, Cluster, ClusterSpec, command};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
 use support::findings::{command_in, get, wait_finding};
 use support::mock_node::MockNode;
+use support::second_chain::add_chains;
 use support::staged::wait_recovered;
 use support::votes::{signs, started};
 use support::wait::{self, TIMEOUT};
@@ -111,6 +112,38 @@ fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
     cluster.terminate(1);
     cluster.start(1);
     wait_state(&cluster, "unapproved_pause");
+}
+
+#[test]
+fn rebooted_cosigner_passes_no_approval_on_if_it_is_trusted_or_lacks_the_chain() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3).with_state_recovery());
+    let settings = cluster.home(3).join("cosigner.toml");
+    let without_chain = fs::read(&settings).unwrap();
+    let _nodes = add_chains(&cluster, &["other-1"]);
+    let start_all = |cluster: &mut Cluster| {
+        (1..=3).for_each(|id| cluster.start(id));
+        let are_recovered = || (1..=3).all(|id| cluster.recovery_status(id).is_none());
+        wait::until(TIMEOUT, || cluster.log(1), are_recovered);
+    };
+    let is_approved = |cluster: &Cluster, id| {
+        let chains = cluster.status(id)["chains"].as_array().unwrap().clone();
+        chains.iter().any(|chain| chain["pause_approved"] == true)
+    };
+
+    start_all(&mut cluster);
+    run_on_two(&cluster, &["chain", "pause", "--chain-id", "other-1", "--at-height", "5"]);
+    wait::until(TIMEOUT, || cluster.log(3), || (1..=3).all(|id| is_approved(&cluster, id)));
+
+    for id in 1..=3 {
+        cluster.kill(id);
+        cluster.reboot(id);
+    }
+    fs::write(&settings, without_chain).unwrap();
+    confirm_state_command(cluster.home(2), "trust-disk", "trust");
+    start_all(&mut cluster);
+
+    // Its state recovery has merged the records of both peers.
+    assert!(!is_approved(&cluster, 1));
 }
 
 #[test]

@@ -18,58 +18,48 @@ use crate::watermark::Record;
 /// How many heights a pause may have taken to reach all cosigners.
 const MAX_PAUSE_DELAY: i64 = 1000;
 
-/// Who has asked for one ceiling. It is stored as an array, because a ledger has little space left.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "(i64, u64, u64)", into = "(i64, u64, u64)")]
-pub enum PauseApproval {
-    /// This cosigner's operator has set it.
-    Operator {
-        /// The ceiling.
-        ceiling: i64,
-        /// The number of the stop.
-        number: u64,
-    },
-    /// A threshold of operators have set or approved it. If they have raised a ceiling one after
-    /// another, their stops have different numbers.
-    Threshold {
-        /// The ceiling.
-        ceiling: i64,
-        /// The lowest number. Its lifting ends the approval.
-        first: u64,
-        /// The highest number. The approval ends once any cosigner has agreed to lift it.
-        last: u64,
-    },
+/// Who has asked for one ceiling, by the numbers of their stops. 0 stands for nobody.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(from = "Fields", into = "Fields")]
+pub struct PauseApproval {
+    /// The ceiling.
+    pub ceiling: i64,
+    /// The stop with which this cosigner's operator has set it.
+    pub by_operator: u64,
+    /// The first and last stop with which a threshold of operators have set or approved it. They
+    /// differ if the operators have raised a ceiling one after another.
+    pub by_threshold: (u64, u64),
 }
 
-impl From<(i64, u64, u64)> for PauseApproval {
-    fn from((ceiling, first, last): (i64, u64, u64)) -> Self {
-        match last {
-            0 => Self::Operator { ceiling, number: first },
-            _ => Self::Threshold { ceiling, first, last },
-        }
+/// An approval is stored as an array, because a ledger has little space left.
+type Fields = (i64, u64, u64, u64);
+
+impl From<Fields> for PauseApproval {
+    fn from((ceiling, by_operator, first, last): Fields) -> Self {
+        Self { ceiling, by_operator, by_threshold: (first, last) }
     }
 }
 
-impl From<PauseApproval> for (i64, u64, u64) {
+impl From<PauseApproval> for Fields {
     fn from(approval: PauseApproval) -> Self {
-        match approval {
-            PauseApproval::Operator { ceiling, number } => (ceiling, number, 0),
-            PauseApproval::Threshold { ceiling, first, last } => (ceiling, first, last),
-        }
+        let PauseApproval { ceiling, by_operator, by_threshold: (first, last) } = approval;
+        (ceiling, by_operator, first, last)
     }
 }
+
+const NOBODY: (u64, u64) = (0, 0);
 
 impl PauseApproval {
-    const fn ceiling(self) -> i64 {
-        let (Self::Operator { ceiling, .. } | Self::Threshold { ceiling, .. }) = self;
-        ceiling
+    /// Whether it records the approval of a threshold, even one that has ended.
+    pub fn has_threshold(self) -> bool {
+        self.by_threshold != NOBODY
     }
+}
 
-    /// Whether this is a threshold's approval that no lifting has ended. Unlike `lifted`, `contested`
-    /// spreads from a single peer, so a restored cosigner has it too.
-    const fn is_in_force(self, lifted: u64, contested: u64) -> bool {
-        matches!(self, Self::Threshold { first, last, .. } if first > lifted && last > contested)
-    }
+/// Whether no lifting has ended a threshold's approval. Unlike `lifted`, `contested` spreads from a
+/// single peer, so a restored cosigner has it too. Raising a ceiling contests the earlier stops.
+fn is_in_force((first, last): (u64, u64), lifted: u64, contested: u64) -> bool {
+    first > lifted && last > contested
 }
 
 impl Ledger {
@@ -77,35 +67,32 @@ impl Ledger {
         self.pauses.held.iter().find(|stop| stop.level == ceiling).map(|stop| stop.number)
     }
 
-    fn approval_of(&self, ceiling: i64) -> Option<PauseApproval> {
-        self.pause_approval.filter(|approval| approval.ceiling() == ceiling)
+    fn approval_of(&self, ceiling: i64) -> PauseApproval {
+        let stored = self.pause_approval.filter(|approval| approval.ceiling == ceiling);
+        stored.unwrap_or(PauseApproval { ceiling, by_operator: 0, by_threshold: NOBODY })
     }
 
-    /// The number under which the local operator has set this ceiling, if it is above `ended`.
-    fn operator_number(&self, ceiling: i64, ended: u64) -> Option<u64> {
-        match self.approval_of(ceiling)? {
-            PauseApproval::Operator { number, .. } => (number > ended).then_some(number),
-            PauseApproval::Threshold { .. } => None,
-        }
-    }
-
-    /// Sets a ceiling on the local operator's command.
+    /// Sets a ceiling on the local operator's command. Peers pass an earlier approval back.
     pub(in crate::watermark) fn impose_pause(&mut self, ceiling: i64) {
         self.pauses.impose(ceiling);
-        let approval = |number| PauseApproval::Operator { ceiling, number };
-        self.pause_approval = self.pause_number(ceiling).map(approval).or(self.pause_approval);
+        if let Some(by_operator) = self.pause_number(ceiling) {
+            self.pause_approval =
+                Some(PauseApproval { ceiling, by_operator, by_threshold: NOBODY });
+        }
     }
 
     /// Notes that a threshold of operators have approved the ceiling that was just imposed.
     pub(in crate::watermark) fn approve_pause(&mut self, ceiling: i64) {
-        let approval = |number| PauseApproval::Threshold { ceiling, first: number, last: number };
-        self.pause_approval = self.pause_number(ceiling).map(approval).or(self.pause_approval);
+        if let Some(number) = self.pause_number(ceiling) {
+            let by_threshold = (number, number);
+            self.pause_approval = Some(PauseApproval { ceiling, by_operator: 0, by_threshold });
+        }
     }
 
     /// Forgets the approval of a pause that has ended.
     pub(super) fn prune_pause_approval(&mut self) {
         self.pause_approval =
-            self.pause_approval.filter(|approval| self.pause_number(approval.ceiling()).is_some());
+            self.pause_approval.filter(|approval| self.pause_number(approval.ceiling).is_some());
     }
 
     /// Adopts the approvals that `peers` know of, after their pauses were merged. `own` is this
@@ -119,28 +106,28 @@ impl Ledger {
         let recovery = all().filter_map(|ledger| ledger.recovery).max();
         let is_current = |ledger: &&Self| ledger.recovery == recovery;
         let current = || all().filter(is_current);
-
-        // Raising a ceiling on one cosigner after another contests the earlier commands. An operator
-        // therefore counts until the pause is lifted, or until that operator agrees to lift it.
-        let agreed = |ceiling| {
-            let number = |it: &Self| it.operator_number(ceiling, it.pauses.approved.max(lifted));
-            let first = reached_by(round.quorums.approvals, current().filter_map(number))?;
-            let last = current().filter_map(number).max()?;
-
-            let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));
-            (!is_overrun).then_some(PauseApproval::Threshold { ceiling, first, last })
-        };
-        let approved = self.pauses.strictest().and_then(|ceiling| {
-            let reported = current().filter_map(|ledger| ledger.approval_of(ceiling));
-            let known = reported.chain(agreed(ceiling));
-            known.filter(|approval| approval.is_in_force(lifted, self.pauses.contested)).max()
-        });
-
-        let is_pending = |approval: &PauseApproval| {
-            matches!(approval, PauseApproval::Operator { .. }) && is_current(&&before)
-        };
-        self.pause_approval = approved.or(before.pause_approval.filter(is_pending));
+        self.pause_approval = self.pause_approval.filter(|_| is_current(&&before));
         self.prune_pause_approval();
+        let Some(ceiling) = self.pauses.strictest() else { return };
+
+        // An operator counts until the pause is lifted, or until that operator agrees to lift it.
+        let operator = |ledger: &Self| {
+            let number = ledger.approval_of(ceiling).by_operator;
+            (number > ledger.pauses.approved.max(lifted)).then_some(number)
+        };
+        let first = reached_by(round.quorums.approvals, current().filter_map(operator));
+        let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));
+        let agreed = first.zip(current().filter_map(operator).max()).filter(|_| !is_overrun);
+
+        let reported = current().map(|ledger| ledger.approval_of(ceiling).by_threshold);
+        let known = reported.chain(agreed);
+        let latest = known.filter(|stops| is_in_force(*stops, lifted, self.pauses.contested)).max();
+
+        let own = self.approval_of(ceiling);
+        if latest.is_some() || own.has_threshold() {
+            let by_threshold = latest.unwrap_or(NOBODY);
+            self.pause_approval = Some(PauseApproval { by_threshold, ..own });
+        }
     }
 }
 
@@ -151,10 +138,11 @@ impl Record {
         let Some(ceiling) = self.configured_ceiling().map(Height::get) else { return false };
         let ledger = self.ledger();
         let Stops { lifted, contested, .. } = ledger.pauses;
+        let approval = ledger.approval_of(ceiling);
 
         let is_operator_enough = threshold == 1 && !self.has_overrun(ceiling);
-        ledger.approval_of(ceiling).is_some_and(|approval| approval.is_in_force(lifted, contested))
-            || (is_operator_enough && ledger.operator_number(ceiling, contested).is_some())
+        is_in_force(approval.by_threshold, lifted, contested)
+            || (is_operator_enough && approval.by_operator > contested)
     }
 
     /// Whether the watermark is so far above a ceiling that this was probably mistyped.

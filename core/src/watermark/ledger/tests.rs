@@ -253,7 +253,7 @@ fn ledger_is_bounded() {
     let (left_out, new_since) = (Some(u64::MAX), Some(u64::MAX));
     let mut ledger = Ledger {
         pauses,
-        pause_approval: Some((i64::MAX, u64::MAX, u64::MAX).into()),
+        pause_approval: Some((i64::MAX, u64::MAX, u64::MAX, u64::MAX).into()),
         handovers,
         left_out,
         first_uses: [None; 3],
@@ -269,7 +269,7 @@ fn ledger_is_bounded() {
     ledger.first_uses =
         [Some(Binding { occasion: Occasion::from_record(&record), at_unix_ms: u64::MAX }); 3];
     let json = serde_json::to_vec(&ledger).unwrap();
-    assert!(json.len() < Ledger::MAX_BYTES);
+    assert!(json.len() < Ledger::MAX_BYTES, "{} bytes", json.len());
     assert_eq!(Ledger::from_bytes(&json).as_ref(), Some(&ledger));
 
     ledger.pauses.held.push(Stop { number: 1, level: 1 });
@@ -445,6 +445,15 @@ fn ceiling_that_a_bare_threshold_raises_in_turn_is_approved() {
         assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(50))));
         assert_eq!(&cluster.quiet(), all, "{t}-of-{n}");
     }
+}
+
+#[test]
+fn raise_on_further_cosigners_keeps_the_approval() {
+    let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
+    cluster.pause(all, 9).connect(all);
+    cluster.run(&[0], ceiling(50)).connect(all).run(&[1], ceiling(50)).connect(all);
+    assert_eq!(cluster.run(&[2, 3], ceiling(50)).connect(&[0, 1, 2]).quiet(), [0, 1, 2]);
+    assert_eq!(cluster.connect(all).quiet(), all);
 }
 
 #[test]

@@ -129,6 +129,7 @@ impl MemberStart {
         } = self;
         let may_be_restored = is_rolled_back
             || membership.incarnations.refuted
+            || membership.incarnations.trusted.is_some()
             || !evidence.boot_records().any(BootRecord::is_of_this_boot);
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
@@ -166,6 +167,7 @@ impl MemberStart {
                 current.iter().try_for_each(BootRecord::disown).map_err(RollbackError::persist)?;
                 watermarks.leave_out(file, false)?;
             }
+            watermarks.doubt_unconfigured(file)?;
         }
 
         let boot_record =

@@ -120,9 +120,17 @@ impl Watermarks {
     /// Drops a threshold's approval from a file that may have missed a resume. A peer whose disk is
     /// current passes it back. If there is none, all disks may be restored, and the pause must page.
     fn doubt(&self, record: &Record) -> Option<Transition> {
-        let approval = record.ledger().pause_approval;
-        let is_approved = matches!(approval, Some(PauseApproval::Threshold { .. }));
+        let is_approved = record.ledger().pause_approval.is_some_and(PauseApproval::has_threshold);
         (self.may_be_restored && is_approved).then(|| doubt_pause(record))
+    }
+
+    /// Applies [`Self::doubt`] to the file of an unconfigured chain, which peers are also told about.
+    pub(super) fn doubt_unconfigured(&self, file: &mut UnservedWatermark) -> Result<(), FileError> {
+        if let Some(doubted) = self.doubt(&file.record) {
+            self.commit(&file.chain, &file.key, &doubted)?;
+            file.record = doubted.record().clone();
+        }
+        Ok(())
     }
 
     /// Creates a file. Its count starts at the current time, so that another cosigner's file does

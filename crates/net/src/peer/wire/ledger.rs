@@ -91,12 +91,12 @@ fn decode_stops<L>(stops: Option<pb::Stops>, level: impl Fn(i64) -> Option<L>) -
 }
 
 fn encode_approval(approval: PauseApproval) -> pb::PauseApproval {
-    let (ceiling, first, last) = approval.into();
-    pb::PauseApproval { ceiling, first, last }
+    let (ceiling, by_operator, first, last) = approval.into();
+    pb::PauseApproval { ceiling, by_operator, first, last }
 }
 
 fn decode_approval(approval: pb::PauseApproval) -> PauseApproval {
-    (approval.ceiling, approval.first, approval.last).into()
+    (approval.ceiling, approval.by_operator, approval.first, approval.last).into()
 }
 
 const fn encode_binding(binding: Binding) -> pb::FirstUse {

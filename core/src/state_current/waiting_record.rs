@@ -19,7 +19,7 @@ use super::{PlannedStop, Resumption};
 use crate::watermark::{Stored, Tag, doubt_pause};
 
 /// A hash of all watermark files without their write counts and the approvals of their pauses. A
-/// start changes both, and neither affects what is signed.
+/// start may change both, and neither affects what is signed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ContentHash([u8; 32]);
 

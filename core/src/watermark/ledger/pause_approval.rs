@@ -110,10 +110,10 @@ impl Ledger {
         self.prune_pause_approval();
         let Some(ceiling) = self.pauses.strictest() else { return };
 
-        // An operator counts until the pause is lifted, or until that operator agrees to lift it.
+        // An operator stops counting after agreeing to lift the pause.
         let operator = |ledger: &Self| {
             let number = ledger.approval_of(ceiling).by_operator;
-            (number > ledger.pauses.approved.max(lifted)).then_some(number)
+            (number > ledger.pauses.approved).then_some(number)
         };
         let first = reached_by(round.quorums.approvals, current().filter_map(operator));
         let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));

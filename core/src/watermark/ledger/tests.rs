@@ -423,6 +423,14 @@ fn pause_is_approved_only_by_a_threshold_of_operators() {
 }
 
 #[test]
+fn operator_who_agrees_to_lift_a_ceiling_no_longer_counts_for_it() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(&[0], ceiling(9)).connect(ALL).run(&[0], CLEAR);
+    assert_eq!(cluster.run(&[1], ceiling(9)).connect(ALL).run(&[1], ceiling(9)).signers(), NONE);
+    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+}
+
+#[test]
 fn raised_ceiling_needs_its_own_approval() {
     let mut cluster = Cluster::new(2, 3);
     assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).quiet(), NONE);

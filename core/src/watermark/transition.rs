@@ -213,7 +213,6 @@ impl Transition {
     /// The same transition for a file that may have missed a resume. Its pause is unapproved
     /// afterwards, unless the transition is the operator's own choice of a ceiling.
     #[doc(hidden)]
-    #[must_use]
     pub fn doubting_pause(&self) -> Self {
         let ledger = self.record.ledger();
         if self.lifts == LiftedLimits::Ceiling || ledger.pause_approval.is_none() {

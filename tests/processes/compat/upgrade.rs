@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use support::cli::run;
-use support::cluster::{Cluster, ClusterSpec, binary, command, command_of};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command, command_of};
 use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use support::staged::{has_staged_key, wait_recovered};
 use support::votes::signs;
@@ -318,6 +318,6 @@ fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
     wait::until(TIMEOUT, || cluster.log(1), || has_state("unapproved_pause"));
 
     run_on(&cluster, 1, Program::Present, "chain pause");
-    run_on(&cluster, 2, Program::Released, "approve --yes");
+    run_on(&cluster, 2, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
     wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
 }

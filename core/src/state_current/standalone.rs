@@ -66,7 +66,7 @@ impl StandaloneDisk {
     pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
         if self.start().is_err_and(|stale| stale.contains_key(chain)) {
             FileCondition::RolledBack
-        } else if self.seen.get(&file_name(chain, key)).is_some_and(|count| *count > 0) {
+        } else if self.is_in_boot_record(&file_name(chain, key)) {
             FileCondition::Current
         } else {
             FileCondition::Unverified
@@ -76,7 +76,7 @@ impl StandaloneDisk {
     /// Whether a boot record shows that a file is current. Otherwise it may have missed a resume.
     pub fn is_verified(&self, chain: &ChainId, key: &KeyId) -> bool {
         let name = file_name(chain, key);
-        self.seen.get(&name).is_some_and(|count| *count > 0) && self.stale([name]).is_empty()
+        self.is_in_boot_record(&name) && self.stale([name]).is_empty()
     }
 
     /// The files whose pause must lose its approval before a boot record counts them. A stale file
@@ -139,6 +139,10 @@ impl StandaloneDisk {
             Some((name, *count))
         };
         names.into_iter().filter_map(required_if_stale).collect()
+    }
+
+    fn is_in_boot_record(&self, name: &str) -> bool {
+        self.seen.get(name).is_some_and(|count| *count > 0)
     }
 
     fn counts(&self) -> WriteCounts {

@@ -234,11 +234,18 @@ fn cluster_with_one_upgraded_cosigner_cuts_over_pauses_and_reshares() {
     cut_over_pause_and_reshare(&[1, 2]);
 }
 
-/// The cosigners in `older` run the previous release. Each one's commands come from its own binary.
 fn is_pause_approved(cluster: &Cluster, id: usize) -> bool {
     cluster.status(id)["chains"][0]["pause_approved"] == true
 }
 
+fn run_as(cluster: &Cluster, id: usize, program: Program, line: &str) {
+    let mut command = command_of(&program.path());
+    let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
+    let output = output.unwrap();
+    assert!(output.status.success(), "cosigner {id}: {line}: {output:?}");
+}
+
+/// The cosigners in `older` run the previous release. Each one's commands come from its own binary.
 fn cut_over_pause_and_reshare(older: &[usize]) {
     let program = |id| if older.contains(&id) { Program::Released } else { Program::Present };
     let released = Program::Released.path();
@@ -249,12 +256,7 @@ fn cut_over_pause_and_reshare(older: &[usize]) {
     cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &program(id).path()));
     cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
 
-    let run_on = |id: usize, line: &str| {
-        let mut command = command_of(&program(id).path());
-        let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
-        let output = output.unwrap();
-        assert!(output.status.success(), "cosigner {id}: {line}: {output:?}");
-    };
+    let run_on = |id: usize, line: &str| run_as(&cluster, id, program(id), line);
     let count_ceilings = || {
         let has_ceiling =
             |id: &usize| run(cluster.home(*id), &["state", "show"], "").1.contains("ceiling");
@@ -301,13 +303,8 @@ fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
     cluster.wait_all_ready();
     signs(&mut node, 1);
 
-    let run_on = |cluster: &Cluster, id: usize, program: Program, line: &str| {
-        let mut command = command_of(&program.path());
-        let output = command.args(line.split(' ')).arg("--home").arg(cluster.home(id)).output();
-        assert!(output.as_ref().unwrap().status.success(), "cosigner {id}: {line}: {output:?}");
-    };
     for id in [2, 3] {
-        run_on(&cluster, id, Program::Released, "chain pause --at-height 2");
+        run_as(&cluster, id, Program::Released, "chain pause --at-height 2");
     }
     signs(&mut node, 2);
 
@@ -317,7 +314,7 @@ fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
     let has_state = |state: &str| cluster.status(1)["chains"][0]["stopped"] == state;
     wait::until(TIMEOUT, || cluster.log(1), || has_state("unapproved_pause"));
 
-    run_on(&cluster, 1, Program::Present, "chain pause");
-    run_on(&cluster, 2, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
+    run_as(&cluster, 1, Program::Present, "chain pause");
+    run_as(&cluster, 2, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
     wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
 }

@@ -72,7 +72,8 @@ impl Ledger {
         stored.unwrap_or(PauseApproval { ceiling, by_operator: 0, by_threshold: NOBODY })
     }
 
-    /// Sets a ceiling on the local operator's command. Peers pass an earlier approval back.
+    /// Sets a ceiling on the local operator's command. This drops a threshold's approval, until the
+    /// next merge takes it back from a peer.
     pub(in crate::watermark) fn impose_pause(&mut self, ceiling: i64) {
         self.pauses.impose(ceiling);
         if let Some(by_operator) = self.pause_number(ceiling) {
@@ -123,10 +124,10 @@ impl Ledger {
         let known = reported.chain(agreed);
         let latest = known.filter(|stops| is_in_force(*stops, lifted, self.pauses.contested)).max();
 
-        let own = self.approval_of(ceiling);
-        if latest.is_some() || own.has_threshold() {
+        let stored = self.approval_of(ceiling);
+        if latest.is_some() || stored.has_threshold() {
             let by_threshold = latest.unwrap_or(NOBODY);
-            self.pause_approval = Some(PauseApproval { by_threshold, ..own });
+            self.pause_approval = Some(PauseApproval { by_threshold, ..stored });
         }
     }
 }

@@ -395,9 +395,7 @@ impl Cluster {
     /// Rewrites the records as version 0.4.0 stores them.
     fn forget_approvals(&mut self, members: &[usize]) -> &mut Self {
         for &member in members {
-            let own = &mut self.records[member];
-            let ledger = Ledger { pause_approval: None, ..own.ledger() };
-            *own = own.clone().with_ledger(Some(ledger.into()));
+            self.records[member] = doubt_pause(&self.records[member]).record().clone();
         }
         self
     }
@@ -416,6 +414,7 @@ fn pause_is_approved_only_by_a_threshold_of_operators() {
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
     assert_eq!(cluster.run(&[1], ceiling(9)).connect(&[0, 1]).quiet(), [0, 1]);
     assert_eq!(cluster.connect(&[1, 2]).run(&[0], ceiling(9)).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.run(ALL, ceiling(9)).connect(ALL).quiet(), ALL);
 
     assert_eq!(cluster.restore(0, None, ALL).quiet(), ALL);
     assert_eq!(cluster.run(&[2], ceiling(8)).connect(ALL).quiet(), NONE);

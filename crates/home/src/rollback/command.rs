@@ -120,7 +120,7 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        self.update(chain, |watermarks| watermarks.commit(chain, key, &self.vet(chain, key, next)))
+        self.apply(chain, key, next)
     }
 
     /// Like [`Self::commit`], for handing a key over to another signer. A proven disk stays proven,
@@ -131,9 +131,7 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        self.update(chain, |watermarks| {
-            watermarks.commit(chain, key, &self.vet(chain, key, next))
-        })?;
+        self.apply(chain, key, next)?;
         match self.signer {
             Signer::Member(member) if self.verdict == DiskVerdict::Current => Ok(member.prove()?),
             _ => Ok(()),
@@ -177,7 +175,8 @@ impl<'t> StoppedDisk<'t> {
         key: &KeyId,
         next: &Transition,
     ) -> Result<(), RollbackError> {
-        let (next, count) = (self.vet(chain, key, next), self.count_above_every_copy(chain, key));
+        let next = self.doubt_if_unverified(chain, key, next);
+        let count = self.count_above_every_copy(chain, key);
         self.doubt_pauses()?;
         self.write(chain, |watermarks| watermarks.replace(chain, key, &next, count))?;
         match &self.signer {
@@ -217,6 +216,11 @@ impl<'t> StoppedDisk<'t> {
         Ok(DiskVerdict::Current)
     }
 
+    fn apply(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Result<(), RollbackError> {
+        let next = self.doubt_if_unverified(chain, key, next);
+        self.update(chain, |watermarks| watermarks.commit(chain, key, &next))
+    }
+
     /// Performs a write after which a standalone signer refuses every earlier snapshot of its disk.
     fn update(
         &self,
@@ -248,7 +252,7 @@ impl<'t> StoppedDisk<'t> {
         })
     }
 
-    /// See [`Standalone::doubt_pauses`]. A cluster member learns of a lifting from its peers.
+    /// See [`Standalone::doubt_pauses`]. A cluster member does this at its next start.
     fn doubt_pauses(&self) -> Result<(), RollbackError> {
         match &self.signer {
             Signer::Member(_) => Ok(()),
@@ -256,8 +260,9 @@ impl<'t> StoppedDisk<'t> {
         }
     }
 
-    /// Applies the same doubt to `next`, which the command has derived from the file as it was.
-    fn vet(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Transition {
+    /// The command derived `next` before [`Self::doubt_pauses`] ran, so writing it unchanged would
+    /// bring the approval back.
+    fn doubt_if_unverified(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Transition {
         match &self.signer {
             Signer::Standalone(it) if !it.disk.is_verified(chain, key) => next.doubting_pause(),
             _ => next.clone(),

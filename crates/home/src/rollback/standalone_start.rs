@@ -9,7 +9,7 @@
 //! [`Standalone::judge`] runs the rollback check. Its result, `judged`, knows which files are stale
 //! and which write count each must reach.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{Start, WriteCounts};
@@ -45,8 +45,8 @@ pub fn start_standalone(
         check().inspect_err(|_| places.save_if_unset(home))?;
 
     // A loaded file is locked, so release it while the approval of its pause is being removed.
-    let is_doubtful = |chain: &ChainId| judged.disk.doubtful_pauses().any(|it| it.chain == *chain);
-    let mut doubtful: Vec<_> = chains.iter_mut().filter(|(chain, _)| is_doubtful(chain)).collect();
+    let ids: BTreeSet<_> = judged.disk.doubtful_pauses().map(|file| &file.chain).collect();
+    let mut doubtful: Vec<_> = chains.iter_mut().filter(|(chain, _)| ids.contains(chain)).collect();
     doubtful.iter_mut().for_each(|(_, loaded)| loaded.watermark = LoadedWatermark::Absent);
 
     let unconfigured_chains = leave_out(&judged, |_| true)?;

@@ -65,7 +65,8 @@ fn cluster_stops_at_its_ceiling_and_exports_its_last_signature() {
         || cluster.ids().into_iter().map(|id| cluster.status(id)).find(has_reached_ceiling),
     );
     assert_eq!(at_ceiling["chains"][0]["ceiling"], CEILING);
-    assert_eq!(at_ceiling["chains"][0]["stopped"], "paused");
+    // The first start cannot tell its disk from a restored one.
+    assert_eq!(at_ceiling["chains"][0]["stopped"], "unapproved_pause");
 
     wait_replicated(&cluster);
     for id in cluster.ids() {

@@ -293,7 +293,7 @@ fn cut_over_pause_and_reshare(older: &[usize]) {
 
 #[test]
 #[ignore = "needs the binary of the previous release; step: upgrade"]
-fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
+fn pause_of_the_previous_release_is_confirmed_after_the_second_upgrade() {
     let released = Program::Released.path();
     let mut node = MockNode::listen();
     let spec = ClusterSpec::new(2, 3).made_by(&released).with_state_recovery();
@@ -308,13 +308,15 @@ fn pause_of_the_previous_release_is_confirmed_after_the_first_upgrade() {
     }
     signs(&mut node, 2);
 
-    cluster.terminate(1);
-    cluster.start(1);
-    wait_recovered(&cluster, 1);
+    for id in [1, 2] {
+        cluster.terminate(id);
+        cluster.start(id);
+        wait_recovered(&cluster, id);
+    }
     let has_state = |state: &str| cluster.status(1)["chains"][0]["stopped"] == state;
     wait::until(TIMEOUT, || cluster.log(1), || has_state("unapproved_pause"));
 
     run_as(&cluster, 1, Program::Present, "chain pause");
-    run_as(&cluster, 2, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
+    run_as(&cluster, 3, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
     wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
 }

@@ -1,6 +1,7 @@
 //! A ceiling that no threshold of operators wants must not look like a pause to the alerts.
 
 use std::fs;
+use std::path::PathBuf;
 
 use cosigner::types::PublicKey;
 use support::cli::run_ok;
@@ -115,13 +116,63 @@ fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
 }
 
 #[test]
-fn rebooted_cosigner_passes_no_approval_on_if_it_is_trusted_or_lacks_the_chain() {
+fn lifted_pause_that_only_an_offline_cosigner_has_kept_is_unapproved() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    signs(&mut node, 2);
+    let snapshots = [1, 2].map(|id| disk::snapshot(&mut cluster, id, "state", &format!("{id}")));
+    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    wait_state(&cluster, "paused");
+
+    cluster.terminate(3);
+    run_on_two(&cluster, &["resume", "--no-other-signer"]);
+    restore_after_reboot(&mut cluster, &snapshots);
+    (1..=3).for_each(|id| cluster.start(id));
+    (1..=3).for_each(|id| wait_recovered(&cluster, id));
+    wait_state(&cluster, "unapproved_pause");
+
+    run_on_two(&cluster, &["chain", "pause"]);
+    wait_state(&cluster, "paused");
+}
+
+#[test]
+fn ceiling_commands_count_until_their_disks_are_restored() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    signs(&mut node, 2);
+    let snapshots = [1, 2, 3].map(|id| {
+        cluster.terminate(id);
+        run_on(&cluster, id, "state ceiling --height 2");
+        let image = cluster.directory().join(format!("{id}"));
+        disk::copy(&cluster.home(id).join("state"), &image);
+        image
+    });
+    (1..=3).for_each(|id| cluster.start(id));
+    (1..=3).for_each(|id| wait_recovered(&cluster, id));
+    wait_state(&cluster, "paused");
+
+    run_on_two(&cluster, &["resume", "--no-other-signer"]);
+    restore_after_reboot(&mut cluster, &snapshots);
+    (1..=3).for_each(|id| cluster.start(id));
+    (1..=3).for_each(|id| wait_recovered(&cluster, id));
+    wait_state(&cluster, "unapproved_pause");
+}
+
+/// Restores the first cosigners, and leaves them stopped.
+fn restore_after_reboot(cluster: &mut Cluster, snapshots: &[PathBuf]) {
+    for (id, snapshot) in (1..).zip(snapshots) {
+        cluster.kill(id);
+        cluster.reboot(id);
+        disk::restore_state(cluster, id, snapshot);
+    }
+}
+
+#[test]
+fn rebooted_cosigner_drops_the_approval_if_it_is_trusted_or_lacks_the_chain() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).with_state_recovery());
     let settings = cluster.home(3).join("cosigner.toml");
     let without_chain = fs::read(&settings).unwrap();
     let _nodes = add_chains(&cluster, &["other-1"]);
-    let start_all = |cluster: &mut Cluster| {
-        (1..=3).for_each(|id| cluster.start(id));
+    let start = |cluster: &mut Cluster, ids: &[usize]| {
+        ids.iter().for_each(|id| cluster.start(*id));
         let are_recovered = || (1..=3).all(|id| cluster.recovery_status(id).is_none());
         wait::until(TIMEOUT, || cluster.log(1), are_recovered);
     };
@@ -130,20 +181,25 @@ fn rebooted_cosigner_passes_no_approval_on_if_it_is_trusted_or_lacks_the_chain()
         chains.iter().any(|chain| chain["pause_approved"] == true)
     };
 
-    start_all(&mut cluster);
+    start(&mut cluster, &[1, 2, 3]);
     run_on_two(&cluster, &["chain", "pause", "--chain-id", "other-1", "--at-height", "5"]);
     wait::until(TIMEOUT, || cluster.log(3), || (1..=3).all(|id| is_approved(&cluster, id)));
 
-    for id in 1..=3 {
+    for id in [1, 3] {
         cluster.kill(id);
         cluster.reboot(id);
     }
     fs::write(&settings, without_chain).unwrap();
-    confirm_state_command(cluster.home(2), "trust-disk", "trust");
-    start_all(&mut cluster);
+    start(&mut cluster, &[1, 3]);
 
-    // Its state recovery has merged the records of both peers.
-    assert!(!is_approved(&cluster, 1));
+    // The state recovery of cosigner 1 has merged the records of both peers.
+    assert!(!is_approved(&cluster, 1) && is_approved(&cluster, 2));
+
+    cluster.kill(2);
+    cluster.reboot(2);
+    confirm_state_command(cluster.home(2), "trust-disk", "trust");
+    start(&mut cluster, &[2]);
+    assert!(!is_approved(&cluster, 2));
 }
 
 #[test]

@@ -6,7 +6,9 @@
 //! its stops instead, so that a lifting ends it. Earlier versions record no approval, so their pauses
 //! are unapproved.
 //!
-//! An approval never affects what is signed, so one peer's report is enough.
+//! A restore can also erase a lifting. A disk that may be restored therefore drops its approval, and
+//! at most the n − t cosigners that have missed the lifting keep it. It takes n − t + 1 holders to
+//! pass an approval on, or to silence the alerts.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,13 +51,6 @@ impl From<PauseApproval> for Fields {
 
 const NOBODY: (u64, u64) = (0, 0);
 
-impl PauseApproval {
-    /// Whether it records the approval of a threshold, even one that has ended.
-    pub fn has_threshold(self) -> bool {
-        self.by_threshold != NOBODY
-    }
-}
-
 /// Whether no lifting has ended a threshold's approval. Unlike `lifted`, `contested` spreads from a
 /// single peer, so a restored cosigner has it too. Raising a ceiling contests the earlier stops.
 fn is_in_force((first, last): (u64, u64), lifted: u64, contested: u64) -> bool {
@@ -73,7 +68,7 @@ impl Ledger {
     }
 
     /// Sets a ceiling on the local operator's command. This drops a threshold's approval, until the
-    /// next merge takes it back from a peer.
+    /// next merge takes it back from the peers.
     pub(in crate::watermark) fn impose_pause(&mut self, ceiling: i64) {
         self.pauses.impose(ceiling);
         if let Some(by_operator) = self.pause_number(ceiling) {
@@ -96,7 +91,7 @@ impl Ledger {
             self.pause_approval.filter(|approval| self.pause_number(approval.ceiling).is_some());
     }
 
-    /// Adopts the approvals that `peers` know of, after their pauses were merged. `own` is this
+    /// Adopts an approval that enough of `peers` hold, after their pauses were merged. `own` is this
     /// cosigner's record before the merge.
     pub(super) fn merge_pause_approval(&mut self, own: &Record, peers: &[Self], round: Round<'_>) {
         let before = own.ledger();
@@ -120,12 +115,14 @@ impl Ledger {
         let is_overrun = round.records().chain([own]).any(|record| record.has_overrun(ceiling));
         let agreed = first.zip(current().filter_map(operator).max()).filter(|_| !is_overrun);
 
-        let reported = current().map(|ledger| ledger.approval_of(ceiling).by_threshold);
-        let known = reported.chain(agreed);
-        let latest = known.filter(|stops| is_in_force(*stops, lifted, self.pauses.contested)).max();
+        let is_valid = |stops: &(u64, u64)| is_in_force(*stops, lifted, self.pauses.contested);
+        let held = peers.iter().filter(is_current).map(|it| it.approval_of(ceiling).by_threshold);
+        let reported = reached_by(round.quorums.holders, held.filter(is_valid));
 
         let stored = self.approval_of(ceiling);
-        if latest.is_some() || stored.has_threshold() {
+        let known = [Some(stored.by_threshold), reported, agreed].into_iter().flatten();
+        let latest = known.filter(is_valid).max();
+        if latest.is_some() || stored.by_threshold != NOBODY {
             let by_threshold = latest.unwrap_or(NOBODY);
             self.pause_approval = Some(PauseApproval { by_threshold, ..stored });
         }
@@ -133,7 +130,7 @@ impl Ledger {
 }
 
 impl Record {
-    /// Whether the key has a ceiling that a threshold of operators have approved.
+    /// Whether this cosigner holds the approval of a threshold of operators for the key's ceiling.
     #[doc(hidden)]
     pub fn is_pause_approved(&self, threshold: u16) -> bool {
         let Some(ceiling) = self.configured_ceiling().map(Height::get) else { return false };

@@ -52,6 +52,8 @@ pub(super) struct Quorums {
     pub(super) approvals: usize,
     /// The peers that must report that a threshold has approved.
     pub(super) witnesses: usize,
+    /// The peers that must hold a pause's approval, so that the others are too few to have lifted it.
+    pub(super) holders: usize,
     /// All peers.
     pub(super) peers: usize,
 }

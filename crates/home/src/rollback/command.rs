@@ -15,7 +15,9 @@ mod cluster_recovery;
 use cosigner_core::added_key::FirstRecord;
 use cosigner_core::state_current::DiskVerdict;
 use cosigner_core::types::{ChainId, KeyId};
-use cosigner_core::watermark::{BootId, BootRecord, FileCondition, FileError, Tag, Transition};
+use cosigner_core::watermark::{
+    BootId, BootRecord, FileCondition, FileError, Tag, Transition, doubt_pause,
+};
 
 use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
@@ -110,7 +112,7 @@ impl<'t> StoppedDisk<'t> {
         };
         incarnations.proven_in.is_some()
             && incarnations.proven_in == BootId::present().ok()
-            && !evidence.boot_records().any(BootRecord::is_of_this_boot)
+            && !evidence.has_record_of_this_boot()
     }
 
     /// Changes the state of a key. Refuses a standalone signer's disk if it was rolled back.
@@ -211,6 +213,7 @@ impl<'t> StoppedDisk<'t> {
 
         let state = member.state;
         let boot = BootId::present().map_err(RollbackError::persist)?;
+        member.doubt_pauses()?;
         member.prove()?;
         state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
         Ok(DiskVerdict::Current)
@@ -310,6 +313,22 @@ impl Member<'_> {
     fn invalidate_proof(&self) -> Result<(), LoadError> {
         self.evidence.boot_records().try_for_each(BootRecord::disown)?;
         self.store(put_unproven(Batch::new()))
+    }
+
+    /// Ends the approval of each pause that a restore may have brought back. A start leaves that
+    /// undone once there is a boot record, so call this before [`Self::prove`] creates one.
+    fn doubt_pauses(&self) -> Result<(), RollbackError> {
+        if self.evidence.has_record_of_this_boot() {
+            return Ok(());
+        }
+
+        let files = self.evidence.files.readable.iter();
+        for file in files.filter(|file| file.record.ledger().pause_approval.is_some()) {
+            self.invalidate_proof()?;
+            let doubted = doubt_pause(&file.record);
+            Watermarks::after_verdict(self.home).commit(&file.chain, &file.key, &doubted)?;
+        }
+        Ok(())
     }
 
     /// Writes a new tag to the disk and then to the boot record, as a start does. Uses only the

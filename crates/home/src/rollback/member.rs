@@ -70,6 +70,11 @@ impl MemberEvidence {
         }
     }
 
+    /// Whether a start or `state trust-disk` has written a boot record since the last reboot.
+    pub(super) fn has_record_of_this_boot(&self) -> bool {
+        self.boot_records().any(BootRecord::is_of_this_boot)
+    }
+
     /// Both boot records, the earlier one first.
     pub(super) fn boot_records(&self) -> impl Iterator<Item = &BootRecord> {
         self.previous.iter().chain(&self.current)

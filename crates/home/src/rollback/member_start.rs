@@ -129,8 +129,7 @@ impl MemberStart {
         } = self;
         let may_be_restored = is_rolled_back
             || membership.incarnations.refuted
-            || membership.incarnations.trusted.is_some()
-            || !evidence.boot_records().any(BootRecord::is_of_this_boot);
+            || !evidence.has_record_of_this_boot();
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;

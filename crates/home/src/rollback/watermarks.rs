@@ -19,7 +19,6 @@ use std::path::PathBuf;
 use cosigner_core::added_key::FirstRecord;
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::types::{ChainId, KeyId};
-use cosigner_core::watermark::ledger::PauseApproval;
 use cosigner_core::watermark::{
     BootRecordSlot, Fault, FileError, KeyEvent, Opened, ReadFile, Record, Repair, Transition,
     WatermarkFile, Watermarked, doubt_pause, list, sequence_at, transition,
@@ -104,8 +103,7 @@ impl Watermarks {
                 (FileState::Open(Box::new(file)), Some(record), Some(receipt))
             }
             LoadedWatermark::Damaged { best, repair } => {
-                let doubted = best.as_ref().and_then(|record| self.doubt(record));
-                (FileState::Damaged(repair), doubted.map(|it| it.record().clone()).or(best), None)
+                (FileState::Damaged(repair), best.as_ref().map(without_approval), None)
             }
             LoadedWatermark::Absent => {
                 let dir = self.dir.clone();
@@ -117,10 +115,10 @@ impl Watermarks {
         Ok((WritableWatermark(Some(state)), record, receipt))
     }
 
-    /// Drops a threshold's approval from a file that may have missed a resume. A peer whose disk is
-    /// current passes it back. If there is none, all disks may be restored, and the pause must page.
+    /// Drops a pause's approval from a file that may have missed a resume. The peers pass it back,
+    /// unless too few of them hold it. The pause must then page.
     fn doubt(&self, record: &Record) -> Option<Transition> {
-        let is_approved = record.ledger().pause_approval.is_some_and(PauseApproval::has_threshold);
+        let is_approved = record.ledger().pause_approval.is_some();
         (self.may_be_restored && is_approved).then(|| doubt_pause(record))
     }
 
@@ -167,6 +165,7 @@ impl Watermarks {
                 file.commit(&next(Some(&local), false)?)?;
             }
             Ok(Opened::Damaged { best, mend: repair }) => {
+                let best = best.as_ref().map(without_approval);
                 repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
             }
             Err(FileError { fault: Fault::Missing, .. }) => {
@@ -228,6 +227,11 @@ impl Watermarks {
     ) -> Result<(), FileError> {
         WatermarkFile::replace(&self.dir, chain, key, next, count)
     }
+}
+
+/// The readable copy in a damaged file may predate a resume.
+fn without_approval(record: &Record) -> Record {
+    doubt_pause(record).record().clone()
 }
 
 /// Opening counts as a write. With `jump_count_to_now`, the count also jumps to the current time.
@@ -356,6 +360,36 @@ mod tests {
                 (found.configured_ceiling(), 3)
             );
             assert_eq!(record.inactive_reason(), Some(InactiveReason::LeftOut));
+        }
+    }
+
+    #[test]
+    fn damaged_watermark_loses_the_approval_of_its_pause() {
+        let chain = ChainId::new("dormant-1").unwrap();
+        let key = KeyId::from_bytes([8; 32]);
+        let pause = KeyEvent::SetCeiling(Height::new(70).ok());
+        let paused = transition(Some(&record_at(5)), pause, UnixMillis(1)).unwrap();
+        let approval = |record: &Record| record.ledger().pause_approval;
+        assert!(approval(paused.record()).is_some());
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(file_name(&chain, &key));
+        WatermarkFile::create(dir.path(), &chain, &key, paused.record()).unwrap();
+        let mut content = fs::read(&path).unwrap();
+        content[100] ^= 1;
+        fs::write(&path, content).unwrap();
+
+        let opened = WatermarkFile::open_for_recovery(dir.path(), &chain, &key).unwrap();
+        let Opened::Damaged { best, mend: repair } = opened else { panic!("not damaged") };
+        let loaded = LoadedWatermark::Damaged { best, repair };
+        let (_, served, _) = watermarks(dir.path()).open(&chain, key, loaded).unwrap();
+
+        watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&record_at(4))).unwrap();
+        for record in [served.unwrap(), peek(dir.path(), &chain, &key).unwrap().record] {
+            assert_eq!(
+                (record.configured_ceiling(), approval(&record)),
+                (Height::new(70).ok(), None)
+            );
         }
     }
 

@@ -100,9 +100,11 @@ impl<'v> ChainSurvey<'v> {
         (is_unanimous || !self.others_could_sign()).then_some(stop)
     }
 
+    /// Whether the cosigners that do not show the approval are too few to have lifted the pause.
     fn is_pause_approved(&self) -> bool {
-        let mut chains = self.servers.iter().map(|(_, chain)| chain);
-        chains.any(|chain| chain.pause_approved && self.local_stop(chain).is_some())
+        let chains = self.servers.iter().map(|(_, chain)| chain);
+        let approved = chains.filter(|it| it.pause_approved && self.local_stop(it).is_some());
+        !self.can_sign_without(approved.count())
     }
 }
 
@@ -182,9 +184,12 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
                 "signing has stopped at a ceiling of {ceiling}, which may have been lifted or \
                  lacks the approval of a threshold of operators (ceiling_reached)"
             );
+            // An earlier release stores no approval.
+            let versions: BTreeSet<_> = view.statuses().map(|status| &status.version).collect();
+            let upgrade = if versions.len() > 1 { "finish the upgrade, then " } else { "" };
             let remedy = format!(
-                "if the pause is intended, run `cosigner chain pause --chain-id {}`{approval}. \
-                 Otherwise, {}",
+                "if the pause is intended, {upgrade}run `cosigner chain pause --chain-id \
+                 {}`{approval}. Otherwise, {}",
                 shell_quote(&id),
                 resume_advice(id, has_rpc, &approval)
             );

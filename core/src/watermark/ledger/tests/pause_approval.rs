@@ -1,5 +1,10 @@
 //! Histories that decide whether a pause silences the alerts.
 
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
 use super::{ALL, CLEAR, Cluster, NONE, NOW, ceiling, height, lifted_without_the_last, raise};
 use crate::watermark::ledger::SurvivingState;
 use crate::watermark::{Record, Reports, doubt_pause, execute, transition};
@@ -15,7 +20,7 @@ impl Cluster {
         self
     }
 
-    /// Rewrites the records as version 0.4.0 stores them.
+    /// Rewrites the records as a reboot does, and as version 0.4.0 stores them.
     fn forget_approvals(&mut self, members: &[usize]) -> &mut Self {
         for &member in members {
             self.records[member] = doubt_pause(&self.records[member]).record().clone();
@@ -23,10 +28,10 @@ impl Cluster {
         self
     }
 
-    /// The cosigners that would silence the alerts.
-    fn quiet(&self) -> Vec<usize> {
-        let is_quiet = |at: &usize| self.records[*at].is_pause_approved(self.threshold.t());
-        (0..self.records.len()).filter(is_quiet).collect()
+    /// The cosigners that hold the approval.
+    fn holders(&self) -> Vec<usize> {
+        let is_holder = |at: &usize| self.records[*at].is_pause_approved(self.threshold.t());
+        (0..self.records.len()).filter(is_holder).collect()
     }
 }
 
@@ -34,14 +39,14 @@ impl Cluster {
 fn pause_is_approved_only_by_a_threshold_of_operators() {
     let mut cluster = Cluster::new(2, 3);
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).signers(), NONE);
-    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.run(&[1], ceiling(9)).connect(&[0, 1]).quiet(), [0, 1]);
-    assert_eq!(cluster.connect(&[1, 2]).run(&[0], ceiling(9)).connect(ALL).quiet(), ALL);
-    assert_eq!(cluster.run(ALL, ceiling(9)).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).holders(), NONE);
+    assert_eq!(cluster.run(&[1], ceiling(9)).connect(&[0, 1]).holders(), [0, 1]);
+    assert_eq!(cluster.connect(&[1, 2]).run(&[0], ceiling(9)).connect(ALL).holders(), ALL);
+    assert_eq!(cluster.run(ALL, ceiling(9)).connect(ALL).holders(), ALL);
 
-    assert_eq!(cluster.restore(0, None, ALL).quiet(), ALL);
-    assert_eq!(cluster.run(&[2], ceiling(8)).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.pause(&[0], 8).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.restore(0, None, ALL).holders(), ALL);
+    assert_eq!(cluster.run(&[2], ceiling(8)).connect(ALL).holders(), NONE);
+    assert_eq!(cluster.pause(&[0, 1], 8).connect(ALL).holders(), ALL);
 }
 
 #[test]
@@ -49,18 +54,18 @@ fn operator_who_agrees_to_lift_a_ceiling_no_longer_counts_for_it() {
     let mut cluster = Cluster::new(2, 3);
     cluster.run(&[0], ceiling(9)).connect(ALL).run(&[0], CLEAR);
     assert_eq!(cluster.run(&[1], ceiling(9)).connect(ALL).run(&[1], ceiling(9)).signers(), NONE);
-    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.connect(ALL).holders(), NONE);
 }
 
 #[test]
 fn raised_ceiling_needs_its_own_approval() {
     let mut cluster = Cluster::new(2, 3);
-    assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.run(&[1], ceiling(50)).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.pause(ALL, 9).run(&[0], ceiling(50)).connect(ALL).holders(), NONE);
+    assert_eq!(cluster.run(&[1], ceiling(50)).connect(ALL).holders(), ALL);
 
     cluster.run(&[0], ceiling(70)).connect(ALL).run(&[1], ceiling(90)).connect(ALL);
     assert!(cluster.records[2].ceiling() > Some(height(50)));
-    assert_eq!(cluster.quiet(), NONE);
+    assert_eq!(cluster.holders(), NONE);
 }
 
 #[test]
@@ -69,11 +74,11 @@ fn ceiling_that_a_bare_threshold_raises_in_turn_is_approved() {
         let (mut cluster, all) = (Cluster::new(t, n), &Vec::from_iter(0..usize::from(n)));
         cluster.pause(all, 9).connect(all);
         for at in 0..t.into() {
-            assert!(at == 0 || cluster.quiet().is_empty(), "{at} of {t}-of-{n}");
+            assert!(at == 0 || cluster.holders().is_empty(), "{at} of {t}-of-{n}");
             cluster.run(&[at], ceiling(50)).connect(all);
         }
         assert!(cluster.records.iter().all(|own| own.ceiling() == Some(height(50))));
-        assert_eq!(&cluster.quiet(), all, "{t}-of-{n}");
+        assert_eq!(&cluster.holders(), all, "{t}-of-{n}");
     }
 }
 
@@ -82,8 +87,8 @@ fn raise_on_further_cosigners_keeps_the_approval() {
     let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
     cluster.pause(all, 9).connect(all);
     cluster.run(&[0], ceiling(50)).connect(all).run(&[1], ceiling(50)).connect(all);
-    assert_eq!(cluster.run(&[2, 3], ceiling(50)).connect(&[0, 1, 2]).quiet(), [0, 1, 2]);
-    assert_eq!(cluster.connect(all).quiet(), all);
+    assert_eq!(cluster.run(&[2, 3], ceiling(50)).connect(&[0, 1, 2]).holders(), [0, 1, 2]);
+    assert_eq!(cluster.connect(all).holders(), all);
 }
 
 #[test]
@@ -94,19 +99,19 @@ fn resume_without_the_last_raiser_ends_the_approval() {
     cluster.run(&[0, 1, 3], CLEAR).connect(&[0, 1, 3]);
 
     assert_eq!(cluster.connect(all).run(&[0], ceiling(50)).connect(all).signers(), NONE);
-    assert_eq!(cluster.quiet(), NONE);
+    assert_eq!(cluster.holders(), NONE);
 }
 
 #[test]
 fn approval_of_a_lifted_pause_does_not_cover_the_next() {
     let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
-    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).holders(), NONE);
     assert_eq!(cluster.signers(), NONE);
 
     // A repeat makes the lifted pause provisional again.
     let mut cluster = lifted_without_the_last(ceiling(9), CLEAR);
-    assert_eq!(cluster.run(&[0, 2], ceiling(9)).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.pause(&[0, 2], 9).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.run(&[0, 2], ceiling(9)).connect(ALL).holders(), NONE);
+    assert_eq!(cluster.pause(&[0, 2], 9).connect(ALL).holders(), ALL);
 }
 
 #[test]
@@ -116,9 +121,9 @@ fn pause_that_returns_in_two_of_two_is_not_approved() {
     assert_eq!(cluster.run(both, CLEAR).connect(both).signers(), both);
 
     assert_eq!(cluster.restore(1, Some(&image), both).signers(), [0]);
-    assert_eq!(cluster.quiet(), NONE);
-    assert_eq!(cluster.connect(both).quiet(), NONE);
-    assert_eq!(cluster.pause(both, 9).connect(both).quiet(), both);
+    assert_eq!(cluster.holders(), NONE);
+    assert_eq!(cluster.connect(both).holders(), NONE);
+    assert_eq!(cluster.pause(both, 9).connect(both).holders(), both);
 }
 
 #[test]
@@ -127,7 +132,7 @@ fn pause_that_returns_without_an_approval_or_a_final_number_is_not_approved() {
     let image = cluster.run(both, ceiling(9)).forget_approvals(both).records[1].clone();
     cluster.connect(both).run(both, CLEAR).connect(both);
     assert_eq!(cluster.restore(1, Some(&image), both).signers(), [0]);
-    assert_eq!(cluster.quiet(), NONE);
+    assert_eq!(cluster.holders(), NONE);
 }
 
 #[test]
@@ -142,7 +147,7 @@ fn pause_that_returns_does_not_count_as_a_second_approval() {
         cluster.records.clone_from(&resumed);
         cluster.run(&[0], ceiling(9)).restore(1, Some(&image), both).connect(both);
         assert_eq!(cluster.signers(), NONE);
-        assert_eq!(cluster.quiet(), NONE);
+        assert_eq!(cluster.holders(), NONE);
     }
 }
 
@@ -157,25 +162,25 @@ fn pause_that_returns_beside_a_peer_that_has_lost_its_disk_is_not_approved() {
     cluster.records[1] = image.clone();
     cluster.restore(0, Some(&peer), both).restore(1, Some(&image), both);
     assert_eq!(cluster.connect(both).signers(), NONE);
-    assert_eq!(cluster.quiet(), NONE);
-    assert_eq!(cluster.run(&[0], ceiling(9)).connect(both).quiet(), NONE);
+    assert_eq!(cluster.holders(), NONE);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(both).holders(), NONE);
 }
 
 #[test]
 fn pause_from_before_the_upgrade_needs_a_confirmation() {
     let mut cluster = Cluster::new(2, 3);
     cluster.run(&[0], ceiling(9)).connect(ALL).forget_approvals(ALL);
-    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.connect(ALL).holders(), NONE);
     assert!(!cluster.records[0].is_pause_approved(1));
 
-    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).quiet(), NONE);
-    assert_eq!(cluster.pause(&[2], 9).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).holders(), NONE);
+    assert_eq!(cluster.pause(&[1, 2], 9).connect(ALL).holders(), ALL);
 }
 
 #[test]
 fn approval_outlasts_a_raised_watermark() {
     let mut cluster = Cluster::new(2, 3);
-    assert_eq!(cluster.pause(ALL, 9).run(ALL, raise(9000)).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.pause(ALL, 9).run(ALL, raise(9000)).connect(ALL).holders(), ALL);
 }
 
 #[test]
@@ -184,8 +189,8 @@ fn ceiling_far_below_the_watermark_needs_a_confirmation() {
         let mut cluster = Cluster::new(2, 3);
         cluster.run(&[2], raise(watermark)).run(ALL, ceiling(9));
         assert_eq!(cluster.records[2].is_pause_approved(1), watermark == 1009);
-        assert_eq!(cluster.connect(ALL).quiet(), expected);
-        assert_eq!(cluster.pause(ALL, 9).run(&[0], raise(9000)).connect(ALL).quiet(), ALL);
+        assert_eq!(cluster.connect(ALL).holders(), expected);
+        assert_eq!(cluster.pause(ALL, 9).run(&[0], raise(9000)).connect(ALL).holders(), ALL);
     }
 }
 
@@ -195,13 +200,13 @@ fn pause_from_before_a_cluster_recovery_is_not_approved() {
     let state = SurvivingState::from_record(&cluster.pause(ALL, 90).records[0]);
     let image = cluster.pause(ALL, 80).records[2].clone();
     cluster.records.fill(state.ledger(20).applied_to(Record::never_signed(NOW)));
-    assert_eq!(cluster.connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.connect(ALL).holders(), NONE);
 
     // The recovery has not seen the number of the image's pause.
-    assert_eq!(cluster.restore(2, Some(&image), ALL).connect(ALL).quiet(), NONE);
+    assert_eq!(cluster.restore(2, Some(&image), ALL).connect(ALL).holders(), NONE);
 
     cluster.records.iter_mut().for_each(|own| *own = own.clone().with_inactive_reason(None));
-    assert_eq!(cluster.connect(ALL).pause(ALL, 80).connect(ALL).quiet(), ALL);
+    assert_eq!(cluster.connect(ALL).pause(ALL, 80).connect(ALL).holders(), ALL);
 }
 
 #[test]
@@ -214,5 +219,87 @@ fn doubt_ends_every_approval_except_that_of_a_new_ceiling_command() {
     for (event, expected) in [(raise(20), false), (ceiling(9), true)] {
         let next = transition(Some(&own), event, NOW).unwrap().doubting_pause();
         assert_eq!(next.record().is_pause_approved(1), expected);
+    }
+}
+
+#[test]
+fn cosigner_that_has_missed_a_resume_passes_no_approval_on() {
+    let mut cluster = Cluster::new(2, 3);
+    let before = cluster.records.clone();
+    let paused = cluster.pause(ALL, 9).connect(ALL).records.clone();
+
+    for images in [before, paused] {
+        cluster.records[..2].clone_from_slice(&images[..2]);
+        cluster.forget_approvals(&[0, 1]).connect(ALL);
+        assert_eq!(cluster.signers(), NONE);
+        assert_eq!(cluster.holders(), [2]);
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Pause,
+    Resume,
+    SetCeiling,
+    Connect,
+    TakeImages,
+    Restore,
+    RestoreFirstImages,
+}
+
+/// A step, and the cosigners that miss it. IDs outside the cluster stand for nobody.
+fn any_step() -> impl Strategy<Value = (Step, Vec<usize>)> {
+    use Step::{Connect, Pause, Restore, RestoreFirstImages, Resume, SetCeiling, TakeImages};
+    let steps = &[Pause, Resume, SetCeiling, Connect, TakeImages, Restore, RestoreFirstImages];
+    (prop::sample::select(steps), prop::collection::vec(0..4_usize, 1..4))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 1000,
+        rng_seed: RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn quiet_pause_is_wanted_by_a_threshold_of_operators(
+        (t, n) in prop::sample::select(&[(2, 2), (2, 3), (3, 3), (3, 4), (3, 5), (4, 6)]),
+        steps in prop::collection::vec(any_step(), 8..24),
+    ) {
+        let mut cluster = Cluster::new(t, n);
+        let first_images = cluster.records.clone();
+        let mut images = first_images.clone();
+        let is_quiet = |it: &Cluster| it.holders().len() >= it.threshold.intersecting().into();
+
+        // The operators who have asked for the pause, and have not resumed since.
+        let mut wanted_by = BTreeSet::<usize>::new();
+
+        for (step, absent) in steps {
+            let members: &Vec<usize> = &(0..n.into()).filter(|at| !absent.contains(at)).collect();
+            let has_quorum = members.len() >= t.into();
+            match step {
+                Step::Pause if has_quorum => {
+                    cluster.connect(members).pause(members, 9).connect(members);
+                    wanted_by.extend(members);
+                    prop_assert!(is_quiet(&cluster));
+                }
+                Step::Resume if has_quorum => {
+                    cluster.connect(members).run(members, CLEAR).connect(members);
+                    wanted_by.retain(|at| !members.contains(at));
+                }
+                Step::SetCeiling => {
+                    cluster.run(members, ceiling(9));
+                    wanted_by.extend(members);
+                }
+                Step::TakeImages => images.clone_from(&cluster.records),
+                Step::Restore | Step::RestoreFirstImages => {
+                    let from = if matches!(step, Step::Restore) { &images } else { &first_images };
+                    members.iter().for_each(|at| cluster.records[*at] = from[*at].clone());
+                    cluster.forget_approvals(members);
+                }
+                Step::Connect | Step::Pause | Step::Resume => _ = cluster.connect(members),
+            }
+            prop_assert!(!is_quiet(&cluster) || wanted_by.len() >= t.into());
+        }
     }
 }

@@ -147,7 +147,7 @@ fn chain_stopped_on_purpose_leaves_everyone_ready_and_needs_no_node() {
 }
 
 #[test]
-fn pause_that_no_cosigner_knows_to_be_approved_is_a_problem() {
+fn pause_whose_approval_too_few_cosigners_hold_is_a_problem() {
     let diagnose_with = |change: fn(&mut [Status])| {
         let mut all = healthy();
         on_first_chain(&mut all, |chain| chain.ceiling = Some(50));
@@ -159,9 +159,17 @@ fn pause_that_no_cosigner_knows_to_be_approved_is_a_problem() {
 
     let (stop, finding) = diagnose_with(|_| {});
     assert_eq!((stop, finding.level), (Stop::UnapprovedPause, Level::Problem));
-    assert!(finding.remedy.contains("`cosigner chain pause --chain-id c-0`"), "{finding}");
+    assert!(finding.remedy.contains(", run `cosigner chain pause --chain-id c-0`"), "{finding}");
 
-    let (stop, finding) = diagnose_with(|all| all[2].chains[0].pause_approved = true);
+    let (_, finding) = diagnose_with(|all| all[0].version = "0.4.0".into());
+    assert!(finding.remedy.contains("finish the upgrade, then run"), "{finding}");
+
+    // The other two may have resumed, and have been restored since.
+    let (stop, _) = diagnose_with(|all| all[2].chains[0].pause_approved = true);
+    assert_eq!(stop, Stop::UnapprovedPause);
+
+    let (stop, finding) =
+        diagnose_with(|all| on_first_chain(&mut all[1..], |chain| chain.pause_approved = true));
     assert_eq!((stop, finding.level), (Stop::Paused, Level::Warning));
 }
 

@@ -43,7 +43,7 @@ pub struct Ledger {
     /// The pauses, each with its ceiling.
     pub pauses: Stops<i64>,
     /// Who has asked for one of them.
-    #[serde(default, rename = "who", skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "by", skip_serializing_if = "Option::is_none")]
     pub pause_approval: Option<PauseApproval>,
     /// The handovers. Staging a key is the first, and removing its chain everywhere is one too.
     pub handovers: Stops<InactiveReason>,

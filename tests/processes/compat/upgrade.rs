@@ -319,4 +319,17 @@ fn pause_of_the_previous_release_is_confirmed_after_the_second_upgrade() {
     run_as(&cluster, 1, Program::Present, "chain pause");
     run_as(&cluster, 3, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
     wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
+
+    // The previous release's command leaves the approval on the disk.
+    cluster.kill(1);
+    cluster.reboot(1);
+    let typed = cluster.directory().join("typed");
+    fs::write(&typed, "trust\n").unwrap();
+    let mut trust = command_of(&released);
+    trust.args(["state", "trust-disk", "--home"]).arg(cluster.home(1));
+    let output = trust.stdin(fs::File::open(typed).unwrap()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+    assert!(!is_pause_approved(&cluster, 1));
 }

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use cosigner::types::PublicKey;
+use cosigner::types::{ChainId, PublicKey};
+use cosigner::watermark::peek;
 use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
 use support::findings::{command_in, get, wait_finding};
@@ -20,6 +21,15 @@ fn wait_state(cluster: &Cluster, state: &str) {
         let describe = || format!("{state} on cosigner {id}: {}", get(cluster, id, "/"));
         wait::until(TIMEOUT, describe, || get(cluster, id, "/metrics").contains(&series));
     }
+}
+
+/// The cosigners that hold an approval. Unlike the chain's state, this does not wait for any peer.
+fn holders(cluster: &Cluster) -> Vec<usize> {
+    let is_holder = |id: &usize| {
+        let chains = cluster.status(*id)["chains"].as_array().unwrap().clone();
+        chains.iter().any(|chain| chain["pause_approved"] == true)
+    };
+    cluster.running().into_iter().filter(is_holder).collect()
 }
 
 fn run_on_two(cluster: &Cluster, args: &[impl AsRef<str>]) {
@@ -81,8 +91,7 @@ fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
         cluster.reboot(id);
         cluster.start(id);
         wait_recovered(&cluster, id);
-        let is_approved = || cluster.status(id)["chains"][0]["pause_approved"] == true;
-        wait::until(TIMEOUT, || cluster.log(id), is_approved);
+        wait::until(TIMEOUT, || cluster.log(id), || holders(&cluster).contains(&id));
     }
 
     for id in cluster.ids() {
@@ -106,6 +115,7 @@ fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
         }
         start_all(&mut cluster);
         wait_state(&cluster, "unapproved_pause");
+        assert!(holders(&cluster).is_empty());
     }
 
     // A restart in the same boot trusts the disk.
@@ -113,6 +123,7 @@ fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
     cluster.terminate(1);
     cluster.start(1);
     wait_state(&cluster, "unapproved_pause");
+    assert!(holders(&cluster).is_empty());
 }
 
 #[test]
@@ -129,6 +140,7 @@ fn lifted_pause_that_only_an_offline_cosigner_has_kept_is_unapproved() {
     (1..=3).for_each(|id| cluster.start(id));
     (1..=3).for_each(|id| wait_recovered(&cluster, id));
     wait_state(&cluster, "unapproved_pause");
+    assert_eq!(holders(&cluster), [3]);
 
     run_on_two(&cluster, &["chain", "pause"]);
     wait_state(&cluster, "paused");
@@ -154,6 +166,7 @@ fn ceiling_commands_count_until_their_disks_are_restored() {
     (1..=3).for_each(|id| cluster.start(id));
     (1..=3).for_each(|id| wait_recovered(&cluster, id));
     wait_state(&cluster, "unapproved_pause");
+    assert!(holders(&cluster).is_empty());
 }
 
 /// Restores the first cosigners, and leaves them stopped.
@@ -166,7 +179,7 @@ fn restore_after_reboot(cluster: &mut Cluster, snapshots: &[PathBuf]) {
 }
 
 #[test]
-fn rebooted_cosigner_drops_the_approval_if_it_is_trusted_or_lacks_the_chain() {
+fn rebooted_cosigner_drops_the_approval_of_a_chain_that_it_lacks() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3).with_state_recovery());
     let settings = cluster.home(3).join("cosigner.toml");
     let without_chain = fs::read(&settings).unwrap();
@@ -176,14 +189,10 @@ fn rebooted_cosigner_drops_the_approval_if_it_is_trusted_or_lacks_the_chain() {
         let are_recovered = || (1..=3).all(|id| cluster.recovery_status(id).is_none());
         wait::until(TIMEOUT, || cluster.log(1), are_recovered);
     };
-    let is_approved = |cluster: &Cluster, id| {
-        let chains = cluster.status(id)["chains"].as_array().unwrap().clone();
-        chains.iter().any(|chain| chain["pause_approved"] == true)
-    };
 
     start(&mut cluster, &[1, 2, 3]);
     run_on_two(&cluster, &["chain", "pause", "--chain-id", "other-1", "--at-height", "5"]);
-    wait::until(TIMEOUT, || cluster.log(3), || (1..=3).all(|id| is_approved(&cluster, id)));
+    wait::until(TIMEOUT, || cluster.log(3), || holders(&cluster) == [1, 2, 3]);
 
     for id in [1, 3] {
         cluster.kill(id);
@@ -193,13 +202,36 @@ fn rebooted_cosigner_drops_the_approval_if_it_is_trusted_or_lacks_the_chain() {
     start(&mut cluster, &[1, 3]);
 
     // The state recovery of cosigner 1 has merged the records of both peers.
-    assert!(!is_approved(&cluster, 1) && is_approved(&cluster, 2));
+    assert_eq!(holders(&cluster), [2]);
+}
 
+#[test]
+fn trust_disk_leaves_no_approval_even_if_a_later_image_follows() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    signs(&mut node, 2);
+    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    let first = disk::snapshot(&mut cluster, 1, "state", "first");
+
+    cluster.kill(1);
+    cluster.reboot(1);
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+    wait::until(TIMEOUT, || cluster.log(1), || holders(&cluster).contains(&1));
+    let second = disk::snapshot(&mut cluster, 1, "state", "second");
     cluster.kill(2);
-    cluster.reboot(2);
-    confirm_state_command(cluster.home(2), "trust-disk", "trust");
-    start(&mut cluster, &[2]);
-    assert!(!is_approved(&cluster, 2));
+
+    restore_after_reboot(&mut cluster, &[first]);
+    let (chain, key) = (ChainId::new(CHAIN).unwrap(), cluster.public_key().id());
+    let dir = cluster.home(1).join("state/watermarks");
+    let approval = || peek(&dir, &chain, &key).unwrap().record.ledger().pause_approval;
+    assert!(approval().is_some());
+    confirm_state_command(cluster.home(1), "trust-disk", "trust");
+    assert!(approval().is_none());
+
+    disk::restore_state(&cluster, 1, &second);
+    cluster.start(1);
+    wait_state(&cluster, "unapproved_pause");
+    assert_eq!(holders(&cluster), [3]);
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn quorums(threshold: Threshold) -> Quorums {
         // One more than may be malicious. If t = n, that exceeds the number of peers, so all of
         // them suffice, unless there is only one.
         witnesses: (2 * t - n).min((n - 1).max(2)),
-        holders: threshold.intersecting().into(),
+        holders: threshold.intersecting(),
         peers: n - 1,
     }
 }

@@ -8,13 +8,14 @@
 //!
 //! A restore can also erase a lifting. A disk that may be restored therefore drops its approval, and
 //! at most the n − t cosigners that have missed the lifting keep it. It takes n − t + 1 holders to
-//! pass an approval on, or to silence the alerts.
+//! pass an approval on, or to silence the alerts. If a membership change lowers that number, the
+//! approval ends.
 
 use serde::{Deserialize, Serialize};
 
 use super::stops::reached_by;
 use super::{Ledger, Round, Stops};
-use crate::types::Height;
+use crate::types::{Height, Threshold};
 use crate::watermark::Record;
 
 /// How many heights a pause may have taken to reach all cosigners.
@@ -31,25 +32,40 @@ pub struct PauseApproval {
     /// The first and last stop with which a threshold of operators have set or approved it. They
     /// differ if the operators have raised a ceiling one after another.
     pub by_threshold: (u64, u64),
+    /// n − t + 1 at the last merge, or 0 before the first.
+    pub required_holders: u16,
 }
 
 /// An approval is stored as an array, because a ledger has little space left.
-type Fields = (i64, u64, u64, u64);
+type Fields = (i64, u64, u64, u64, u16);
 
 impl From<Fields> for PauseApproval {
-    fn from((ceiling, by_operator, first, last): Fields) -> Self {
-        Self { ceiling, by_operator, by_threshold: (first, last) }
+    fn from((ceiling, by_operator, first, last, required_holders): Fields) -> Self {
+        Self { ceiling, by_operator, by_threshold: (first, last), required_holders }
     }
 }
 
 impl From<PauseApproval> for Fields {
     fn from(approval: PauseApproval) -> Self {
-        let PauseApproval { ceiling, by_operator, by_threshold: (first, last) } = approval;
-        (ceiling, by_operator, first, last)
+        let PauseApproval { ceiling, by_operator, by_threshold: (first, last), required_holders } =
+            approval;
+        (ceiling, by_operator, first, last, required_holders)
     }
 }
 
 const NOBODY: (u64, u64) = (0, 0);
+
+impl PauseApproval {
+    const fn empty(ceiling: i64) -> Self {
+        Self { ceiling, by_operator: 0, by_threshold: NOBODY, required_holders: 0 }
+    }
+
+    /// Whether a cluster that requires this many holders still exceeds those who may have missed a
+    /// lifting.
+    const fn applies_with(self, required_holders: u16) -> bool {
+        self.required_holders <= required_holders
+    }
+}
 
 /// Whether no lifting has ended a threshold's approval. Unlike `lifted`, `contested` spreads from a
 /// single peer, so a restored cosigner has it too. Raising a ceiling contests the earlier stops.
@@ -64,7 +80,7 @@ impl Ledger {
 
     fn approval_of(&self, ceiling: i64) -> PauseApproval {
         let stored = self.pause_approval.filter(|approval| approval.ceiling == ceiling);
-        stored.unwrap_or(PauseApproval { ceiling, by_operator: 0, by_threshold: NOBODY })
+        stored.unwrap_or(PauseApproval::empty(ceiling))
     }
 
     /// Sets a ceiling on the local operator's command. This drops a threshold's approval, until the
@@ -73,7 +89,7 @@ impl Ledger {
         self.pauses.impose(ceiling);
         if let Some(by_operator) = self.pause_number(ceiling) {
             self.pause_approval =
-                Some(PauseApproval { ceiling, by_operator, by_threshold: NOBODY });
+                Some(PauseApproval { by_operator, ..PauseApproval::empty(ceiling) });
         }
     }
 
@@ -81,7 +97,8 @@ impl Ledger {
     pub(in crate::watermark) fn approve_pause(&mut self, ceiling: i64) {
         if let Some(number) = self.pause_number(ceiling) {
             let by_threshold = (number, number);
-            self.pause_approval = Some(PauseApproval { ceiling, by_operator: 0, by_threshold });
+            self.pause_approval =
+                Some(PauseApproval { by_threshold, ..PauseApproval::empty(ceiling) });
         }
     }
 
@@ -100,9 +117,15 @@ impl Ledger {
 
         // A cluster recovery may have lost liftings, so the numbers from before it prove nothing.
         let recovery = all().filter_map(|ledger| ledger.recovery).max();
-        let is_current = |ledger: &&Self| ledger.recovery == recovery;
+        let required_holders = round.quorums.holders;
+        let is_current = |ledger: &&Self| {
+            ledger.recovery == recovery
+                && ledger.pause_approval.is_some_and(|it| it.applies_with(required_holders))
+        };
         let current = || all().filter(is_current);
-        self.pause_approval = self.pause_approval.filter(|_| is_current(&&before));
+
+        let kept = self.pause_approval.filter(|_| is_current(&&before));
+        self.pause_approval = kept.map(|approval| PauseApproval { required_holders, ..approval });
         self.prune_pause_approval();
         let Some(ceiling) = self.pauses.strictest() else { return };
 
@@ -117,14 +140,14 @@ impl Ledger {
 
         let is_valid = |stops: &(u64, u64)| is_in_force(*stops, lifted, self.pauses.contested);
         let held = peers.iter().filter(is_current).map(|it| it.approval_of(ceiling).by_threshold);
-        let reported = reached_by(round.quorums.holders, held.filter(is_valid));
+        let reported = reached_by(required_holders.into(), held.filter(is_valid));
 
         let stored = self.approval_of(ceiling);
         let known = [Some(stored.by_threshold), reported, agreed].into_iter().flatten();
         let latest = known.filter(is_valid).max();
         if latest.is_some() || stored.by_threshold != NOBODY {
             let by_threshold = latest.unwrap_or(NOBODY);
-            self.pause_approval = Some(PauseApproval { by_threshold, ..stored });
+            self.pause_approval = Some(PauseApproval { by_threshold, required_holders, ..stored });
         }
     }
 }
@@ -132,15 +155,16 @@ impl Ledger {
 impl Record {
     /// Whether this cosigner holds the approval of a threshold of operators for the key's ceiling.
     #[doc(hidden)]
-    pub fn is_pause_approved(&self, threshold: u16) -> bool {
+    pub fn is_pause_approved(&self, threshold: Threshold) -> bool {
         let Some(ceiling) = self.configured_ceiling().map(Height::get) else { return false };
         let ledger = self.ledger();
         let Stops { lifted, contested, .. } = ledger.pauses;
         let approval = ledger.approval_of(ceiling);
 
-        let is_operator_enough = threshold == 1 && !self.has_overrun(ceiling);
-        is_in_force(approval.by_threshold, lifted, contested)
-            || (is_operator_enough && approval.by_operator > contested)
+        let is_operator_enough = threshold.t() == 1 && !self.has_overrun(ceiling);
+        let is_approved = is_in_force(approval.by_threshold, lifted, contested)
+            || (is_operator_enough && approval.by_operator > contested);
+        is_approved && approval.applies_with(threshold.intersecting())
     }
 
     /// Whether the watermark is so far above a ceiling that this was probably mistyped.

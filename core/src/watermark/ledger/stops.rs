@@ -53,7 +53,7 @@ pub(super) struct Quorums {
     /// The peers that must report that a threshold has approved.
     pub(super) witnesses: usize,
     /// The peers that must hold a pause's approval, so that the others are too few to have lifted it.
-    pub(super) holders: usize,
+    pub(super) holders: u16,
     /// All peers.
     pub(super) peers: usize,
 }

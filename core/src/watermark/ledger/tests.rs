@@ -255,7 +255,7 @@ fn ledger_is_bounded() {
     let (left_out, new_since) = (Some(u64::MAX), Some(u64::MAX));
     let mut ledger = Ledger {
         pauses,
-        pause_approval: Some((i64::MAX, u64::MAX, u64::MAX, u64::MAX).into()),
+        pause_approval: Some((i64::MAX, u64::MAX, u64::MAX, u64::MAX, 8).into()),
         handovers,
         left_out,
         first_uses: [None; 3],

@@ -369,7 +369,7 @@ impl StatusSource {
                 round: round.get(),
                 step: step.number(),
             }),
-            pause_approved: record.as_ref().is_some_and(|it| it.is_pause_approved(threshold.t())),
+            pause_approved: record.as_ref().is_some_and(|it| it.is_pause_approved(threshold)),
             key_state: record.map(|record| shown_state(&record).into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {

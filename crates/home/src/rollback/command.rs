@@ -16,7 +16,7 @@ use cosigner_core::added_key::FirstRecord;
 use cosigner_core::state_current::DiskVerdict;
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::{
-    BootId, BootRecord, FileCondition, FileError, Tag, Transition, doubt_pause,
+    BootId, BootRecord, FileCondition, FileError, Tag, Transition, doubt_pause, sequence_at,
 };
 
 use super::error::{PersistError, RollbackError};
@@ -214,7 +214,7 @@ impl<'t> StoppedDisk<'t> {
         let state = member.state;
         let boot = BootId::present().map_err(RollbackError::persist)?;
         member.doubt_pauses()?;
-        member.prove()?;
+        member.prove_above_every_copy()?;
         state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
         Ok(DiskVerdict::Current)
     }
@@ -315,13 +315,9 @@ impl Member<'_> {
         self.store(put_unproven(Batch::new()))
     }
 
-    /// Ends the approval of each pause that a restore may have brought back. A start leaves that
-    /// undone once there is a boot record, so call this before [`Self::prove`] creates one.
+    /// Ends the approval of each pause, which a restore may have brought back. An interrupted start
+    /// could leave that undone once there is a boot record.
     fn doubt_pauses(&self) -> Result<(), RollbackError> {
-        if self.evidence.has_record_of_this_boot() {
-            return Ok(());
-        }
-
         let files = self.evidence.files.readable.iter();
         for file in files.filter(|file| file.record.ledger().pause_approval.is_some()) {
             self.invalidate_proof()?;
@@ -336,6 +332,15 @@ impl Member<'_> {
     /// directory would keep proving this disk.
     fn prove(self) -> Result<(), PersistError> {
         let store = IncarnationStore::new(self.state.clone(), self.incarnations);
+        self.prove_in(store)
+    }
+
+    /// Like [`Self::prove`], for a disk that may be stale. Its write count jumps to the current time,
+    /// so that the boot record also reveals the restore of a later image.
+    fn prove_above_every_copy(self) -> Result<(), PersistError> {
+        let seq = self.incarnations.seq.max(sequence_at(now()));
+        let incarnations = StoredIncarnations { seq, ..self.incarnations.clone() };
+        let store = IncarnationStore::new(self.state.clone(), &incarnations);
         self.prove_in(store)
     }
 

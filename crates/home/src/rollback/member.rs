@@ -70,7 +70,7 @@ impl MemberEvidence {
         }
     }
 
-    /// Whether a start or `state trust-disk` has written a boot record since the last reboot.
+    /// Whether a boot record was written since the last reboot.
     pub(super) fn has_record_of_this_boot(&self) -> bool {
         self.boot_records().any(BootRecord::is_of_this_boot)
     }

@@ -129,6 +129,7 @@ impl MemberStart {
         } = self;
         let may_be_restored = is_rolled_back
             || membership.incarnations.refuted
+            || membership.incarnations.trusted.is_some()
             || !evidence.has_record_of_this_boot();
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {

@@ -365,5 +365,6 @@ fn legacy_pause_is_not_approved() {
     let restored = upgraded_recovery(Some(&image), &[&b, &c], 30);
 
     assert_eq!(restored.ceiling(), Some(height(9)));
-    assert!(!restored.is_pause_approved(2) && !image.is_pause_approved(1));
+    assert!(!restored.is_pause_approved(Threshold::new(2, 3).unwrap()));
+    assert!(!image.is_pause_approved(Threshold::STANDALONE));
 }

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::{ALL, CLEAR, Cluster, NONE, NOW, ceiling, height, lifted_without_the_last, raise};
+use crate::types::Threshold;
 use crate::watermark::ledger::SurvivingState;
 use crate::watermark::{Record, Reports, doubt_pause, execute, transition};
 
@@ -30,7 +31,7 @@ impl Cluster {
 
     /// The cosigners that hold the approval.
     fn holders(&self) -> Vec<usize> {
-        let is_holder = |at: &usize| self.records[*at].is_pause_approved(self.threshold.t());
+        let is_holder = |at: &usize| self.records[*at].is_pause_approved(self.threshold);
         (0..self.records.len()).filter(is_holder).collect()
     }
 }
@@ -171,7 +172,7 @@ fn pause_from_before_the_upgrade_needs_a_confirmation() {
     let mut cluster = Cluster::new(2, 3);
     cluster.run(&[0], ceiling(9)).connect(ALL).forget_approvals(ALL);
     assert_eq!(cluster.connect(ALL).holders(), NONE);
-    assert!(!cluster.records[0].is_pause_approved(1));
+    assert!(!cluster.records[0].is_pause_approved(Threshold::STANDALONE));
 
     assert_eq!(cluster.run(&[0], ceiling(9)).connect(ALL).holders(), NONE);
     assert_eq!(cluster.pause(&[1, 2], 9).connect(ALL).holders(), ALL);
@@ -188,7 +189,7 @@ fn ceiling_far_below_the_watermark_needs_a_confirmation() {
     for (watermark, expected) in [(1009, ALL), (1010, &NONE)] {
         let mut cluster = Cluster::new(2, 3);
         cluster.run(&[2], raise(watermark)).run(ALL, ceiling(9));
-        assert_eq!(cluster.records[2].is_pause_approved(1), watermark == 1009);
+        assert_eq!(cluster.records[2].is_pause_approved(Threshold::STANDALONE), watermark == 1009);
         assert_eq!(cluster.connect(ALL).holders(), expected);
         assert_eq!(cluster.pause(ALL, 9).run(&[0], raise(9000)).connect(ALL).holders(), ALL);
     }
@@ -213,12 +214,15 @@ fn pause_from_before_a_cluster_recovery_is_not_approved() {
 fn doubt_ends_every_approval_except_that_of_a_new_ceiling_command() {
     let own = Cluster::new(2, 3).run(&[0], ceiling(9)).records[0].clone();
     let doubted = doubt_pause(&own).record().clone();
-    assert!(own.is_pause_approved(1) && !doubted.is_pause_approved(1));
+    assert!(
+        own.is_pause_approved(Threshold::STANDALONE)
+            && !doubted.is_pause_approved(Threshold::STANDALONE)
+    );
     assert_eq!(doubted.ceiling(), Some(height(9)));
 
     for (event, expected) in [(raise(20), false), (ceiling(9), true)] {
         let next = transition(Some(&own), event, NOW).unwrap().doubting_pause();
-        assert_eq!(next.record().is_pause_approved(1), expected);
+        assert_eq!(next.record().is_pause_approved(Threshold::STANDALONE), expected);
     }
 }
 
@@ -236,6 +240,19 @@ fn cosigner_that_has_missed_a_resume_passes_no_approval_on() {
     }
 }
 
+#[test]
+fn approval_ends_when_fewer_holders_would_suffice() {
+    let mut cluster = Cluster::new(3, 3);
+    cluster.pause(ALL, 9).threshold = Threshold::new(2, 3).unwrap();
+    assert_eq!(cluster.connect(ALL).holders(), ALL);
+
+    // Cosigners 0 and 1 have resumed, and were restored.
+    cluster.forget_approvals(&[0, 1]).threshold = Threshold::new(3, 3).unwrap();
+    assert_eq!(cluster.holders(), NONE);
+    assert_eq!(cluster.connect(ALL).holders(), NONE);
+    assert_eq!(cluster.pause(ALL, 9).connect(ALL).holders(), ALL);
+}
+
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Pause,
@@ -245,12 +262,21 @@ enum Step {
     TakeImages,
     Restore,
     RestoreFirstImages,
+    ChangeThreshold,
 }
 
 /// A step, and the cosigners that miss it. IDs outside the cluster stand for nobody.
 fn any_step() -> impl Strategy<Value = (Step, Vec<usize>)> {
-    use Step::{Connect, Pause, Restore, RestoreFirstImages, Resume, SetCeiling, TakeImages};
-    let steps = &[Pause, Resume, SetCeiling, Connect, TakeImages, Restore, RestoreFirstImages];
+    let steps = &[
+        Step::Pause,
+        Step::Resume,
+        Step::SetCeiling,
+        Step::Connect,
+        Step::TakeImages,
+        Step::Restore,
+        Step::RestoreFirstImages,
+        Step::ChangeThreshold,
+    ];
     (prop::sample::select(steps), prop::collection::vec(0..4_usize, 1..4))
 }
 
@@ -276,7 +302,7 @@ proptest! {
 
         for (step, absent) in steps {
             let members: &Vec<usize> = &(0..n.into()).filter(|at| !absent.contains(at)).collect();
-            let has_quorum = members.len() >= t.into();
+            let has_quorum = members.len() >= cluster.threshold.t().into();
             match step {
                 Step::Pause if has_quorum => {
                     cluster.connect(members).pause(members, 9).connect(members);
@@ -296,6 +322,12 @@ proptest! {
                     let from = if matches!(step, Step::Restore) { &images } else { &first_images };
                     members.iter().for_each(|at| cluster.records[*at] = from[*at].clone());
                     cluster.forget_approvals(members);
+                }
+                Step::ChangeThreshold => {
+                    let all = &Vec::from_iter(0..n.into());
+                    let next = if cluster.threshold.t() == t { n } else { t };
+                    cluster.connect(all).threshold = Threshold::new(next, n).unwrap();
+                    cluster.connect(all);
                 }
                 Step::Connect | Step::Pause | Step::Resume => _ = cluster.connect(members),
             }

@@ -94,7 +94,6 @@ impl KeyKeeper {
         let read = self.host.queue(chain, KeyCommand::Read);
         let record = within(&*self.host, REPORT_TIMEOUT, read).await?.ok()?;
 
-        let threshold = own.threshold.map_or(u16::MAX, Threshold::t);
         let mut proposals = lock(&self.proposals);
         proposals.drop_if_outdated(chain, &record);
         Some(HolderReport {
@@ -103,7 +102,7 @@ impl KeyKeeper {
             approved: proposals.approved(chain, self.host.now()).cloned(),
             applied,
             is_pause_unapproved: record.configured_ceiling().is_some()
-                && !record.is_pause_approved(threshold),
+                && !own.threshold.is_some_and(|it| record.is_pause_approved(it)),
             ..report_of(&record, own.settled_setup)
         })
     }

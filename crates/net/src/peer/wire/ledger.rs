@@ -91,12 +91,13 @@ fn decode_stops<L>(stops: Option<pb::Stops>, level: impl Fn(i64) -> Option<L>) -
 }
 
 fn encode_approval(approval: PauseApproval) -> pb::PauseApproval {
-    let (ceiling, by_operator, first, last) = approval.into();
-    pb::PauseApproval { ceiling, by_operator, first, last }
+    let (ceiling, by_operator, first, last, holders) = approval.into();
+    pb::PauseApproval { ceiling, by_operator, first, last, required_holders: holders.into() }
 }
 
 fn decode_approval(approval: pb::PauseApproval) -> PauseApproval {
-    (approval.ceiling, approval.by_operator, approval.first, approval.last).into()
+    let holders = u16::try_from(approval.required_holders).unwrap_or(u16::MAX);
+    (approval.ceiling, approval.by_operator, approval.first, approval.last, holders).into()
 }
 
 const fn encode_binding(binding: Binding) -> pb::FirstUse {

@@ -161,7 +161,7 @@ fn longest_ledger() -> Ledger {
     Ledger {
         recovery: Some(RecoveryStop { id: u64::MAX, was_stopped: true }),
         pauses: stops([i64::MAX; 3], true),
-        pause_approval: Some((i64::MAX, u64::MAX - 2, u64::MAX - 1, u64::MAX).into()),
+        pause_approval: Some((i64::MAX, u64::MAX - 2, u64::MAX - 1, u64::MAX, 8).into()),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
         new_since: None,

@@ -326,7 +326,7 @@ pub struct PauseApproval {
     pub first: u64,
     #[prost(uint64, tag = "4")]
     pub last: u64,
-    /// n - t + 1 at the sender's last merge, or 0.
+    /// How many holders it needed at the sender's last merge, or 0.
     #[prost(uint32, tag = "5")]
     pub required_holders: u32,
 }

@@ -228,7 +228,9 @@ fn trust_disk_leaves_no_approval_even_if_a_later_image_follows() {
     confirm_state_command(cluster.home(1), "trust-disk", "trust");
     assert!(approval().is_none());
 
+    // This command clears the tag in the boot record, so only the write counts show the restore.
     disk::restore_state(&cluster, 1, &second);
+    run_on(&cluster, 1, "state raise --height 3");
     cluster.start(1);
     wait_state(&cluster, "unapproved_pause");
     assert_eq!(holders(&cluster), [3]);

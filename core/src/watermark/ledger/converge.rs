@@ -5,6 +5,7 @@
 //! knows a lifting therefore covers what its approvers said that the other signer had signed (I2).
 //! The caller must reject implausible heights ([`Record::allows_rise_to`]).
 
+use super::pause_approval::required_holders;
 use super::stops::{Quorums, is_laxer, reached_by};
 use super::{Ledger, legacy};
 use crate::types::{Height, Threshold, UnixMillis};
@@ -40,7 +41,7 @@ fn quorums(threshold: Threshold) -> Quorums {
         // One more than may be malicious. If t = n, that exceeds the number of peers, so all of
         // them suffice, unless there is only one.
         witnesses: (2 * t - n).min((n - 1).max(2)),
-        holders: threshold.intersecting(),
+        holders: required_holders(threshold),
         peers: n - 1,
     }
 }

@@ -7,9 +7,9 @@
 //! are unapproved.
 //!
 //! A restore can also erase a lifting. A disk that may be restored therefore drops its approval, and
-//! at most the n − t cosigners that have missed the lifting keep it. It takes n − t + 1 holders to
-//! pass an approval on, or to silence the alerts. If a membership change lowers that number, the
-//! approval ends.
+//! only the cosigners that have missed the lifting keep it. They are fewer than ⌈n/2⌉ for every
+//! threshold, even one that a restored disk does not know yet. It takes that many holders to pass an
+//! approval on, or to silence the alerts. If a removal lowers the number, the approval ends.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,7 @@ pub struct PauseApproval {
     /// The first and last stop with which a threshold of operators have set or approved it. They
     /// differ if the operators have raised a ceiling one after another.
     pub by_threshold: (u64, u64),
-    /// n − t + 1 at the last merge, or 0 before the first.
+    /// ⌈n/2⌉ at the last merge, or 0 before the first.
     pub required_holders: u16,
 }
 
@@ -60,11 +60,15 @@ impl PauseApproval {
         Self { ceiling, by_operator: 0, by_threshold: NOBODY, required_holders: 0 }
     }
 
-    /// Whether a cluster that requires this many holders still exceeds those who may have missed a
-    /// lifting.
-    const fn applies_with(self, required_holders: u16) -> bool {
+    /// Whether no more cosigners can have missed its lifting than this cluster allows for.
+    fn applies_with(self, required_holders: u16) -> bool {
         self.required_holders <= required_holders
     }
+}
+
+/// How many holders an approval needs.
+pub(super) fn required_holders(threshold: Threshold) -> u16 {
+    u16::try_from(Threshold::in_every_set(threshold.n().into())).unwrap_or(u16::MAX)
 }
 
 /// Whether no lifting has ended a threshold's approval. Unlike `lifted`, `contested` spreads from a
@@ -164,7 +168,7 @@ impl Record {
         let is_operator_enough = threshold.t() == 1 && !self.has_overrun(ceiling);
         let is_approved = is_in_force(approval.by_threshold, lifted, contested)
             || (is_operator_enough && approval.by_operator > contested);
-        is_approved && approval.applies_with(threshold.intersecting())
+        is_approved && approval.applies_with(required_holders(threshold))
     }
 
     /// Whether the watermark is so far above a ceiling that this was probably mistyped.

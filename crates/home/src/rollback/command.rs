@@ -112,7 +112,7 @@ impl<'t> StoppedDisk<'t> {
         };
         incarnations.proven_in.is_some()
             && incarnations.proven_in == BootId::present().ok()
-            && !evidence.has_record_of_this_boot()
+            && !evidence.boot_records().any(BootRecord::is_of_this_boot)
     }
 
     /// Changes the state of a key. Refuses a standalone signer's disk if it was rolled back.

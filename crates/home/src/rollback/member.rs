@@ -70,11 +70,6 @@ impl MemberEvidence {
         }
     }
 
-    /// Whether a boot record was written since the last reboot.
-    pub(super) fn has_record_of_this_boot(&self) -> bool {
-        self.boot_records().any(BootRecord::is_of_this_boot)
-    }
-
     /// Both boot records, the earlier one first.
     pub(super) fn boot_records(&self) -> impl Iterator<Item = &BootRecord> {
         self.previous.iter().chain(&self.current)

@@ -127,10 +127,8 @@ impl MemberStart {
             is_rolled_back,
             mut unconfigured_chains,
         } = self;
-        let may_be_restored = is_rolled_back
-            || membership.incarnations.refuted
-            || membership.incarnations.trusted.is_some()
-            || !evidence.has_record_of_this_boot();
+        let incarnations = &membership.incarnations;
+        let may_be_restored = evidence.disk(incarnations).may_be_restored(incarnations.proven_in);
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;

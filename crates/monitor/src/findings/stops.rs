@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use cosigner_core::fs::shell_quote;
+use cosigner_core::types::Threshold;
 use cosigner_core::watermark::KeyState;
 
 use super::votes::is_recent;
@@ -100,11 +101,13 @@ impl<'v> ChainSurvey<'v> {
         (is_unanimous || !self.others_could_sign()).then_some(stop)
     }
 
-    /// Whether the cosigners that do not show the approval are too few to have lifted the pause.
+    /// Whether the cosigners that do not show the approval are too few to have lifted the pause,
+    /// with any threshold.
     fn is_pause_approved(&self) -> bool {
         let chains = self.servers.iter().map(|(_, chain)| chain);
+        let members = chains.clone().map(|chain| chain.holders.len()).max().unwrap_or(0);
         let approved = chains.filter(|it| it.pause_approved && self.local_stop(it).is_some());
-        !self.can_sign_without(approved.count())
+        approved.count() >= Threshold::in_every_set(members)
     }
 }
 

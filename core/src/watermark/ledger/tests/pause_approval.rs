@@ -241,16 +241,24 @@ fn cosigner_that_has_missed_a_resume_passes_no_approval_on() {
 }
 
 #[test]
-fn approval_ends_when_fewer_holders_would_suffice() {
+fn disks_from_before_a_lower_threshold_take_no_approval_from_one_cosigner() {
     let mut cluster = Cluster::new(3, 3);
-    cluster.pause(ALL, 9).threshold = Threshold::new(2, 3).unwrap();
-    assert_eq!(cluster.connect(ALL).holders(), ALL);
+    cluster.pause(ALL, 9).connect(ALL);
 
-    // Cosigners 0 and 1 have resumed, and were restored.
-    cluster.forget_approvals(&[0, 1]).threshold = Threshold::new(3, 3).unwrap();
+    // Cosigners 0 and 1 have changed to 2-of-3, have resumed, and were restored.
+    assert_eq!(cluster.forget_approvals(&[0, 1]).connect(ALL).holders(), [2]);
+}
+
+#[test]
+fn approval_ends_when_fewer_holders_would_suffice() {
+    let (mut cluster, rest) = (Cluster::new(2, 3), &[1, 2]);
+    cluster.pause(ALL, 9).connect(ALL);
+
+    // Cosigners 0 and 1 have resumed, and were restored. Then cosigner 0 is removed.
+    cluster.forget_approvals(&[0, 1]).threshold = Threshold::new(2, 2).unwrap();
     assert_eq!(cluster.holders(), NONE);
-    assert_eq!(cluster.connect(ALL).holders(), NONE);
-    assert_eq!(cluster.pause(ALL, 9).connect(ALL).holders(), ALL);
+    assert_eq!(cluster.connect(rest).holders(), NONE);
+    assert_eq!(cluster.pause(rest, 9).connect(rest).holders(), rest);
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -295,7 +303,7 @@ proptest! {
         let mut cluster = Cluster::new(t, n);
         let first_images = cluster.records.clone();
         let mut images = first_images.clone();
-        let is_quiet = |it: &Cluster| it.holders().len() >= it.threshold.intersecting().into();
+        let is_quiet = |it: &Cluster| it.holders().len() >= Threshold::in_every_set(n.into());
 
         // The operators who have asked for the pause, and have not resumed since.
         let mut wanted_by = BTreeSet::<usize>::new();
@@ -324,10 +332,8 @@ proptest! {
                     cluster.forget_approvals(members);
                 }
                 Step::ChangeThreshold => {
-                    let all = &Vec::from_iter(0..n.into());
                     let next = if cluster.threshold.t() == t { n } else { t };
-                    cluster.connect(all).threshold = Threshold::new(next, n).unwrap();
-                    cluster.connect(all);
+                    cluster.threshold = Threshold::new(next, n).unwrap();
                 }
                 Step::Connect | Step::Pause | Step::Resume => _ = cluster.connect(members),
             }

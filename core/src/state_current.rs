@@ -272,20 +272,6 @@ impl DiskAtStart<'_> {
         self.verdict() == DiskVerdict::Current
     }
 
-    /// Whether the disk may have been restored since the last start, and so may have missed a
-    /// resume. A `state` command alone does not cause that doubt. `proven_in` is the boot in which
-    /// the disk was last proven.
-    #[doc(hidden)]
-    pub fn may_be_restored(&self, proven_in: Option<BootId>) -> bool {
-        let Self { boot: Some(boot), is_vouched_for, .. } = *self else { return true };
-        let mut records = self.boot_records().filter(|record| record.is_from_boot(boot));
-
-        matches!(self.verdict(), DiskVerdict::RolledBack(_))
-            || is_vouched_for
-            || proven_in.is_some_and(|proven_in| proven_in != boot)
-            || !records.any(|record| record.allows_tag(self.tag))
-    }
-
     fn matches_boot_record(&self) -> bool {
         let Some((boot, tag)) = self.boot.zip(self.tag) else { return false };
         self.boot_records().any(|record| {

@@ -56,32 +56,6 @@ fn start(change: impl FnOnce(&mut DiskAtStart<'_>)) -> &'static str {
 }
 
 #[test]
-fn disk_may_be_restored_unless_this_boot_has_seen_it() {
-    const OTHER_BOOT: BootId = BootId([9; 16]);
-    let may_be_restored = |recorded_tag, proven_in, change: fn(&mut DiskAtStart<'_>)| {
-        let record = BootRecordContent::new(BOOT, recorded_tag, writes(100));
-        let (boot, current, tag) = (Some(BOOT), Some(&record), Some(TAG));
-        let mut disk =
-            DiskAtStart { boot, current, tag, writes: writes(101), ..DiskAtStart::default() };
-        change(&mut disk);
-        disk.may_be_restored(proven_in)
-    };
-
-    assert!(!may_be_restored(TAG, Some(BOOT), |_| {}));
-    assert!(!may_be_restored(Tag::NONE, None, |disk| disk.tag = None), "a `state` command");
-
-    assert!(may_be_restored(TAG, None, |disk| disk.current = None));
-    assert!(may_be_restored(TAG, None, |disk| disk.boot = Some(OTHER_BOOT)));
-    assert!(may_be_restored(TAG, Some(BOOT), |disk| disk.writes = writes(99)));
-    assert!(may_be_restored(TAG, Some(BOOT), |disk| disk.has_recorded_rollback = true));
-    assert!(may_be_restored(TAG, Some(BOOT), |disk| disk.is_vouched_for = true));
-
-    // The boot record that `state trust-disk` of 0.4.0 writes contradicts no later image.
-    assert!(may_be_restored(Tag([3; 16]), Some(BOOT), |_| {}));
-    assert!(may_be_restored(Tag::NONE, Some(OTHER_BOOT), |_| {}));
-}
-
-#[test]
 fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
     assert_eq!(start(|_| {}), "signs");
     assert_eq!(

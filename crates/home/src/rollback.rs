@@ -29,6 +29,7 @@ mod places;
 mod standalone;
 mod standalone_start;
 mod start_count;
+mod start_mark;
 mod watermarks;
 
 use std::time::SystemTime;

@@ -320,7 +320,7 @@ fn pause_of_the_previous_release_is_confirmed_after_the_second_upgrade() {
     run_as(&cluster, 3, Program::Released, &format!("approve --yes --chain-id {CHAIN}"));
     wait::until(TIMEOUT, || cluster.log(1), || has_state("paused"));
 
-    // The previous release's command leaves the approval on the disk.
+    // The previous release writes a boot record for a disk that may be restored.
     cluster.kill(1);
     cluster.reboot(1);
     let typed = cluster.directory().join("typed");

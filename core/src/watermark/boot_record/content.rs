@@ -35,11 +35,6 @@ impl BootRecordContent {
         self.boot == boot
     }
 
-    /// Whether the boot record has a disk's tag, or has been disowned.
-    pub(crate) fn allows_tag(&self, tag: Option<Tag>) -> bool {
-        self.tag == Tag::NONE || Some(self.tag) == tag
-    }
-
     /// Proves a disk if the boot record is from `boot`, has the disk's tag, and no file on the disk
     /// is older than recorded.
     pub(crate) fn proves(

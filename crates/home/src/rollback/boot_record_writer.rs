@@ -24,6 +24,7 @@ use cosigner_engine::log::{error, warn};
 
 use super::error::PersistError;
 use super::inventory::Inventory;
+use super::start_mark::StartMark;
 use crate::home::IncarnationStore;
 
 /// How often to check for a removed boot record, and recreate it.
@@ -47,6 +48,7 @@ pub struct BootRecordWriter {
     /// The slots of files without a writer thread, because their chains are not configured.
     unconfigured_slots: Vec<BootRecordSlot>,
     waiting_tag: Option<Tag>,
+    start_mark: Option<StartMark>,
 }
 
 impl BootRecordWriter {
@@ -64,12 +66,24 @@ impl BootRecordWriter {
             incarnation_slot: None,
             unconfigured_slots: Vec::new(),
             waiting_tag: None,
+            start_mark: None,
         }
     }
 
     pub(super) const fn with_waiting_tag(mut self, tag: Option<Tag>) -> Self {
         self.waiting_tag = tag;
         self
+    }
+
+    pub(super) fn with_start_mark(self, start_mark: Option<StartMark>) -> Self {
+        Self { start_mark, ..self }
+    }
+
+    /// All watermarks have been opened by now, and so have lost any doubtful approval.
+    fn write_start_mark(&self) {
+        if let Some(Err(error)) = self.start_mark.as_ref().map(StartMark::write) {
+            warn!(why = %error, "cannot write beside the boot record, so a pause may page after a restart");
+        }
     }
 
     /// The tag that this start has stored with its waiting record, if it has one.
@@ -80,6 +94,7 @@ impl BootRecordWriter {
     /// Writes the boot record if this start has a waiting record. The watermark writers get their
     /// slots only from [`Self::begin`], because nothing is signed until then.
     pub fn begin_waiting(&mut self, incarnation_write_count: u64) -> Result<(), PersistError> {
+        self.write_start_mark();
         let Some((boot_record, tag)) = self.boot_record.as_mut().zip(self.waiting_tag) else {
             return Ok(());
         };
@@ -121,6 +136,9 @@ impl BootRecordWriter {
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
         self.incarnation_slot = None;
         self.unconfigured_slots.clear();
+        if let Some(Err(error)) = self.start_mark.as_ref().map(StartMark::remove) {
+            warn!(why = %error, "cannot remove a file beside the boot record");
+        }
 
         let files = Inventory::read(&self.watermarks)?;
         let mut disk = files.counts(incarnation_write_count);
@@ -158,6 +176,7 @@ impl BootRecordWriter {
         match boot_record.begin(tag, &disk) {
             Ok((lock, slots)) => {
                 self.locks.push(lock);
+                self.write_start_mark();
                 for (name, slot) in slots {
                     let slot = slot.with_mirror(previous_slots.remove(&name));
                     if name == INCARNATIONS {
@@ -244,7 +263,7 @@ impl BootRecordWriter {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use cosigner_core::types::{Algorithm, ChainId, PublicKey};
+    use cosigner_core::types::{Algorithm, ChainId, Incarnation, PublicKey};
 
     use super::*;
 
@@ -260,11 +279,16 @@ mod tests {
         let chain = ChainId::new("test-1").unwrap();
         let key = PublicKey::new(Algorithm::Ed25519, vec![1; 32]).unwrap().id();
         let name = watermark::file_name(&chain, &key);
+        let mark = || StartMark::new(&open(), Incarnation { number: 1, id: [1; 16] });
+        let start_mark = mark();
+        start_mark.write().unwrap();
         let mut boot_record_writer =
-            BootRecordWriter::new(Some(open()), None, disk.path().to_owned());
+            BootRecordWriter::new(Some(open()), None, disk.path().to_owned())
+                .with_start_mark(Some(start_mark));
         boot_record_writer.add_writer(name, drop);
         boot_record_writer.begin(&current_tag, 1).unwrap();
         drop(boot_record_writer);
+        assert!(!mark().exists());
 
         // These are all the readable files. The watermark file is not among them.
         let readable = [(INCARNATIONS.to_owned(), 1)].into();

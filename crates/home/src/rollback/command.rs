@@ -15,9 +15,7 @@ mod cluster_recovery;
 use cosigner_core::added_key::FirstRecord;
 use cosigner_core::state_current::DiskVerdict;
 use cosigner_core::types::{ChainId, KeyId};
-use cosigner_core::watermark::{
-    BootId, BootRecord, FileCondition, FileError, Tag, Transition, doubt_pause, sequence_at,
-};
+use cosigner_core::watermark::{BootId, BootRecord, FileCondition, FileError, Tag, Transition};
 
 use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
@@ -213,8 +211,7 @@ impl<'t> StoppedDisk<'t> {
 
         let state = member.state;
         let boot = BootId::present().map_err(RollbackError::persist)?;
-        member.doubt_pauses()?;
-        member.prove_above_every_copy()?;
+        member.prove()?;
         state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
         Ok(DiskVerdict::Current)
     }
@@ -315,32 +312,11 @@ impl Member<'_> {
         self.store(put_unproven(Batch::new()))
     }
 
-    /// Ends the approval of each pause, which a restore may have brought back. An interrupted start
-    /// could leave that undone once there is a boot record.
-    fn doubt_pauses(&self) -> Result<(), RollbackError> {
-        let files = self.evidence.files.readable.iter();
-        for file in files.filter(|file| file.record.ledger().pause_approval.is_some()) {
-            self.invalidate_proof()?;
-            let doubted = doubt_pause(&file.record);
-            Watermarks::after_verdict(self.home).commit(&file.chain, &file.key, &doubted)?;
-        }
-        Ok(())
-    }
-
     /// Writes a new tag to the disk and then to the boot record, as a start does. Uses only the
     /// directory of the previous start, which the next start checks. A boot record in a second
     /// directory would keep proving this disk.
     fn prove(self) -> Result<(), PersistError> {
         let store = IncarnationStore::new(self.state.clone(), self.incarnations);
-        self.prove_in(store)
-    }
-
-    /// Like [`Self::prove`], for a disk that may be stale. Its write count jumps to the current time,
-    /// so that the boot record also reveals the restore of a later image.
-    fn prove_above_every_copy(self) -> Result<(), PersistError> {
-        let seq = self.incarnations.seq.max(sequence_at(now()));
-        let incarnations = StoredIncarnations { seq, ..self.incarnations.clone() };
-        let store = IncarnationStore::new(self.state.clone(), &incarnations);
         self.prove_in(store)
     }
 

@@ -26,6 +26,7 @@ use super::error::RollbackError;
 use super::inventory::keys_of;
 use super::member::{MemberEvidence, open_boot_record};
 use super::places::BootRecordPlaces;
+use super::start_mark::StartMark;
 use super::watermarks::Watermarks;
 use crate::config::CosignerSettings;
 use crate::home::{
@@ -127,8 +128,11 @@ impl MemberStart {
             is_rolled_back,
             mut unconfigured_chains,
         } = self;
-        let incarnations = &membership.incarnations;
-        let may_be_restored = evidence.disk(incarnations).may_be_restored(incarnations.proven_in);
+        let own = membership.incarnations.own;
+        let has_mark = |it: &BootRecord| it.is_of_this_boot() && StartMark::new(it, own).exists();
+        let may_be_restored = is_rolled_back
+            || membership.incarnations.refuted
+            || !evidence.boot_records().any(has_mark);
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;
@@ -142,7 +146,6 @@ impl MemberStart {
             disown(current.as_ref())?;
         }
 
-        let own = membership.incarnations.own;
         let (incarnation, waiting_tag) = match waiting {
             Some(waiting) => {
                 begin_waiting(waiting, own, store).map(|(own, tag)| (own, Some(tag)))?
@@ -152,11 +155,10 @@ impl MemberStart {
 
         // Write counts that jump would no longer match the boot record.
         let watermarks = match start {
-            Start::StateRecovery(_) if !keeps_boot_record => {
-                Watermarks::for_state_recovery(&home, may_be_restored)
-            }
+            Start::StateRecovery(_) if !keeps_boot_record => Watermarks::after_verdict(&home),
             _ => Watermarks::for_proven_disk(&home),
         };
+        let watermarks = watermarks.doubting_pauses(may_be_restored);
         for file in &mut unconfigured_chains {
             // The key is active, or only suspended.
             if file.record.ledger().inactive_since().is_none() && has_key(membership, file) {
@@ -168,8 +170,10 @@ impl MemberStart {
             watermarks.doubt_unconfigured(file)?;
         }
 
-        let boot_record =
-            BootRecordWriter::new(current, None, home.watermarks()).with_waiting_tag(waiting_tag);
+        let mark = current.as_ref().map(|boot_record| StartMark::new(boot_record, incarnation));
+        let boot_record = BootRecordWriter::new(current, None, home.watermarks())
+            .with_waiting_tag(waiting_tag)
+            .with_start_mark(mark);
         Ok((OpenDisk { start, watermarks, unconfigured_chains, boot_record, places }, incarnation))
     }
 }

@@ -35,7 +35,7 @@ pub struct Watermarks {
     dir: PathBuf,
     /// Whether a boot record matches every file.
     is_proven: bool,
-    /// Whether these are a cluster member's files, and no boot record rules out a restore.
+    /// Whether these are a cluster member's files, and no start mark rules out a restore.
     may_be_restored: bool,
 }
 
@@ -66,9 +66,9 @@ impl Watermarks {
         Self { dir: home.watermarks(), is_proven: false, may_be_restored: false }
     }
 
-    /// The same for a start that runs state recovery.
-    pub(super) fn for_state_recovery(home: &Home, may_be_restored: bool) -> Self {
-        Self { may_be_restored, ..Self::after_verdict(home) }
+    /// For a cluster member's start: see [`Self::doubt`].
+    pub(super) fn doubting_pauses(self, may_be_restored: bool) -> Self {
+        Self { may_be_restored, ..self }
     }
 
     /// Write access to a home without watermarks, which has nothing that could have been rolled back.

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use cosigner::types::PublicKey;
+use serde_json::Value;
 use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, command, confirm_state_command};
 use support::findings::{command_in, get, wait_finding};
@@ -25,7 +26,10 @@ fn wait_state(cluster: &Cluster, state: &str) {
 /// The cosigners that hold an approval. Unlike the chain's state, this does not wait for any peer.
 fn holders(cluster: &Cluster) -> Vec<usize> {
     let is_holder = |id: &usize| {
-        let chains = cluster.status(*id)["chains"].as_array().unwrap().clone();
+        let is_loaded = |status: &Value| !status["chains"][0]["key_state"].is_null();
+        let status = || cluster.try_status(*id).filter(is_loaded);
+        let status = wait::some(TIMEOUT, || cluster.log(*id), status);
+        let chains = status["chains"].as_array().unwrap();
         chains.iter().any(|chain| chain["pause_approved"] == true)
     };
     cluster.running().into_iter().filter(is_holder).collect()
@@ -226,7 +230,29 @@ fn boot_record_of_trust_disk_keeps_no_approval() {
     disk::restore_state(&cluster, 1, &second);
     run_on(&cluster, 1, "state raise --height 3");
     cluster.start(1);
-    wait_state(&cluster, "unapproved_pause");
+    assert_eq!(holders(&cluster), [3]);
+}
+
+#[test]
+fn boot_record_in_a_previous_directory_keeps_no_approval() {
+    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    signs(&mut node, 2);
+    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    cluster.kill(1);
+    let image = cluster.directory().join("image");
+    disk::copy(cluster.home(1), &image);
+
+    let settings = cluster.home(1).join("cosigner.toml");
+    let (old, new) = (cluster.boot_record_dir(1), cluster.other_boot_record_dir());
+    let text = fs::read_to_string(&settings).unwrap();
+    assert!(text.contains(old.to_str().unwrap()), "{text}");
+    fs::write(&settings, text.replace(old.to_str().unwrap(), new.to_str().unwrap())).unwrap();
+    cluster.start(1);
+    wait_recovered(&cluster, 1);
+
+    [1, 2].into_iter().for_each(|id| cluster.kill(id));
+    disk::copy(&image, cluster.home(1));
+    cluster.start(1);
     assert_eq!(holders(&cluster), [3]);
 }
 

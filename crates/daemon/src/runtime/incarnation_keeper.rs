@@ -209,6 +209,7 @@ impl KeeperStorage {
         let incarnation = next_incarnation(number)?;
         self.incarnation_store.refute()?;
         self.incarnation_store.begin(incarnation)?;
+        self.boot_record.set_incarnation(incarnation);
         self.boot_record.record_incarnation_count(self.incarnation_store.seq())?;
         sign_incarnation(&self.setup.identity, self.setup.me, incarnation)
     }

@@ -19,6 +19,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cosigner_core::state_current::{INCARNATIONS, PlannedStop};
+use cosigner_core::types::Incarnation;
 use cosigner_core::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
 use cosigner_engine::log::{error, warn};
 
@@ -79,11 +80,9 @@ impl BootRecordWriter {
         Self { start_mark, ..self }
     }
 
-    /// All watermarks have been opened by now, and so have lost any doubtful approval.
-    fn write_start_mark(&self) {
-        if let Some(Err(error)) = self.start_mark.as_ref().map(StartMark::write) {
-            warn!(why = %error, "cannot write beside the boot record, so a pause may page after a restart");
-        }
+    /// Call this if state recovery continues with a higher incarnation.
+    pub fn set_incarnation(&mut self, incarnation: Incarnation) {
+        self.start_mark.iter_mut().for_each(|mark| mark.incarnation = incarnation);
     }
 
     /// The tag that this start has stored with its waiting record, if it has one.
@@ -94,7 +93,6 @@ impl BootRecordWriter {
     /// Writes the boot record if this start has a waiting record. The watermark writers get their
     /// slots only from [`Self::begin`], because nothing is signed until then.
     pub fn begin_waiting(&mut self, incarnation_write_count: u64) -> Result<(), PersistError> {
-        self.write_start_mark();
         let Some((boot_record, tag)) = self.boot_record.as_mut().zip(self.waiting_tag) else {
             return Ok(());
         };
@@ -136,9 +134,6 @@ impl BootRecordWriter {
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
         self.incarnation_slot = None;
         self.unconfigured_slots.clear();
-        if let Some(Err(error)) = self.start_mark.as_ref().map(StartMark::remove) {
-            warn!(why = %error, "cannot remove a file beside the boot record");
-        }
 
         let files = Inventory::read(&self.watermarks)?;
         let mut disk = files.counts(incarnation_write_count);
@@ -176,7 +171,7 @@ impl BootRecordWriter {
         match boot_record.begin(tag, &disk) {
             Ok((lock, slots)) => {
                 self.locks.push(lock);
-                self.write_start_mark();
+                self.start_mark.iter().for_each(StartMark::write);
                 for (name, slot) in slots {
                     let slot = slot.with_mirror(previous_slots.remove(&name));
                     if name == INCARNATIONS {
@@ -263,7 +258,7 @@ impl BootRecordWriter {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use cosigner_core::types::{Algorithm, ChainId, Incarnation, PublicKey};
+    use cosigner_core::types::{Algorithm, ChainId, PublicKey};
 
     use super::*;
 
@@ -281,7 +276,6 @@ mod tests {
         let name = watermark::file_name(&chain, &key);
         let mark = || StartMark::new(&open(), Incarnation { number: 1, id: [1; 16] });
         let start_mark = mark();
-        start_mark.write().unwrap();
         let mut boot_record_writer =
             BootRecordWriter::new(Some(open()), None, disk.path().to_owned())
                 .with_start_mark(Some(start_mark));

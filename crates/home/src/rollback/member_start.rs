@@ -133,6 +133,8 @@ impl MemberStart {
         let may_be_restored = is_rolled_back
             || membership.incarnations.refuted
             || !evidence.boot_records().any(has_mark);
+        evidence.boot_records().for_each(StartMark::remove_beside);
+
         let MemberEvidence { current, previous, .. } = evidence;
         if is_rolled_back {
             store.refute().map_err(RollbackError::persist)?;
@@ -270,7 +272,9 @@ fn disown_forgotten_boot_records(
     let name = membership.name();
     for dir in places.all_for_current_user() {
         if BootRecord::is_in(&dir, &name.0) && !places.contains(&dir) {
-            disown(open_boot_record(&dir, name)?.as_ref())?;
+            let forgotten = open_boot_record(&dir, name)?;
+            disown(forgotten.as_ref())?;
+            forgotten.iter().for_each(StartMark::remove_beside);
         }
     }
     Ok(())

@@ -2,24 +2,26 @@
 //! other disk may have missed a resume, so its pauses lose their approvals.
 //!
 //! The [`BootRecord`] alone cannot show that. A `state` command clears its tag, and `state
-//! trust-disk` writes one for any disk. A start therefore leaves a *mark* beside it, which names the
-//! disk's incarnation. The boot record's write counts reveal an earlier image of that incarnation.
+//! trust-disk` writes one for any disk. A start that has proved its disk therefore leaves a *mark*,
+//! which names the incarnation. The boot record's write counts reveal an earlier image of that
+//! incarnation, so a mark may lie only beside the record that counts the writes.
 //!
 //! The mark never affects what is signed. Without it, an intended pause may page.
 
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use cosigner_core::fs::replace_private;
 use cosigner_core::types::Incarnation;
 use cosigner_core::watermark::BootRecord;
+use cosigner_engine::log::warn;
 
 /// The mark of one incarnation.
 pub(super) struct StartMark {
     boot_record: PathBuf,
-    incarnation: Incarnation,
+    pub(super) incarnation: Incarnation,
 }
 
 impl StartMark {
@@ -29,25 +31,27 @@ impl StartMark {
 
     /// Whether the last start has left this mark.
     pub(super) fn exists(&self) -> bool {
-        let stored = fs::read_to_string(self.path()).ok();
+        let path = path_beside(&self.boot_record);
+        let stored = path.is_file().then(|| fs::read_to_string(&path).ok()).flatten();
         self.content().is_ok_and(|content| Some(content) == stored)
     }
 
     /// Call this only after the approvals of a disk without its mark were dropped.
-    pub(super) fn write(&self) -> io::Result<()> {
-        replace_private(&self.path(), self.content()?.as_bytes())
-    }
-
-    /// For a process whose writes no boot record counts.
-    pub(super) fn remove(&self) -> io::Result<()> {
-        match fs::remove_file(self.path()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result,
+    pub(super) fn write(&self) {
+        let path = path_beside(&self.boot_record);
+        if let Err(error) = self.content().and_then(|it| replace_private(&path, it.as_bytes())) {
+            warn!(why = %error, "cannot write {}, so a pause may page later", path.display());
         }
     }
 
-    fn path(&self) -> PathBuf {
-        self.boot_record.with_extension("start")
+    /// Each start does this first, because the boot record may miss its writes.
+    pub(super) fn remove_beside(boot_record: &BootRecord) {
+        let path = path_beside(boot_record.path());
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            warn!(why = %error, "cannot remove {}", path.display());
+        }
     }
 
     /// The inode keeps the mark from outliving its boot record.
@@ -56,6 +60,10 @@ impl StartMark {
         let Incarnation { number, id } = self.incarnation;
         Ok(format!("{inode} {number} {}\n", hex::encode(id)))
     }
+}
+
+fn path_beside(boot_record: &Path) -> PathBuf {
+    boot_record.with_extension("start")
 }
 
 #[cfg(test)]
@@ -73,7 +81,7 @@ mod tests {
         };
 
         assert!(!mark(1).exists());
-        mark(1).write().unwrap();
+        mark(1).write();
         assert!(mark(1).exists() && !mark(2).exists());
 
         replace_private(&boot_record, b"").unwrap();

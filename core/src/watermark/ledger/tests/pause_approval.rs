@@ -273,8 +273,13 @@ enum Step {
     ChangeThreshold,
 }
 
-/// A step, and the cosigners that miss it. IDs outside the cluster stand for nobody.
-fn any_step() -> impl Strategy<Value = (Step, Vec<usize>)> {
+/// Cosigners that miss a step. IDs outside the cluster stand for nobody.
+fn any_absent() -> impl Strategy<Value = Vec<usize>> {
+    prop::collection::vec(0..4_usize, 0..4)
+}
+
+/// A step, and the cosigners that miss it unless they are the usual ones of its history.
+fn any_step() -> impl Strategy<Value = (Step, Option<Vec<usize>>)> {
     let steps = &[
         Step::Pause,
         Step::Resume,
@@ -285,7 +290,7 @@ fn any_step() -> impl Strategy<Value = (Step, Vec<usize>)> {
         Step::RestoreFirstImages,
         Step::ChangeThreshold,
     ];
-    (prop::sample::select(steps), prop::collection::vec(0..4_usize, 1..4))
+    (prop::sample::select(steps), prop::option::of(any_absent()))
 }
 
 proptest! {
@@ -298,6 +303,7 @@ proptest! {
     #[test]
     fn quiet_pause_is_wanted_by_a_threshold_of_operators(
         (t, n) in prop::sample::select(&[(2, 2), (2, 3), (3, 3), (3, 4), (3, 5), (4, 6)]),
+        usually_absent in any_absent(),
         steps in prop::collection::vec(any_step(), 8..24),
     ) {
         let mut cluster = Cluster::new(t, n);
@@ -309,6 +315,7 @@ proptest! {
         let mut wanted_by = BTreeSet::<usize>::new();
 
         for (step, absent) in steps {
+            let absent = absent.as_ref().unwrap_or(&usually_absent);
             let members: &Vec<usize> = &(0..n.into()).filter(|at| !absent.contains(at)).collect();
             let has_quorum = members.len() >= cluster.threshold.t().into();
             match step {
@@ -337,7 +344,12 @@ proptest! {
                 }
                 Step::Connect | Step::Pause | Step::Resume => _ = cluster.connect(members),
             }
-            prop_assert!(!is_quiet(&cluster) || wanted_by.len() >= t.into());
+
+            if wanted_by.len() < t.into() {
+                let mut healed = Cluster { records: cluster.records.clone(), ..cluster };
+                healed.connect(&Vec::from_iter(0..n.into()));
+                prop_assert!(!is_quiet(&cluster) && !is_quiet(&healed));
+            }
         }
     }
 }

@@ -134,6 +134,9 @@ fn sign_concurrently_with_votes(spec: ClusterSpec) -> Cluster {
 fn assert_logged(cluster: &Cluster, member: usize, bytes: &[u8]) {
     let digest = hex::encode(Sha256::digest(bytes));
     let field = format!("\"sha256\":\"{}\"", digest.get(..8).unwrap());
+
+    // A busy cosigner writes the line after its reply.
+    wait::until(TIMEOUT, || cluster.log(member), || cluster.logs()[member - 1].contains(&field));
     let logs = cluster.logs();
     let line = logs[member - 1].lines().find(|line| line.contains(&field)).unwrap();
     for field in ["\"signed\"", "\"kind\":\"raw\"", &format!("\"length\":{}", bytes.len())] {

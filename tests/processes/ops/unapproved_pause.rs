@@ -42,6 +42,14 @@ fn run_on_two(cluster: &Cluster, args: &[impl AsRef<str>]) {
     }
 }
 
+/// A 2-of-3 cluster that two operators have paused at its last signed height.
+fn paused_cluster() -> (Cluster, MockNode) {
+    let (cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    signs(&mut node, 2);
+    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    (cluster, node)
+}
+
 #[test]
 fn ceiling_of_one_operator_is_unapproved_until_a_threshold_confirms_it() {
     let (mut cluster, mut node) = started(ClusterSpec::new(2, 3));
@@ -84,10 +92,8 @@ fn lifted_pause_that_a_restored_disk_brings_back_is_unapproved() {
 
 #[test]
 fn approval_outlasts_each_reboot_but_not_a_restore_of_all_disks() {
-    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
+    let (mut cluster, _node) = paused_cluster();
     let start_all = |cluster: &mut Cluster| (1..=3).for_each(|id| cluster.start(id));
-    signs(&mut node, 2);
-    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
 
     for id in cluster.ids() {
         cluster.kill(id);
@@ -210,9 +216,7 @@ fn rebooted_cosigner_drops_the_approval_of_a_chain_that_it_lacks() {
 
 #[test]
 fn boot_record_of_trust_disk_keeps_no_approval() {
-    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
-    signs(&mut node, 2);
-    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    let (mut cluster, _node) = paused_cluster();
     let first = disk::snapshot(&mut cluster, 1, "state", "first");
 
     cluster.kill(1);
@@ -235,9 +239,7 @@ fn boot_record_of_trust_disk_keeps_no_approval() {
 
 #[test]
 fn boot_record_in_a_previous_directory_keeps_no_approval() {
-    let (mut cluster, mut node) = started(ClusterSpec::new(2, 3).with_state_recovery());
-    signs(&mut node, 2);
-    run_on_two(&cluster, &["chain", "pause", "--at-height", "2"]);
+    let (mut cluster, _node) = paused_cluster();
     cluster.kill(1);
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);

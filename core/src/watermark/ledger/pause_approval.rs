@@ -60,13 +60,14 @@ impl PauseApproval {
         Self { ceiling, by_operator: 0, by_threshold: NOBODY, required_holders: 0 }
     }
 
-    /// Whether no more cosigners can have missed its lifting than this cluster allows for.
+    /// Whether the approval counts in a cluster that requires this many holders. After a removal it
+    /// may not, because the cosigners that have missed a lifting could then be enough.
     fn applies_with(self, required_holders: u16) -> bool {
         self.required_holders <= required_holders
     }
 }
 
-/// How many holders an approval needs.
+/// How many cosigners must hold an approval: ⌈n/2⌉.
 pub(super) fn required_holders(threshold: Threshold) -> u16 {
     u16::try_from(Threshold::in_every_set(threshold.n().into())).unwrap_or(u16::MAX)
 }
@@ -121,6 +122,7 @@ impl Ledger {
 
         // A cluster recovery may have lost liftings, so the numbers from before it prove nothing.
         let recovery = all().filter_map(|ledger| ledger.recovery).max();
+
         let required_holders = round.quorums.holders;
         let is_current = |ledger: &&Self| {
             ledger.recovery == recovery

@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cosigner_core::fs::replace_private;
+use cosigner_core::fs::{remove_if_exists, replace_private};
 use cosigner_core::types::Incarnation;
 use cosigner_core::watermark::BootRecord;
 use cosigner_engine::log::warn;
@@ -29,7 +29,7 @@ impl StartMark {
         Self { boot_record: boot_record.path().to_owned(), incarnation }
     }
 
-    /// Whether the last start has left this mark.
+    /// Whether the previous start has left this mark.
     pub(super) fn exists(&self) -> bool {
         let path = path_beside(&self.boot_record);
         let stored = path.is_file().then(|| fs::read_to_string(&path).ok()).flatten();
@@ -44,17 +44,15 @@ impl StartMark {
         }
     }
 
-    /// Each start does this first, because the boot record may miss its writes.
+    /// A start removes every mark that it finds, because that boot record may not count its writes.
     pub(super) fn remove_beside(boot_record: &BootRecord) {
         let path = path_beside(boot_record.path());
-        if let Err(error) = fs::remove_file(&path)
-            && error.kind() != io::ErrorKind::NotFound
-        {
+        if let Err(error) = remove_if_exists(&path) {
             warn!(why = %error, "cannot remove {}", path.display());
         }
     }
 
-    /// The inode keeps the mark from outliving its boot record.
+    /// Includes the boot record's inode, so that the mark does not match a recreated record.
     fn content(&self) -> io::Result<String> {
         let inode = fs::metadata(&self.boot_record)?.ino();
         let Incarnation { number, id } = self.incarnation;

@@ -66,7 +66,7 @@ impl Watermarks {
         Self { dir: home.watermarks(), is_proven: false, may_be_restored: false }
     }
 
-    /// For a cluster member's start: see [`Self::doubt`].
+    /// Makes [`Self::open`] drop the approval of each pause if the disk may be restored.
     pub(super) fn doubting_pauses(self, may_be_restored: bool) -> Self {
         Self { may_be_restored, ..self }
     }

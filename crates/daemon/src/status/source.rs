@@ -16,17 +16,14 @@ use cosigner_core::watermark::{Epoch, KeyState, Record};
 use cosigner_engine::VERSION;
 use cosigner_engine::history::{Explanation, MissedVotes, Vote};
 use cosigner_engine::protocol::Misbehaviour;
-use cosigner_engine::signing::{
-    Bottleneck, ChainSnapshot, Misplacement, Obstacle, RecoverySnapshot, SlowRoute, Snapshot,
-};
+use cosigner_engine::signing::{Bottleneck, ChainSnapshot, RecoverySnapshot, SlowRoute, Snapshot};
 use cosigner_home::config::NodeSettings;
 use cosigner_monitor::{
-    BottleneckStatus, ChainStatus, Code, ConnectionStatus, KeyFaultStatus, MemberStatus,
-    MisplacedStatus, MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary,
-    Sample, SlowRouteStatus, Source, Status, Timeline, View, WatermarkStatus, derive_findings,
-    key_state_code, refusal_status,
+    BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MissingStatus,
+    PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample, SlowRouteStatus, Source,
+    Status, Timeline, View, WatermarkStatus, derive_findings, key_state_code, refusal_status,
 };
-use cosigner_net::node::{ConnectionState, Control};
+use cosigner_net::node::Control;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -39,6 +36,7 @@ use crate::runtime::event::{EngineEvent, EngineStatus};
 use crate::runtime::peer_calls;
 use crate::service_host::ServiceView;
 use crate::status::backups::HomeFacts;
+use crate::status::connections;
 use crate::status::explainer::Explainer;
 use crate::status::standings::Standings;
 
@@ -164,7 +162,7 @@ impl StatusSource {
             // CometKMS's field shows the first chain.
             last_sign_state: chains.first().and_then(|chain| chain.watermark),
             chains,
-            validators: self.connections(&engine.snapshot),
+            validators: connections::statuses(&self.control, &engine.snapshot),
             service: self.service.as_ref().map(ServiceView::status),
             raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
             raft_voter: raft.as_ref().map(|raft| raft.status().is_voter),
@@ -396,36 +394,9 @@ impl StatusSource {
         let peers = peers.filter(|(_, peer)| peer.key_ready.get(chain) != Some(&false));
         own.into_iter().chain(peers.map(|(id, _)| *id)).map(MemberId::get).collect()
     }
-
-    fn connections(&self, snapshot: &Snapshot) -> Vec<ConnectionStatus> {
-        let status = |connection: &cosigner_net::node::Connection| {
-            let connected = connection.state == ConnectionState::Connected;
-            let address = connection.address.to_string();
-            let chain = snapshot.chains.get(&connection.chain);
-            let misplacement = chain.and_then(|chain| chain.misplacements.get(&address));
-            ConnectionStatus {
-                misplaced: misplacement.map(misplaced_status),
-                chain_id: connection.chain.to_string(),
-                address,
-                connected,
-                state: connection.state.name().into(),
-                state_seconds: wall().0.saturating_sub(connection.since.0) / 1000,
-                fault: connection.fault.clone(),
-                is_relay: connection.is_relay,
-                height: connection.height.filter(|_| connected).map(Height::get),
-                other_validator: connection.other_validator.map(|other| other.to_string()),
-                since: connected.then_some(connection.since.0 / 1000),
-                connects: connection.connects,
-                losses: connection.losses,
-                lines_left_out: connection.lines_left_out,
-            }
-        };
-
-        self.control.connections().iter().map(status).collect()
-    }
 }
 
-fn millis(duration: Duration) -> u64 {
+pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -439,17 +410,6 @@ fn slow_route_status(slow: SlowRoute) -> SlowRouteStatus {
             Bottleneck::Link(one, other) => BottleneckStatus::Link(one.get(), other.get()),
         },
         delay_ms: millis(slow.delay),
-    }
-}
-
-fn misplaced_status(misplacement: &Misplacement) -> MisplacedStatus {
-    let (Obstacle::DeadEntry(member) | Obstacle::Unreported(member)) = misplacement.obstacle;
-    MisplacedStatus {
-        successor: misplacement.successor.get(),
-        vote_ms: millis(misplacement.cost),
-        successor_vote_ms: millis(misplacement.successor_cost),
-        blocked_by: member.get(),
-        is_unreported: matches!(misplacement.obstacle, Obstacle::Unreported(_)),
     }
 }
 

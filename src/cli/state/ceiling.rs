@@ -16,7 +16,7 @@ use crate::types::{ChainId, Height};
 /// The status shows `ceiling_reached` after the first signature at height N, but that height is only
 /// finished when the log shows `denied` for N + 1. A restart, `state raise` and `state import` do
 /// not change the ceiling. For running cosigners, use `cosigner chain pause` and `cosigner resume`
-/// instead.
+/// instead. A new ceiling that is more than 1000 below the watermark is refused as a typing error.
 ///
 /// Set the same ceiling on every cosigner of a cluster before another signer starts. A ceiling on
 /// one cosigner usually spreads when it starts. But the peers can sign without it until then, and

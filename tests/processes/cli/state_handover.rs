@@ -48,6 +48,23 @@ fn ceiling_can_be_set_shown_changed_and_cleared() {
 }
 
 #[test]
+fn ceiling_far_below_the_watermark_is_refused_unless_it_is_already_stored() {
+    let ceremony = split();
+    let set = |height| ceremony.state(1, &["ceiling", "--height", height]);
+    for height in ["1234", "11344"] {
+        set(height).assert_exit(3, &["more than 1000 below", "--height 12345"]);
+        assert_eq!(state_show_json(&ceremony)["ceiling"], Value::Null);
+    }
+    set("11345").assert_success();
+
+    ceremony.state(1, &["raise", "--height", "20000"]).assert_success();
+    set("11345").assert_success();
+    set("11346").assert_exit(3, &["more than 1000 below"]);
+    assert_eq!(state_show_json(&ceremony)["ceiling"], 11_345);
+    ceremony.state(1, &["ceiling", "--clear"]).assert_success();
+}
+
+#[test]
 fn ceiling_survives_a_watermark_repair() {
     let ceremony = split();
     ceremony.state(1, &["ceiling", "--height", "20000"]).assert_success();

@@ -10,6 +10,10 @@ use super::select::{check_unambiguous_chain, select_key};
 use crate::failure::Failure;
 use crate::rollback::now;
 
+/// How far below the watermark a new ceiling may be. A handover can overshoot its height by a few
+/// blocks. A lower ceiling is a typing error, and would spread to the peers and stop them too.
+const MAX_BLOCKS_BELOW_WATERMARK: i64 = 1000;
+
 /// The result of [`set_ceiling`].
 pub struct CeilingChange<'t> {
     pub chain: &'t ChainId,
@@ -43,6 +47,10 @@ pub fn set_ceiling<'t>(
     let has_ceiling = |other: &Stored| other.record.configured_ceiling().is_some();
     check_unambiguous_chain(home, named, chain, has_ceiling)?;
 
+    if let Some(height) = height {
+        check_not_far_below(chain, &record, height)?;
+    }
+
     // No ceiling (`None`) counts as higher than any ceiling.
     let is_raised_or_removed =
         record.configured_ceiling().is_some_and(|old| height.is_none_or(|new| new > old));
@@ -58,4 +66,17 @@ pub fn set_ceiling<'t>(
         warn_of_confirmers(stopped);
     }
     Ok(CeilingChange { chain, before: record, is_raised_or_removed })
+}
+
+fn check_not_far_below(chain: &ChainId, record: &Record, ceiling: Height) -> Result<(), Failure> {
+    let Some(watermark) = record.hrs().map(|hrs| hrs.height) else { return Ok(()) };
+    let is_far_below = watermark.get().saturating_sub(ceiling.get()) > MAX_BLOCKS_BELOW_WATERMARK;
+    if is_far_below && record.configured_ceiling() != Some(ceiling) {
+        return Err(Failure::refused(format!(
+            "chain {chain}: the ceiling {ceiling} is more than {MAX_BLOCKS_BELOW_WATERMARK} below \
+             the watermark at height {watermark}, so nothing was changed. Check the number for a \
+             missing digit. To sign no further height, pass --height {watermark}"
+        )));
+    }
+    Ok(())
 }

@@ -143,11 +143,17 @@ impl Explainer {
     ) -> Result<LiveReport, RaftCallError> {
         // A peer that was still starting has reported no votes yet.
         let earlier = earlier.filter(|earlier| !earlier.status.is_empty());
-        let question = HistoryQuery {
-            present: true,
-            only_recent: earlier.is_some(),
-            ..HistoryQuery::default()
-        };
+        let mut report = Self::fetch_report(channels, to, earlier.is_some()).await?;
+        report.complete(earlier.unwrap_or_default());
+        Ok(report)
+    }
+
+    pub(crate) async fn fetch_report(
+        channels: &RaftChannels,
+        to: MemberId,
+        only_recent: bool,
+    ) -> Result<LiveReport, RaftCallError> {
+        let question = HistoryQuery { present: true, only_recent, ..HistoryQuery::default() };
         let answer = channels.history(to, question.encode_to_vec(), PEER_TIMEOUT).await?;
 
         // Events are nested one level deeper here than in a history answer.
@@ -155,9 +161,7 @@ impl Explainer {
             Some(answer).filter(|answer| count_fields(answer, HISTORY_DEPTH + 1) <= MAX_FIELDS);
         let report = report.and_then(|answer| LiveReport::decode(answer.as_slice()).ok());
         let reason = "its answer is too long or malformed".to_owned();
-        let mut report = report.ok_or(RaftCallError::Refused { to, reason })?;
-        report.complete(earlier.unwrap_or_default());
-        Ok(report)
+        report.ok_or(RaftCallError::Refused { to, reason })
     }
 
     async fn ask_others(

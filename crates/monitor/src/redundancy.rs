@@ -6,12 +6,11 @@ use super::status::{ChainStatus, Code, Status};
 use super::view::View;
 
 /// Something that a chain needs for each vote.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Resource {
     /// Shares or approvals.
     Quorum,
     WholeKey,
-    Node,
 }
 
 /// A chain needs `needed` of the `providers`.
@@ -29,10 +28,7 @@ fn requirements(chain: &ChainStatus) -> impl Iterator<Item = Requirement<'_>> {
         let able = all.iter().copied().filter(|id| chain.able.contains(id));
         new(Resource::WholeKey, able.collect(), 1)
     });
-    // If no cosigner reaches a node, losing one makes that no worse.
-    let node = (!chain.reaching_node.is_empty())
-        .then(|| new(Resource::Node, chain.reaching_node.clone(), 1));
-    [Some(quorum), key, node].into_iter().flatten()
+    [Some(quorum), key].into_iter().flatten()
 }
 
 impl Requirement<'_> {
@@ -47,9 +43,6 @@ impl Requirement<'_> {
         self.spare().is_none().then(|| match self.resource {
             Resource::Quorum => self.describe_shortfall(own),
             Resource::WholeKey => format!("no other cosigner can use the key of chain {id}"),
-            Resource::Node => format!(
-                "no other cosigner can reach a node of chain {id}. Run `cosigner status` to see why"
-            ),
         })
     }
 
@@ -89,6 +82,9 @@ impl Status {
     /// one is missing here.
     pub fn spare_cosigners(&self) -> Option<usize> {
         let spare = self.running_chains().flat_map(requirements).map(|it| it.spare());
+        // If no cosigner reaches a node, losing one makes that no worse.
+        let paths = self.running_chains().filter_map(|it| it.reaching_node.len().checked_sub(1));
+        let spare = spare.chain(paths.map(Some));
         spare.min().flatten().filter(|_| !self.not_ready.contains(&Code::ShareMissing))
     }
 
@@ -110,23 +106,18 @@ impl Status {
         all.filter(|it| !it.connected || it.proven == Some(false)).map(|it| it.id)
     }
 
-    /// Explains why a chain would lose its votes without this cosigner.
+    /// Explains why a chain could not be signed for without this cosigner. The paths to its nodes
+    /// are checked by [`crate::PathProofs`].
     pub fn drain_obstacle(&self) -> Option<String> {
-        // A cosigner whose own key is inactive may still pass a node's requests to its peers.
-        let depends_on_me = |it: &Requirement<'_>| {
-            it.chain.state().is_active()
-                || (it.resource == Resource::Node && it.chain.stopped.is_none())
-        };
-        let mut all = self.chains.iter().flat_map(requirements).filter(depends_on_me);
-        all.find_map(|requirement| requirement.obstacle(self, &[]))
+        let active = self.chains.iter().filter(|chain| chain.state().is_active());
+        active.flat_map(requirements).find_map(|requirement| requirement.obstacle(self, &[]))
     }
 
     /// Like [`Self::drain_obstacle`], but for a brief restart, after which `chains` are served. It
     /// does not rely on the peers that may be `stopping`.
     ///
     /// It ignores what waiting would not help: all holders must sign, this cosigner cannot sign
-    /// anyway, too few can sign even with it and the `stopping` peers, or no peer reaches the node,
-    /// which retries meanwhile.
+    /// anyway, or too few can sign even with it and the `stopping` peers.
     pub fn reload_obstacle(&self, chains: &[&str], stopping: &[u16]) -> Option<String> {
         let is_needed = |chain: &&ChainStatus| {
             let returning = stopping.iter().filter(|id| !chain.able.contains(id)).count();
@@ -136,8 +127,7 @@ impl Status {
                 && chain.able.len() + returning >= chain.threshold.into()
         };
         let chains = chains.iter().filter_map(|id| self.chain(id)).filter(is_needed);
-        let mut all = chains.flat_map(requirements).filter(|it| it.resource != Resource::Node);
-        all.find_map(|requirement| requirement.obstacle(self, stopping))
+        chains.flat_map(requirements).find_map(|requirement| requirement.obstacle(self, stopping))
     }
 }
 
@@ -175,7 +165,8 @@ mod tests {
         let member = |id: u16| {
             let state = if reaching_node.contains(&id) { "waiting" } else { "dialling" };
             let node = json!({ "chain_id": "c", "address": "tcp://n:1", "connected": false,
-                               "state": state, "connects": 0, "losses": 0, "lines_left_out": 0 });
+                               "answered": true, "state": state, "connects": 0,
+                               "losses": 0, "lines_left_out": 0 });
             let mut status = status(id, online, &json!({ "validators": [node] }));
             change(&mut status);
             status
@@ -196,17 +187,17 @@ mod tests {
     }
 
     #[test]
-    fn status_and_drain_both_count_who_reaches_the_node() {
+    fn status_counts_who_reaches_the_node() {
         let judge = |reaching_node| {
             let status = own(ALL, reaching_node, |_| {});
             assert_eq!(status.reload_obstacle(&["c"], &[]), None);
-            (status.spare_cosigners(), status.drain_obstacle().is_none())
+            status.spare_cosigners()
         };
 
-        assert_eq!(judge(&[1]), (Some(0), false));
-        assert_eq!(judge(&[2]), (Some(0), true));
-        assert_eq!(judge(&[1, 2]), (Some(1), true));
-        assert_eq!(judge(&[]), (Some(1), true));
+        assert_eq!(judge(&[1]), Some(0));
+        assert_eq!(judge(&[2]), Some(0));
+        assert_eq!(judge(&[1, 2]), Some(1));
+        assert_eq!(judge(&[]), Some(1));
         assert_eq!(own(&[1, 2], &[1, 3], |_| {}).chains[0].reaching_node, [1]);
     }
 

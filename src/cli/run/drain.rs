@@ -25,9 +25,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// switch to another cosigner. It exits with code 0, and systemd does not restart it. With
 /// `start --supervise`, it stays stopped until you run `cosigner start`.
 ///
-/// If the other cosigners cannot sign without it, or cannot reach a chain's node, the command fails
-/// and the cosigner keeps running. `systemctl stop` performs the same shutdown without that check.
-/// If the cosigner is already stopped, the command succeeds.
+/// If the other cosigners cannot sign without it, or none has a path to a chain's node that is
+/// known to work, the command fails and the cosigner keeps running. `systemctl stop` performs the
+/// same shutdown without that check. If the cosigner is already stopped, the command succeeds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -30,17 +30,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// terminal.
 ///
 /// To avoid missed votes, a cosigner waits until the others can sign without it. Cosigners that are
-/// reloaded at the same time take turns.
+/// reloaded at the same time take turns. A reload that would remove the last working path to a
+/// chain's node is rejected.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner reload --home /var/lib/cosigner
-  cosigner reload --force                     do not wait for the other cosigners
+  cosigner reload --force                     skip both checks
 
 Exit codes: 0 applied; 1 not applied yet, or the cosigner is not running; 2 rejected, and the \
 previous configuration is still active; 3 you answered no.")]
 pub(in crate::cli) struct Args {
-    /// Restart even if the other cosigners cannot sign in the meantime
+    /// Restart even if the other cosigners cannot sign in the meantime, or if no working path to a
+    /// node remains
     #[arg(long)]
     force: bool,
 }

@@ -25,7 +25,6 @@ const PRINTED_CEILING: i64 = 21_000_000;
 const RELOAD: &str = "sudo -u cosigner cosigner reload";
 
 #[test]
-#[ignore = "needs curl; step: tools"]
 fn documented_reload_upgrade_rotation_and_address_change_lose_no_vote() {
     operate(&mut Validator::with_mock_nodes());
 }
@@ -236,13 +235,14 @@ fn operate(validator: &mut Validator) {
         assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
     });
 
-    let [upgrade, check] = ["sudo -u cosigner cosigner drain", "curl"].map(|it| page.take(it));
+    let [upgrade, check] = ["drain", "status"]
+        .map(|command| page.take(&format!("sudo -u cosigner cosigner {command}")));
     validator.without_lost_votes("upgrade", |machines| {
         for machine in COSIGNERS {
             machines.wait_all_can_sign(machine);
             assert!(machines.run(machine, &upgrade).contains("stopped"));
             machines.wait_ready(machine);
-            assert!(machines.run(machine, &check).contains("200 OK"));
+            assert!(machines.run(machine, &check).contains("\"ready\":true"));
         }
     });
 

@@ -6,8 +6,10 @@ use std::thread;
 use std::time::Duration;
 
 use support::cli::output_of;
-use support::cluster::{Cluster, ClusterSpec, command};
+use support::cluster::{Cluster, ClusterSpec, command, edit};
+use support::holders::reload;
 use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::relay::Relay;
 use support::script::{at_once_on, script};
 use support::votes::{started, while_voting};
 use support::wait;
@@ -159,6 +161,33 @@ fn drain_refuses_to_stop_the_only_cosigner_that_reaches_the_node() {
         assert!(output_of(&cluster, 1, &["status"]).contains("no redundancy left"));
         assert_refused(&drain(&cluster, 1, &[]), &["no other cosigner can reach a node"]);
         assert!(drain(&cluster, 2, &[]).status.success());
+    });
+}
+
+/// The relay does not answer `tcp://`, so those connections look as if they were in a backlog.
+#[test]
+fn drain_does_not_count_peers_that_dial_the_relay_with_another_transport() {
+    let mut mock_node = MockNode::listen();
+    let mut cluster = Cluster::split(2, 3);
+    let relay = Relay::start_for(&cluster, &mock_node.address());
+    let wrong = format!("tcp://{}", relay.listen);
+    for id in [2, 3] {
+        edit(&cluster, id, |text| text.replace(&relay.address, &wrong));
+    }
+    cluster.start_all();
+    cluster.wait_peers_connected();
+    mock_node.verify_with(cluster.public_key());
+
+    while_voting(&mut mock_node, || {
+        let is_connected = || cluster.holder() == Some(1);
+        wait::until(TIMEOUT, || cluster.log(1), is_connected);
+        assert_refused(&drain(&cluster, 1, &[]), &["no other cosigner can reach a node"]);
+        assert!(output_of(&cluster, 1, &["status"]).contains("no redundancy left"));
+
+        edit(&cluster, 2, |text| text.replace(&wrong, &relay.address));
+        reload(&cluster, 2);
+        cluster.wait_peers_connected();
+        assert!(drain(&cluster, 1, &[]).status.success());
     });
 }
 

@@ -1,6 +1,8 @@
 //! `cosigner reload` applies either all changes or none. The process keeps its ID, and no vote is
 //! lost.
 
+mod paths;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;

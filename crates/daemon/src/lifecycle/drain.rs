@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use cosigner_core::types::MemberId;
 use cosigner_engine::log::info;
-use cosigner_monitor::Source;
+use cosigner_monitor::Source as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::raft::{Raft, RaftError};
+use crate::status::source::StatusSource;
 
 /// How old a peer's report can be: it is polled each second, and cached for 500 ms.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(2);
@@ -24,10 +25,23 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Explains why a chain would lose its votes without this cosigner. An obstacle must outlast the
 /// peers' current reports, which may predate a peer's connection to a node.
-pub(crate) async fn lasting_obstacle(source: &impl Source) -> Option<String> {
-    source.status().await?.drain_obstacle()?;
+pub(crate) async fn lasting_obstacle(source: &StatusSource) -> Option<String> {
+    obstacle(source).await?;
     sleep(MAX_REPORT_AGE).await;
-    source.status().await?.drain_obstacle()
+    obstacle(source).await
+}
+
+async fn obstacle(source: &StatusSource) -> Option<String> {
+    if let Some(obstacle) = source.status().await?.drain_obstacle() {
+        return Some(obstacle);
+    }
+
+    let last = source.keepers.reloader.paths.last_path(source, |_| true).await?;
+    Some(format!(
+        "no other cosigner can reach a node of chain {} by a path that is known to work. Compare \
+         their addresses with {}",
+        last.chain_id, last.address
+    ))
 }
 
 /// Transfers leadership if this cosigner leads, while it is still signing. Returns the new leader,

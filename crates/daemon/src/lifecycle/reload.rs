@@ -26,13 +26,15 @@ use cosigner_engine::call::CallError;
 use cosigner_engine::log::{info, warn};
 use cosigner_home::config::Overrides;
 use cosigner_home::{Home, SettingsFile};
-use cosigner_monitor::{PendingAction, Source, Status};
+use cosigner_monitor::{ConnectionStatus, PendingAction, Status};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use super::paths::PathCheck;
 use crate::control::{Changed, Reload, ReloadProgress};
 use crate::runtime::blocking::run_blocking;
 use crate::runtime::turn::Turn;
+use crate::status::source::StatusSource;
 use changes::{ActiveConfig, Changes};
 pub use keys::try_keys;
 use members::SilentPeers;
@@ -45,6 +47,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How long a reload waits for an import, DKG or reshare, whose leader may have failed.
 const SHARE_RUN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long a reload that removes a chain's last working path waits for another path. A peer that
+/// has just restarted may not have dialled its new address yet.
+const NEW_PATH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often it checks again. The peers cache their reports for as long.
+const PATH_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
@@ -76,6 +85,7 @@ pub(crate) struct Reloader {
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
     is_restarting: watch::Sender<bool>,
+    pub(crate) paths: PathCheck,
     pub(crate) settings: SettingsFile,
     /// When this cosigner stored a share that not all holders have activated yet.
     pub(crate) share_stored_at: watch::Sender<Option<Instant>>,
@@ -93,6 +103,7 @@ impl Reloader {
             turn: Arc::default(),
             failing_keys: watch::Sender::default(),
             is_restarting: watch::Sender::default(),
+            paths: PathCheck::default(),
             settings: SettingsFile::new(&origin.home),
             share_stored_at: watch::Sender::default(),
         }
@@ -202,10 +213,13 @@ impl Reloader {
     }
 
     /// Waits until this process should restart, and returns the settings for the next one.
-    pub(crate) async fn wait_until_restart_is_due(&self, source: &impl Source) -> SettingsText {
+    pub(crate) async fn wait_until_restart_is_due(&self, source: &StatusSource) -> SettingsText {
         let mut states = self.state.subscribe();
         let mut silent_peers = SilentPeers::default();
+        let mut needs_path_since = None;
         loop {
+            // Any other step starts the wait for a path again.
+            let waited_since = needs_path_since.take();
             let state = states.borrow_and_update().clone();
             let State::Pending { chains, .. } = state else {
                 self.turn.give_up();
@@ -232,15 +246,48 @@ impl Reloader {
             }
 
             // The files may have changed again during the wait.
-            let state = match self.changes().await {
-                Ok(Some(changes)) if self.begin_restart(&changes.text).await => {
-                    return changes.text;
+            let changes = match self.changes().await {
+                Ok(Some(changes)) => changes,
+                other => {
+                    self.state
+                        .send_replace(other.map_or_else(|it| refused(&it), |_| State::Applied));
+                    continue;
                 }
-                Ok(Some(_)) => continue,
-                Ok(None) => State::Applied,
-                Err(error) => refused(&error),
             };
-            self.state.send_replace(state);
+
+            // This cosigner has the turn, so no peer's reload can remove a path meanwhile.
+            let removal = |path: &ConnectionStatus| {
+                !chains.is_empty() && changes.removes(path, source.peer_id.as_deref())
+            };
+            match self.paths.last_path(source, removal).await {
+                None if self.begin_restart(&changes.text).await => return changes.text,
+                // Do not refuse a newer request, which may be forced.
+                Some(last) if !states.has_changed().unwrap_or(false) => {
+                    let since = waited_since.unwrap_or_else(Instant::now);
+                    needs_path_since = Some(since);
+                    self.keep_path(&last, since).await;
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Waits briefly for another path to a node, or refuses the reload if that has taken too long.
+    async fn keep_path(&self, last: &ConnectionStatus, since: Instant) {
+        // A peer's reload may add the path that is missing.
+        self.turn.give_up();
+
+        let ConnectionStatus { chain_id, address, .. } = last;
+        let reason = format!("{address} is the last working path to a node of chain {chain_id}");
+        if since.elapsed() < NEW_PATH_TIMEOUT {
+            self.state.send_if_modified(|state| state.set_waiting(format!("waiting: {reason}")));
+            tokio::time::sleep(PATH_POLL_INTERVAL).await;
+        } else {
+            self.state.send_replace(refused(&CallError::Rejected(format!(
+                "{reason}, and the reload would remove it. Keep it beside the new address until \
+                 that works, or run `cosigner reload --force`. See \
+                 docs/operation.md#change-a-nodes-address"
+            ))));
         }
     }
 

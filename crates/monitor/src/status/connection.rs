@@ -1,5 +1,7 @@
 //! The JSON types that describe a connection to a node.
 
+use std::net::SocketAddr;
+
 use cosigner_net::node::NodeFault;
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +23,16 @@ pub struct ConnectionStatus {
     /// Whether the address is that of a relay. Absent until it has answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub is_relay: Option<bool>,
+    /// Whether the other end has accepted this connection: it has finished the handshake, or has
+    /// sent a message. Absent in the status of 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answered: Option<bool>,
+    /// The IP address and port that this connection has reached.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<SocketAddr>,
+    /// Identifies the cosigner's machine, if the address is a Unix socket or on loopback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
     /// The height of the last request, while the node is using this cosigner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub height: Option<i64>,
@@ -38,6 +50,31 @@ pub struct ConnectionStatus {
     /// Present if another cosigner should serve the node, but the handover could stall it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub misplaced: Option<MisplacedStatus>,
+}
+
+impl ConnectionStatus {
+    pub(crate) fn has_answered(&self) -> bool {
+        self.answered.unwrap_or(self.connected || self.is_relay == Some(true))
+    }
+
+    /// Whether both lead to the same listener, with the same transport and for the same chain.
+    pub(crate) fn has_same_end(&self, other: &Self) -> bool {
+        let is_other_spelling = || {
+            self.remote.is_some()
+                && self.remote == other.remote
+                && self.transport() == other.transport()
+        };
+        let machines = self.machine.as_ref().zip(other.machine.as_ref());
+        self.chain_id == other.chain_id
+            && (self.address == other.address || is_other_spelling())
+            && machines.is_none_or(|(one, other)| one == other)
+    }
+
+    /// The scheme, with the peer ID if there is one.
+    fn transport(&self) -> Option<&str> {
+        let parts = self.address.split_once('@').or_else(|| self.address.split_once("://"));
+        parts.map(|(transport, _)| transport)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

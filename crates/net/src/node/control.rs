@@ -1,6 +1,7 @@
 //! Lets the rest of the cosigner observe and close the connections to nodes.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
@@ -39,6 +40,11 @@ pub struct Connection {
     pub address: Address,
     pub state: ConnectionState,
     pub fault: Option<NodeFault>,
+    /// The IP address and port that the current connection has reached.
+    pub remote: Option<SocketAddr>,
+    /// Whether the other end has accepted the current connection: it has finished the handshake, or
+    /// has sent a message.
+    pub has_answered: bool,
     /// `None` until the other end has sent a message.
     pub is_relay: Option<bool>,
     /// The height of the last request in this state.
@@ -114,6 +120,8 @@ impl Control {
             address: address.clone(),
             state: ConnectionState::Dialling,
             fault: None,
+            remote: None,
+            has_answered: false,
             is_relay: None,
             height: None,
             other_validator: None,

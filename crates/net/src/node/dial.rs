@@ -39,6 +39,13 @@ pub(super) enum DialledSocket {
     Unix(UnixStream),
 }
 
+impl DialledSocket {
+    pub(super) fn remote(&self) -> Option<SocketAddr> {
+        let (Self::Tcp(stream) | Self::Noise(stream, _)) = self else { return None };
+        stream.peer_addr().ok()
+    }
+}
+
 /// Returns the socket and the distance to the node, which is the round-trip time of the TCP
 /// handshake. A standby has no other way to measure it, because the node is silent until it accepts
 /// the connection. The name is resolved each time, because the node may have moved.

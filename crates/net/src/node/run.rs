@@ -64,7 +64,11 @@ pub(super) async fn maintain(
 
     loop {
         let Err(error) = link.connect_and_serve().await;
-        link.entry.update(|connection| connection.fault = NodeFault::from_error(&error));
+        link.entry.update(|connection| {
+            connection.fault = NodeFault::from_error(&error);
+            connection.remote = None;
+            connection.has_answered = false;
+        });
         link.entry.set(ConnectionState::Dialling);
         link.responder.log().lost(&error);
         // A shutdown resets the connection, so it must not be reported as one that broke.
@@ -115,6 +119,7 @@ impl<S: Serve> Link<'_, S> {
 
         let (socket, distance) = dialled?;
         self.entry.passed(Stage::Dial);
+        self.entry.update(|connection| connection.remote = socket.remote());
         self.responder.report(NodeEvent::Dialled { distance });
         // An earlier request to leave was meant for an earlier connection.
         self.commands.leave.mark_unchanged();
@@ -125,7 +130,7 @@ impl<S: Serve> Link<'_, S> {
             DialledSocket::Unix(stream) => {
                 let (reader, mut writer) = stream.into_split();
                 let mut reader = request_reader(reader);
-                let first = self.wait_in_backlog(first_request(&mut reader)).await?;
+                let first = self.wait_in_backlog(Stage::Dial, first_request(&mut reader)).await?;
                 self.serve(&mut reader, &mut writer, first).await
             }
         }
@@ -135,8 +140,8 @@ impl<S: Serve> Link<'_, S> {
         // Do not use `into_split`: dropping its halves closes the stream gracefully, not with the
         // RST that `dial` needs.
         let (reader, writer) = tokio::io::split(stream);
-        let exchanged =
-            self.wait_in_backlog(async { Ok(exchange_keys(reader, writer).await?) }).await?;
+        let exchange = async { Ok(exchange_keys(reader, writer).await?) };
+        let exchanged = self.wait_in_backlog(Stage::Dial, exchange).await?;
 
         let persistent = self.identity.as_ref().and_then(|identity| identity.ed25519().cloned());
         let identity = persistent.map_or_else(temporary_identity, Ok)?;
@@ -144,7 +149,7 @@ impl<S: Serve> Link<'_, S> {
         let (reader, mut writer, _) = done;
 
         let mut reader = request_reader(reader);
-        let first = self.wait_in_backlog(first_request(&mut reader)).await?;
+        let first = self.wait_in_backlog(Stage::Handshake, first_request(&mut reader)).await?;
         self.serve(&mut reader, &mut writer, first).await
     }
 
@@ -158,14 +163,16 @@ impl<S: Serve> Link<'_, S> {
 
         // Do not use `into_split`, as above.
         let (reader, writer) = tokio::io::split(stream);
-        let exchanged = self.wait_in_backlog(async { Ok(greet(reader, writer).await?) }).await?;
+        let greeting = async { Ok(greet(reader, writer).await?) };
+        let exchanged = self.wait_in_backlog(Stage::Dial, greeting).await?;
         let done =
             self.handshake(async { Ok(exchanged.authenticate(&identity, &peer).await?) }).await?;
         let (reader, mut writer) = done;
 
         let mut reader = request_reader(reader);
         let ours = *identity.peer_id();
-        let first = self.wait_in_backlog(first_request_after_noise(&mut reader, ours, at)).await?;
+        let request = first_request_after_noise(&mut reader, ours, at);
+        let first = self.wait_in_backlog(Stage::Handshake, request).await?;
         self.serve(&mut reader, &mut writer, first).await
     }
 
@@ -183,9 +190,11 @@ impl<S: Serve> Link<'_, S> {
         }
     }
 
-    /// Waits, without a deadline, until the node accepts or uses the connection.
+    /// Waits, without a deadline, until the node accepts or uses the connection. It has finished
+    /// the stage `after`.
     async fn wait_in_backlog<T>(
         &mut self,
+        after: Stage,
         accepted: impl Future<Output = Result<T, ConnectionError>>,
     ) -> Result<T, ConnectionError> {
         self.entry.set(ConnectionState::Waiting);
@@ -203,6 +212,8 @@ impl<S: Serve> Link<'_, S> {
                 () = &mut log_wait, if !logged => {
                     logged = true;
                     self.entry.passed(Stage::Handshake);
+                    // Not earlier, because a node rejects an identity only after the handshake.
+                    self.entry.update(|it| it.has_answered = after == Stage::Handshake);
                     self.responder.on_waiting();
                 }
             }
@@ -219,6 +230,7 @@ impl<S: Serve> Link<'_, S> {
         R: AsyncRead + Unpin,
         W: AsyncWrite + Unpin,
     {
+        self.entry.update(|connection| connection.has_answered = true);
         self.responder.serve((&mut self.commands, &self.entry), reader, writer, first).await
     }
 }

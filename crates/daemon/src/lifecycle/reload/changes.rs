@@ -7,10 +7,13 @@ use std::net::TcpListener;
 
 use cosigner_core::types::{ChainId, Cluster};
 use cosigner_engine::call::CallError;
-use cosigner_home::config::{KeysSecret, Overrides, Settings, without_chain};
+use cosigner_home::config::{KeysSecret, NodeSettings, Overrides, Settings, without_chain};
 use cosigner_home::{
     Home, ServiceIdentity, check_without_lock, dropped_chain_warnings, read_keys_secret,
+    read_noise_identity,
 };
+use cosigner_monitor::ConnectionStatus;
+use cosigner_net::node::Address;
 
 use super::keys::check_keys;
 use super::origin::{Origin, SettingsText, check_binary};
@@ -30,6 +33,9 @@ pub(super) struct Changes {
     pub(super) text: SettingsText,
     /// The chains that are served after the reload.
     pub(super) chains: BTreeSet<ChainId>,
+    nodes: Vec<NodeSettings>,
+    /// The ID by which nodes recognise this cosigner on `noise://` after the reload.
+    peer_id: Option<String>,
     names: Vec<String>,
     /// One for each chain that the reload hands over.
     pub(super) warnings: Vec<String>,
@@ -38,6 +44,18 @@ pub(super) struct Changes {
 impl Changes {
     pub(super) fn names(&self) -> String {
         self.names.join(", ")
+    }
+
+    /// Whether the reload takes this path from a chain that it keeps. With a new identity, a
+    /// `noise://` address is a new path, because the other end may reject it.
+    pub(super) fn removes(&self, path: &ConnectionStatus, peer_id: Option<&str>) -> bool {
+        let keeps = |NodeSettings { chain, address }: &NodeSettings| {
+            chain.as_str() == path.chain_id
+                && address.to_string() == path.address
+                && (!matches!(address, Address::Noise { .. }) || self.peer_id.as_deref() == peer_id)
+        };
+        self.chains.iter().any(|chain| chain.as_str() == path.chain_id)
+            && !self.nodes.iter().any(keeps)
     }
 }
 
@@ -102,8 +120,17 @@ impl ActiveConfig {
 
         let is_served = |chain: &ChainId| current.chains.iter().any(|served| served.id == *chain);
         let warnings = dropped_chain_warnings(home, &next, is_served);
+        let identity = read_noise_identity(&next.noise_identity, home.root());
+        let peer_id = identity.ok().map(|identity| identity.peer_id().to_string());
         let chains = next.chains.into_iter().map(|chain| chain.id).collect();
-        Ok(Some(Changes { text: next_text, chains, names, warnings }))
+        Ok(Some(Changes {
+            text: next_text,
+            chains,
+            nodes: next.validators,
+            peer_id,
+            names,
+            warnings,
+        }))
     }
 }
 

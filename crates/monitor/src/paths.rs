@@ -1,0 +1,238 @@
+//! Decides which paths to a node are known to work, so that `drain` and `reload` keep the last one.
+//!
+//! An open connection proves nothing, because any listening port looks like a node's backlog. A
+//! path works if the other end has answered on it. A connection in a backlog also works if the same
+//! address has answered another connection.
+//!
+//! This affects only liveness. A relay's answer does not show that it has the right node.
+
+use std::time::Duration;
+
+use cosigner_core::types::UnixMillis;
+
+use crate::status::{ConnectionStatus, Status};
+use crate::view::View;
+
+/// How long an answer still vouches for the connections in the backlog. A node that has lost its
+/// signer takes the next one within 3.3 s, or 5 s later if its backlog has a dead entry.
+const MAX_PROOF_AGE: Duration = Duration::from_secs(10);
+
+impl View {
+    /// Whether the current reports show that this path works.
+    pub fn works(&self, node: &ConnectionStatus) -> bool {
+        let all = self.nodes(&node.chain_id).map(|(_, other)| other);
+        self.works_given(node, all.filter(|other| self.is_proof(other)))
+    }
+
+    fn is_proof(&self, node: &ConnectionStatus) -> bool {
+        node.has_answered() && self.reaches(node)
+    }
+
+    fn works_given<'p>(
+        &self,
+        node: &ConnectionStatus,
+        mut proofs: impl Iterator<Item = &'p ConnectionStatus>,
+    ) -> bool {
+        self.reaches(node) && (node.has_answered() || proofs.any(|proof| proof.has_same_end(node)))
+    }
+
+    /// This cosigner's connections that are open, serve a chain that needs them, and are removed.
+    pub fn paths_at_risk<'v>(
+        &'v self,
+        removal: &'v impl Fn(&ConnectionStatus) -> bool,
+    ) -> impl Iterator<Item = &'v ConnectionStatus> {
+        // A cosigner whose own key is inactive may still pass a node's requests to its peers.
+        let is_needed = |node: &&ConnectionStatus| {
+            let chain = self.own().and_then(|own| own.chain(&node.chain_id));
+            chain.is_some_and(|chain| chain.state().is_active() || chain.stopped.is_none())
+        };
+        let all = self.own().into_iter().flat_map(|own| &own.validators);
+        all.filter(is_needed).filter(|node| removal(node) && self.reaches(node))
+    }
+}
+
+/// The connections of all cosigners that were answered recently. While a node changes its signer,
+/// every connection is in its backlog, and the current reports prove nothing.
+#[derive(Clone, Debug, Default)]
+pub struct PathProofs(Vec<(ConnectionStatus, UnixMillis)>);
+
+impl PathProofs {
+    pub fn observe(&mut self, view: &View) {
+        let age = |at: &UnixMillis| Duration::from_millis(view.now.0.abs_diff(at.0));
+        self.0.retain(|(_, at)| age(at) < MAX_PROOF_AGE);
+
+        let all = view.statuses().flat_map(|status| &status.validators);
+        for node in all.filter(|node| view.is_proof(node)) {
+            self.0.retain(|(earlier, _)| !earlier.has_same_end(node));
+            self.0.push((node.clone(), view.now));
+        }
+    }
+
+    /// Finds a working path that `removal` takes from this cosigner, and without which its chain
+    /// has none.
+    pub fn last_path<'v>(
+        mut self,
+        view: &'v View,
+        removal: &'v impl Fn(&ConnectionStatus) -> bool,
+    ) -> Option<&'v ConnectionStatus> {
+        self.observe(view);
+        let works = |node| view.works_given(node, self.0.iter().map(|(proof, _)| proof));
+
+        let own = view.own()?;
+        let remains = |status: &Status, node: &ConnectionStatus| {
+            if status.node_id == own.node_id {
+                !removal(node)
+            } else {
+                // A peer's last report outlives its connection.
+                own.members.iter().any(|peer| peer.id == status.node_id && peer.connected)
+            }
+        };
+        view.paths_at_risk(removal).find(|lost| {
+            let mut all = view.nodes(&lost.chain_id);
+            works(lost) && !all.any(|(status, node)| remains(status, node) && works(node))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::view::tests::{status, view};
+
+    const NODE: &str = "tcp://n:1";
+    const RELAY: &str = "noise://id@n:2";
+
+    fn path(address: &str, state: &str, fields: &Value) -> Value {
+        let mut path = json!({
+            "chain_id": "c", "address": address, "connected": state == "connected", "state": state,
+            "answered": state == "connected", "connects": 0, "losses": 0, "lines_left_out": 0,
+        });
+        path.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+        path
+    }
+
+    fn connected(address: &str) -> Value {
+        path(address, "connected", &json!({}))
+    }
+
+    fn waiting(address: &str) -> Value {
+        path(address, "waiting", &json!({}))
+    }
+
+    /// The view of cosigner 1, with the paths of cosigners 1 and 2.
+    fn cluster(own: &[Value], peer: &[Value]) -> View {
+        let member = |(id, paths)| status(id, &[1, 2, 3], &json!({ "validators": paths }));
+        view([(1, own), (2, peer)].map(member).into(), vec![])
+    }
+
+    fn is_last(view: &View) -> bool {
+        PathProofs::default().last_path(view, &|_| true).is_some()
+    }
+
+    fn can_drain(own: Value, peer: Value) -> bool {
+        !is_last(&cluster(&[own], &[peer]))
+    }
+
+    #[test]
+    fn backlog_counts_only_at_an_address_and_transport_that_work() {
+        assert!(can_drain(connected(NODE), waiting(NODE)));
+        assert!(can_drain(connected(NODE), connected("tcp://other:1")));
+        assert!(!can_drain(connected(NODE), waiting("tcp://n:9")));
+        assert!(!can_drain(connected(RELAY), waiting("tcp://n:2")));
+        assert!(!can_drain(connected(NODE), path(NODE, "dialling", &json!({}))));
+
+        let refused = json!({ "fault": "identity_refused" });
+        assert!(!can_drain(connected(RELAY), path(RELAY, "waiting", &refused)));
+        let other_chain = json!({ "chain_id": "d" });
+        assert!(!can_drain(connected(NODE), path(NODE, "connected", &other_chain)));
+    }
+
+    #[test]
+    fn finished_handshake_counts_unless_the_relay_has_no_node() {
+        let relay = |state, fields| can_drain(connected(NODE), path(RELAY, state, &fields));
+
+        assert!(relay("waiting", json!({ "answered": true })));
+        assert!(!relay("dialling", json!({ "answered": true })));
+        assert!(!relay("waiting", json!({ "is_relay": true })), "that was an earlier connection");
+    }
+
+    #[test]
+    fn peer_of_the_previous_release_is_judged_by_its_state_and_address() {
+        let older = |address, state, is_relay: bool| {
+            let own = path(NODE, "connected", &json!({ "remote": "127.0.0.1:1", "machine": "a" }));
+            can_drain(own, path(address, state, &json!({ "answered": null, "is_relay": is_relay })))
+        };
+
+        assert!(older(NODE, "waiting", false));
+        assert!(older(RELAY, "waiting", true));
+        assert!(older("tcp://other:1", "connected", false));
+        assert!(!older("tcp://other:1", "waiting", false));
+    }
+
+    #[test]
+    fn addresses_are_compared_by_where_they_lead() {
+        let both = |own: (&str, Value), peer: (&str, Value)| {
+            can_drain(path(own.0, "connected", &own.1), path(peer.0, "waiting", &peer.1))
+        };
+        let at = |remote: &str| json!({ "remote": remote });
+        let on = |machine: &str| json!({ "machine": machine });
+
+        assert!(both((NODE, at("10.0.0.1:1")), ("tcp://10.0.0.1:1", at("10.0.0.1:1"))));
+        assert!(!both((NODE, at("10.0.0.1:1")), ("tcp://10.0.0.2:1", at("10.0.0.2:1"))));
+        assert!(!both((RELAY, at("10.0.0.1:2")), ("tcp://n:2", at("10.0.0.1:2"))));
+        assert!(!both((RELAY, at("10.0.0.1:2")), ("noise://other@n:2", at("10.0.0.1:2"))));
+
+        assert!(both(("unix:///s", on("a")), ("unix:///s", on("a"))));
+        assert!(!both(("unix:///s", on("a")), ("unix:///s", on("b"))));
+    }
+
+    #[test]
+    fn path_that_does_not_work_may_always_be_removed() {
+        assert!(can_drain(waiting(NODE), waiting(NODE)));
+        assert!(can_drain(waiting(NODE), waiting("tcp://other:1")));
+        assert!(!is_last(&cluster(&[path(NODE, "dialling", &json!({}))], &[])));
+    }
+
+    #[test]
+    fn own_path_that_is_kept_counts_if_it_works() {
+        let is_last = |kept: Value| {
+            let view = cluster(&[connected(NODE), kept], &[]);
+            PathProofs::default().last_path(&view, &|node| node.address == NODE).is_some()
+        };
+
+        assert!(!is_last(connected(RELAY)));
+        assert!(is_last(waiting(RELAY)));
+    }
+
+    #[test]
+    fn offline_peer_does_not_count_and_a_handed_over_chain_needs_no_path() {
+        let changed = |change: fn(&mut Status)| {
+            let mut own = status(1, &[1, 3], &json!({ "validators": [connected(NODE)] }));
+            change(&mut own);
+            let mut peer = own.clone();
+            peer.node_id = 2;
+            is_last(&view(vec![own, peer], vec![]))
+        };
+
+        assert!(changed(|_| {}));
+        assert!(!changed(|own| own.members[1].connected = true));
+        assert!(!changed(|own| own.chains[0].key_state = Some("handed_over".into())));
+    }
+
+    #[test]
+    fn proof_outlasts_the_change_of_signer_but_not_a_hanging_node() {
+        let mut proofs = PathProofs::default();
+        proofs.observe(&cluster(&[waiting(NODE)], &[connected(NODE)]));
+        let is_last = |peer: &str, seconds: u64| {
+            let mut view = cluster(&[waiting(NODE)], &[waiting(peer)]);
+            view.now.0 += seconds * 1000;
+            proofs.clone().last_path(&view, &|_| true).is_some()
+        };
+
+        assert!(!is_last(NODE, 1));
+        assert!(is_last("tcp://typo:1", 1));
+        assert!(!is_last("tcp://typo:1", MAX_PROOF_AGE.as_secs()));
+    }
+}

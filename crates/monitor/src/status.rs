@@ -302,7 +302,7 @@ pub struct ChainStatus {
     /// Older releases do not report them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<Vec<String>>,
-    /// The online cosigners that reach a node of the chain.
+    /// The online cosigners whose path to a node of the chain is known to work.
     #[serde(default)]
     pub reaching_node: Vec<u16>,
     /// The online cosigners that can use the whole key. Absent for a split key.

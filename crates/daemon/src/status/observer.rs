@@ -87,6 +87,7 @@ impl Observer {
             observed.timeline.update(&view);
             chains.values().for_each(|facts| facts.watched.observe(&view));
             standings.observe(&view);
+            self.source.keepers.reloader.paths.observe(&view);
             let missed = missed_renames(&view);
             if !missed.is_empty() {
                 let keys = Arc::clone(&self.source.keepers.keys);

@@ -48,7 +48,7 @@ pub(super) fn derive_readiness(view: &mut View) {
                 view.chain_statuses(id).filter(|(_, it)| reports.local_stop(it).is_some());
             idle.extend(stopped.map(|(member, _)| member));
         }
-        let nodes = view.nodes(id).filter(|(_, node)| view.reaches(node));
+        let nodes = view.nodes(id).filter(|(_, node)| view.works(node));
         let reaching_node: BTreeSet<u16> = nodes.map(|(status, _)| status.node_id).collect();
         (id.to_owned(), (stop, idle, reaching_node))
     };

@@ -11,7 +11,7 @@ use crate::cli::common::running::request_failure;
 use crate::cli::{Failure, Outcome};
 
 /// How long the cosigner may take to transfer leadership.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(15);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(25);
 /// How long the cosigner may take to finish the requests in progress.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a home directory can be unlocked during a reload, or before a restart after a crash.

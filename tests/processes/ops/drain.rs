@@ -42,6 +42,16 @@ fn precommit(height: i64) -> NodeRequest {
     NodeRequest::new(Kind::Precommit, height, [7; 32])
 }
 
+#[test]
+fn draining_all_cosigners_at_once_stops_only_those_that_can_be_spared() {
+    let (cluster, mut node) = started(ClusterSpec::new(2, 3));
+    while_voting(&mut node, || {
+        let homes = cluster.ids().into_iter().map(|id| (id, cluster.home(id)));
+        let reports = at_once_on(homes, "drain");
+        assert_eq!(reports.iter().filter(|report| report.code == 0).count(), 1, "{reports:#?}");
+    });
+}
+
 /// No vote is lost while the cosigner that is the leader and has the node's connection is drained.
 #[test]
 fn draining_the_leader_with_the_node_connection_loses_no_vote() {

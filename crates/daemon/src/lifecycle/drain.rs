@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use cosigner_core::types::MemberId;
+use cosigner_engine::call::CallError;
 use cosigner_engine::log::info;
 use cosigner_monitor::Source as _;
 use tokio::sync::watch;
@@ -23,9 +24,24 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// trips and a few disk writes, and more if a connection must be opened first.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Waits for this cosigner's turn, checks that the peers can do without it, and transfers
+/// leadership. On success, it keeps the turn until its process ends, and returns the new leader.
+pub(crate) async fn prepare(source: &StatusSource) -> Result<Option<MemberId>, CallError> {
+    let reloader = &source.keepers.reloader;
+    let obstacle = match reloader.wait_for_drain_turn(source).await {
+        None => lasting_obstacle(source).await,
+        obstacle => obstacle,
+    };
+    let result = match obstacle {
+        Some(reason) => Err(CallError::Failed(reason)),
+        None => give_up_leadership(&source.raft).await.map_err(CallError::failed),
+    };
+    result.inspect_err(|_| reloader.drain_turn.give_up())
+}
+
 /// Explains why a chain would lose its votes without this cosigner. An obstacle must outlast the
 /// peers' current reports, which may predate a peer's connection to a node.
-pub(crate) async fn lasting_obstacle(source: &StatusSource) -> Option<String> {
+async fn lasting_obstacle(source: &StatusSource) -> Option<String> {
     obstacle(source).await?;
     sleep(MAX_REPORT_AGE).await;
     obstacle(source).await
@@ -46,7 +62,7 @@ async fn obstacle(source: &StatusSource) -> Option<String> {
 
 /// Transfers leadership if this cosigner leads, while it is still signing. Returns the new leader,
 /// if one is known.
-pub(crate) async fn give_up_leadership(
+async fn give_up_leadership(
     raft: &watch::Receiver<Option<Raft>>,
 ) -> Result<Option<MemberId>, RaftError> {
     let Some(raft) = raft.borrow().clone() else { return Ok(None) };

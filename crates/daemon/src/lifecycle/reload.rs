@@ -82,6 +82,8 @@ pub(crate) struct Reloader {
     members: Option<ReloadPeers>,
     /// Whether this cosigner is about to restart. The peers ask for this.
     turn: Arc<Turn>,
+    /// The same for a drain. Both compete with the peers' reloads and drains.
+    pub(super) drain_turn: Arc<Turn>,
     /// The names of the keys that are currently failing.
     failing_keys: watch::Sender<BTreeSet<String>>,
     is_restarting: watch::Sender<bool>,
@@ -101,6 +103,7 @@ impl Reloader {
             state: watch::Sender::new(state),
             members,
             turn: Arc::default(),
+            drain_turn: Arc::default(),
             failing_keys: watch::Sender::default(),
             is_restarting: watch::Sender::default(),
             paths: PathCheck::default(),

@@ -38,7 +38,7 @@ use crate::control::{
     ShortSocketPath, ShowMissed, ShowReload, TAG_GROUPS, TransferLeadership, Withdraw, to_line,
 };
 use crate::keepers::Keepers;
-use crate::lifecycle::drain::{give_up_leadership, lasting_obstacle};
+use crate::lifecycle::drain;
 use crate::raft::RaftError;
 use crate::runtime::event::EngineEvent;
 use crate::shares::requests::ShareRequest;
@@ -349,15 +349,10 @@ impl ControlHandler {
         let mut is_draining = self.is_draining.lock().await;
         let leader = if force || *is_draining {
             status.raft.borrow().as_ref().and_then(|raft| raft.leadership().borrow().leader)
+        } else if status.cluster.is_none() {
+            return Err(CallError::Failed(STANDALONE_DRAIN_REFUSAL.to_owned()));
         } else {
-            let reason = match status.cluster {
-                None => Some(STANDALONE_DRAIN_REFUSAL.to_owned()),
-                Some(_) => lasting_obstacle(status).await,
-            };
-            if let Some(reason) = reason {
-                return Err(CallError::Failed(reason));
-            }
-            give_up_leadership(&status.raft).await.map_err(CallError::failed)?
+            drain::prepare(status).await?
         };
 
         *is_draining = true;

@@ -47,7 +47,7 @@ impl SilentPeers {
     }
 }
 
-/// Asks whether the receiver is about to restart.
+/// Asks whether the receiver is about to restart or to be drained.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct WantsTurn;
 peer_call!(WantsTurn: "wants_turn" => bool: "wants_turn", PEER_TIMEOUT);
@@ -109,7 +109,7 @@ impl ReloadPeers {
 
 impl Reloader {
     pub(crate) async fn wants_turn(&self, _: WantsTurn) -> Result<bool, CallError> {
-        Ok(self.turn.is_wanted())
+        Ok(self.turn.is_wanted() || self.drain_turn.is_wanted())
     }
 
     pub(crate) async fn serve(&self, _: Serve) -> Result<Serving, CallError> {
@@ -136,6 +136,34 @@ impl Reloader {
         let all =
             members.peers.others().into_iter().map(|member| members.wait_until_serving(member));
         join_all(all).await.into_iter().flatten().collect()
+    }
+
+    /// Waits until no peer is restarting or being drained, or explains why that took too long. The
+    /// cosigner then holds `drain_turn`.
+    pub(in crate::lifecycle) async fn wait_for_drain_turn(
+        &self,
+        source: &impl Source,
+    ) -> Option<String> {
+        let peers = &self.members.as_ref()?.peers;
+        let started = Instant::now();
+        loop {
+            let is_late = started.elapsed() > MAX_STOPPING_TIME;
+            match self.drain_turn.take(peers, &WantsTurn).await {
+                Err(other) if is_late => {
+                    return Some(format!("cosigner {other} is stopping first"));
+                }
+                Err(_) => {}
+                // A peer that is stopping falls silent before it disconnects.
+                Ok(mut silent) => {
+                    let offline: Vec<u16> = source.status().await?.unavailable_members().collect();
+                    silent.retain(|member| !offline.contains(&member.get()));
+                    if silent.is_empty() || is_late {
+                        return None;
+                    }
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the reason why this cosigner must not restart now. If there is none, the cosigner

@@ -5,36 +5,69 @@
 
 groups:
   - name: cosigner
+    interval: 15s
     rules:
-      # Chains that nobody expects to sign. A cosigner that is not ready may have missed a resume. A chain that merely
-      # vanishes from the settings may be an accident, so it becomes idle only after 30 minutes.
+      # Chains whose validator may miss blocks. A cosigner that is not ready may have missed a resume.
+      - record: cosigner:chain_stopped_on_purpose
+        expr: |
+          max by (job, chain_id) (cosigner_chain_state{state=~"paused|removed"} and on (job, instance) cosigner_ready == 1)
+            unless on (job, chain_id) cosigner_chain_state{state!~"paused|removed"}
+
+      # A cosigner's own reasons to expect no signature. One that reports no outcome cannot watch the next signer.
+      - record: cosigner:key_inactive
+        expr: |
+          cosigner_chain_state{state=~"paused|staged|removed"}
+          or (cosigner_chain_state{state="handed_over"} and on (job, instance, chain_id) cosigner_vote_outcome)
+          or (cosigner_chain_state{state!="active"} and on (job, instance, chain_id) cosigner_vote_outcome{outcome="voting"})
+
+      # Chains that nobody expects the cosigners to sign. A chain that merely vanishes from the settings may be an
+      # accident, so it becomes idle only after 30 minutes.
       - record: cosigner:chain_idle
         expr: |
-          max by (job, chain_id) (
-            cosigner_chain_state{state=~"paused|staged|removed"} and on (job, instance) cosigner_ready == 1
-          )
-            unless on (job, chain_id) cosigner_chain_state{state!~"paused|staged|removed"}
+          max by (job, chain_id) (cosigner:key_inactive and on (job, instance) cosigner_ready == 1)
+            unless on (job, chain_id) (cosigner_chain_state unless on (job, instance, chain_id) cosigner:key_inactive)
           or
           max by (job, chain_id) (max_over_time(cosigner_validators_connected[1d]))
             unless on (job, chain_id) max_over_time(cosigner_validators_connected[30m])
             and on (job) cosigner_ready == 1
 
-      # The range keeps the last value when all cosigners are down.
+      # The outcome decides, whatever the state of the key. The second part covers a key that should be signing, and needs
+      # no outcome. Its range keeps the last value when all cosigners are down.
       - alert: CosignerVotesStopped
         expr: |
-          time() - (
-            max by (job, chain_id) (max_over_time(cosigner_last_signed_timestamp_seconds{kind="precommit"}[1d]))
-            or
-            max by (job, chain_id) (
-              cosigner_validators_connected * 0 + on (job, instance) group_left cosigner_start_timestamp_seconds
-            )
-          ) > 60
-          unless on (job, chain_id) cosigner:chain_idle
+          (
+            max by (job, chain_id) (cosigner_vote_outcome{outcome=~"not_voting|unseen"})
+            unless on (job, chain_id) cosigner_vote_outcome{outcome="voting"}
+            unless on (job, chain_id) cosigner:chain_stopped_on_purpose
+          )
+          or
+          (
+            time() - (
+              max by (job, chain_id) (max_over_time(cosigner_last_signed_timestamp_seconds{kind="precommit"}[1d]))
+              or
+              max by (job, chain_id) (
+                cosigner_validators_connected * 0 + on (job, instance) group_left cosigner_start_timestamp_seconds
+              )
+            ) > 60
+            unless on (job, chain_id) cosigner:chain_idle
+          )
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.chain_id }}: no vote signed for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.chain_id }}: no vote of the validator has been seen for over a minute"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignervotesstopped
+      - alert: CosignerVotesStopped
+        expr: |
+          max by (job, chain_id) (
+            cosigner_chain_state{state="handed_over"} and on (job, instance, chain_id) cosigner_vote_outcome{outcome="unknown"}
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.chain_id }}: the key was handed over, and its validator cannot be watched"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesstopped
 
@@ -46,11 +79,14 @@ groups:
           (
             sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit="absent"}[5m]))
               > sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit=~"commit|nil"}[5m]))
-            or
+            unless on (job, chain_id) cosigner:chain_stopped_on_purpose
+          )
+          or
+          (
             sum by (job, chain_id) (increase(cosigner_missed_precommits_total[5m]))
               > sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="precommit", result="signed"}[5m]))
+            unless on (job, chain_id) cosigner:chain_idle
           )
-          unless on (job, chain_id) cosigner:chain_idle
         for: 10m
         labels:
           severity: critical

@@ -1,6 +1,7 @@
 //! Collects the status and the vote history of this cosigner and its peers.
 
 pub(crate) mod backups;
+mod block_clock;
 mod connections;
 pub(crate) mod explainer;
 mod missed_renames;

@@ -25,7 +25,7 @@ impl FaultAdvice {
             NodeFault::NotListening => (
                 Code::RelayAway,
                 "is not listening",
-                format!("start the relay. If it is running, check the firewall, and {compare}"),
+                format!("start the relay, or if it is running, check the firewall, and {compare}"),
             ),
             NodeFault::Unreachable => (
                 Code::RelayAway,
@@ -47,7 +47,7 @@ impl FaultAdvice {
                 "refuses the cosigner's identity",
                 format!(
                     "if the chain expects this cosigner's key, run `{init} --signer {signer}` on \
-                     the node's machine, and restart the relay. Without a relay, put that ID into \
+                     the node's machine and restart the relay, or without one put that ID into \
                      the node's priv_validator_laddr. In a key rotation, the unused key must stay \
                      disconnected"
                 ),

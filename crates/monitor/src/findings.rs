@@ -4,7 +4,7 @@
 //! [`derive_findings`] takes three steps:
 //!
 //! 1. `readiness` decides which chains are stopped on purpose, who can sign, and who
-//!    is ready.
+//!    is ready. `outcome` judges whether each validator is voting.
 //! 2. Each other module reports the findings of its subject, one for each chain and cosigner.
 //! 3. `causes` links each symptom to its cause, and sorts the causes first.
 //!
@@ -17,6 +17,7 @@ mod chains;
 mod groups;
 mod members;
 mod nodes;
+mod outcome;
 mod readiness;
 mod reasons;
 mod slow_route;
@@ -39,6 +40,7 @@ pub use timeline::Timeline;
 /// the start times afterwards.
 pub fn derive_findings(view: &mut View) {
     derive_readiness(view);
+    outcome::derive_outcomes(view);
     view.findings = causes::arrange(all_findings(view));
 }
 
@@ -70,6 +72,9 @@ fn all_findings(view: &View) -> Vec<Finding> {
             found.extend(nodes::findings(view, own, chain));
             found.extend(slow_route::finding(view, &chain.id));
             found.extend(votes::findings(view, chain));
+        } else {
+            found.extend(outcome::finding(chain));
+            found.extend(standing::staged_outside_set(view, chain));
         }
         findings.extend(found.into_iter().map(|finding| finding.with_chain(&chain.id)));
     }

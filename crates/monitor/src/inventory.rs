@@ -84,34 +84,23 @@ impl InventoryChanges {
         }
 
         let has_only_additions = !self.members && !self.certificates && self.reshared.is_empty();
-        if has_only_additions && self.renamed.len() == self.added.len() {
-            let command = |(from, to): &(String, String)| {
-                format!(
-                    "`cosigner chain rename --chain-id {from} --to {to}`",
-                    from = shell_quote(&from),
-                    to = shell_quote(&to)
-                )
-            };
-            let commands: Vec<String> = self.renamed.iter().map(command).collect();
+        if let Some((from, to)) = self.renamed.first()
+            && has_only_additions
+            && self.renamed.len() == self.added.len()
+        {
             return format!(
                 "cosigner {member} catches up by itself once it reaches a threshold of the others. If \
-                 it does not, {} shows why",
-                commands.join(" and ")
+                 it does not, `cosigner chain rename --chain-id {from} --to {to}` shows why",
+                from = shell_quote(&from),
+                to = shell_quote(&to)
             );
         }
 
-        let import = if has_only_additions {
-            format!(
-                "if you have the missing share files, import them on cosigner {member}. Otherwise "
-            )
-        } else {
-            String::new()
-        };
+        let import = if has_only_additions { "import the missing share files, " } else { "" };
         format!(
-            "{import}empty the home directory of cosigner {member} while it is stopped, and \
-             restore a newer backup. If you have none, run `cosigner join` there and pass its join \
-             request to `cosigner propose --replace` on another cosigner. Do not start a cosigner \
-             that has been removed or replaced. See docs/recovery.md"
+            "on cosigner {member}, {import}restore a newer backup into an empty home directory, or \
+             run `cosigner join` to replace it. Do not start a cosigner that has been removed or \
+             replaced. See docs/recovery.md#an-obsolete-backup"
         )
     }
 }
@@ -168,16 +157,24 @@ mod tests {
             (
                 inventory("abcd", &[("x", "k", 3)]),
                 "members have joined or left, and chain x was reshared",
-                "--replace",
+                "cosigner join",
             ),
             (
                 inventory("abz", &[("x", "k", 2)]),
                 "a cosigner was replaced or has a new certificate",
-                "--replace",
+                "cosigner join",
             ),
-            (inventory("abc", &[("x", "l", 1), ("y", "m", 1)]), "2 chains were added", "--replace"),
+            (
+                inventory("abc", &[("x", "l", 1), ("y", "m", 1)]),
+                "2 chains were added",
+                "cosigner join",
+            ),
             (inventory("abc", &[("x", "k", 2), ("y", "k", 2)]), "chain y was added", "x --to y"),
-            (inventory("abc", &[("x", "k", 2), ("y", "k", 3)]), "chain y was added", "--replace"),
+            (
+                inventory("abc", &[("x", "k", 2), ("y", "k", 3)]),
+                "chain y was added",
+                "cosigner join",
+            ),
         ] {
             let changes = now.changes_since(&backup).unwrap();
             assert_eq!(changes.to_string(), description);

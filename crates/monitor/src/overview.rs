@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use cosigner_engine::code::in_words;
 
-use super::status::{ChainRow, ChainStatus, Code, Finding, Level, Status};
+use super::status::{ChainRow, ChainStatus, Code, Finding, Level, Status, VoteOutcome};
 use super::view::View;
 
 impl View {
@@ -30,9 +30,21 @@ pub(crate) fn overview(view: &View) -> Vec<ChainRow> {
     rows
 }
 
-/// The state of the cluster in a few words, for the page and for `status`.
+/// The state of the cluster in a few words, for the page and for `status`. A validator that is not
+/// voting comes before everything else.
 pub fn headline(findings: &[Finding], rows: &[ChainRow]) -> String {
     let all = rows.len();
+    for (outcome, text) in [
+        (VoteOutcome::NotVoting, "The validator is not voting"),
+        (VoteOutcome::Unseen, "The validator is not known to be voting"),
+    ] {
+        match rows.iter().filter(|row| row.outcome.as_ref() == Some(&outcome)).count() {
+            0 => {}
+            _ if all == 1 => return text.to_owned(),
+            count => return format!("{text} on {count} of {all} chains"),
+        }
+    }
+
     let failing = rows.iter().filter(|row| row.level == Level::Problem).count();
     let stopped = rows.iter().filter(|row| row.is_stopped).count();
     let signing = rows.iter().filter(|row| !row.is_stopped && row.node_connected).count();
@@ -86,6 +98,7 @@ fn row(view: &View, chain: &ChainStatus) -> ChainRow {
         causes: distinct(findings.iter().map(cause)),
         state: chain.describe_state(),
         is_stopped: chain.stopped.is_some(),
+        outcome: chain.outcome.clone(),
         height: heights.max(),
         able: chain.able.len(),
         threshold: chain.threshold,

@@ -12,13 +12,14 @@ use cosigner_engine::standing::Standing;
 use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
-pub use codes::{CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop};
+pub use codes::{
+    BlockVote, CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop, VoteOutcome,
+};
 pub use connection::{ConnectionStatus, MisplacedStatus};
 
 /// Instructions for a cosigner that has no key yet.
 pub const NO_KEY_REMEDY: &str = "generate a new key with `cosigner keygen`, or split an existing \
-                           validator key with `cosigner split-key --members cluster.toml` and run \
-                           `cosigner share import` on each cosigner";
+    validator key and import its shares. See docs/members-first.md#2-generate-the-key";
 
 /// The response body of `/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -141,6 +142,9 @@ pub struct ChainRow {
     /// Whether the cluster deliberately does not sign for the chain.
     #[serde(default)]
     pub is_stopped: bool,
+    /// Whether the validator is voting. Older releases do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<VoteOutcome>,
     /// The height of the highest watermark.
     pub height: Option<i64>,
     /// How many cosigners can sign now.
@@ -234,6 +238,19 @@ pub struct RpcStatus {
     pub backlog: u64,
 }
 
+/// What the latest compared blocks show of the validator's precommit.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LatestBlocks {
+    pub vote: BlockVote,
+    /// The height of the last of them.
+    pub height: i64,
+    pub in_a_row: u64,
+    /// How long this process has known the last of them.
+    pub age_seconds: u64,
+    /// Whether it was already known at startup, and so may be of any age.
+    pub is_from_history: bool,
+}
+
 /// What the chain check of one cosigner has found.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -305,6 +322,9 @@ pub struct ChainStatus {
     /// The online cosigners whose path to a node of the chain is known to work.
     #[serde(default)]
     pub reaching_node: Vec<u16>,
+    /// The cosigners that a node of the chain is using.
+    #[serde(default)]
+    pub serving: Vec<u16>,
     /// The online cosigners that can use the whole key. Absent for a split key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reaching_key: Option<Vec<u16>>,
@@ -326,6 +346,12 @@ pub struct ChainStatus {
     /// The last height whose block any cosigner has compared with the signed votes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_height: Option<i64>,
+    /// Absent until a block has been compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latest_blocks: Option<LatestBlocks>,
+    /// Whether the validator is voting. Absent in a report to a peer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<VoteOutcome>,
     #[serde(default)]
     pub chain_check: ChainCheckStatus,
     /// Absent without a recent answer from the chain's slashing module. A report to a peer has only
@@ -345,6 +371,9 @@ pub struct ChainStatus {
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<KeyStateCode>,
+    /// Whether the key counts as handed over without having been exported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_left_out: bool,
     /// The stop that keeps the cluster from signing for this chain. Absent if it should be signing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Stop>,

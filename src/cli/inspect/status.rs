@@ -4,6 +4,7 @@ use std::fmt::{self, Display, Formatter};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use cosigner_core::types::{MemberId, name_members};
 use cosigner_engine::code::join;
 use cosigner_home::Home;
 use cosigner_monitor::{
@@ -139,7 +140,7 @@ impl Display for Screen<'_> {
             write!(out, "\n{}", ChainTable(&status.overview))?;
         }
         let mut detailed = status.chains.iter().filter(|chain| self.is_detailed(&chain.id));
-        detailed.try_for_each(|chain| write_chain(chain, out))?;
+        detailed.try_for_each(|chain| write_chain(status.node_id, chain, out))?;
 
         if let Some(service) = &status.service {
             write_service(service, out)?;
@@ -153,7 +154,7 @@ impl Display for Screen<'_> {
     }
 }
 
-fn write_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
+fn write_chain(me: u16, chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
     let ChainStatus { id, backend, threshold, members, counts, address, valcons, .. } = chain;
     write!(out, "\n{id}  {backend}, {threshold}-of-{members}  {}", chain.describe_state())?;
     match chain.watermark {
@@ -162,7 +163,14 @@ fn write_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
         None => write!(out, "  watermark never signed")?,
     }
 
-    write!(out, "\n  address {address}  {valcons}\n  signed {}  ", counts.signed)?;
+    writeln!(out, "\n  address {address}  {valcons}")?;
+    if chain.serving.iter().any(|id| *id != me) {
+        let members = chain.serving.iter().filter_map(|id| MemberId::new((*id).into()).ok());
+        writeln!(out, "  node connected to {}", name_members(&Vec::from_iter(members)))?;
+    }
+
+    let scope = if *members > 1 { "requests to this cosigner: " } else { "" };
+    write!(out, "  {scope}signed {}  ", counts.signed)?;
     write!(
         out,
         "repeated {}  denied {}  failed {}",

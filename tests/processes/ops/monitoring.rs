@@ -2,6 +2,7 @@
 //! cosigners. `scripts/test monitoring` installs it, and also runs `promtool` over
 //! `tests/fixtures/alert_tests.yml`.
 
+mod paging;
 mod prometheus;
 
 use std::collections::BTreeSet;
@@ -182,6 +183,7 @@ fn accelerated(rules: &str) -> String {
             rules = rules.replace(&now, &then);
         }
     }
+    let rules = rules.replace("interval: 15s", "interval: 500ms");
     rules.replace("[1h]", "[1m]").replace("[1d]", "[24m]").replace("for: 1d", "for: 2s")
 }
 

@@ -3,6 +3,8 @@
 //!
 //! In JSON, a finding's code is the field `word`.
 
+mod remedy;
+
 use serde_json::Value;
 
 use super::cli::output_of;
@@ -18,6 +20,9 @@ pub fn get(cluster: &Cluster, id: usize, path: &str) -> String {
 pub fn wait_finding(cluster: &Cluster, id: usize, code: &str) -> String {
     let poll = || {
         let status = cluster.try_status(id)?;
+        for finding in status["findings"].as_array()? {
+            remedy::assert_short(finding["remedy"].as_str().unwrap());
+        }
         let finding =
             status["findings"].as_array()?.iter().find(|finding| finding["word"] == code)?;
         let [text, remedy] = ["text", "remedy"].map(|field| finding[field].as_str().unwrap());

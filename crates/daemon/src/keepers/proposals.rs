@@ -89,8 +89,8 @@ impl Keepers {
                 chain_id: action.chain().map(ToString::to_string),
                 text: format!("{action} is waiting for approvals"),
                 remedy: format!(
-                    "run {command} on the other cosigners. If enough have approved, check the log. \
-                     To cancel, run `cosigner approve --withdraw` on each cosigner that approved it"
+                    "run {command} on the other cosigners, or check the log if enough have. To \
+                     cancel, approve with `--withdraw` on each cosigner that approved it"
                 ),
             })
         };

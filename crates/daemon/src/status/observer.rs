@@ -78,8 +78,10 @@ impl Observer {
     /// Shows the cluster to everything that follows it over time. The peers' statuses move into the
     /// view and back, because copying them would cost more than the diagnosis.
     fn publish_view(&self, own: Status) {
-        let StatusSource { me, chains, standings, .. } = &self.source;
+        let StatusSource { me, chains, standings, explainer, .. } = &self.source;
         self.observed.send_modify(|observed| {
+            observed.block_clock.update(explainer.memory.history(), chains.keys());
+
             let mut members = std::mem::take(&mut observed.others);
             members.insert(*me, Ok(own));
             let mut view = observed.diagnose(*me, members);

@@ -36,6 +36,7 @@ use crate::runtime::event::{EngineEvent, EngineStatus};
 use crate::runtime::peer_calls;
 use crate::service_host::ServiceView;
 use crate::status::backups::HomeFacts;
+use crate::status::block_clock::BlockClock;
 use crate::status::connections;
 use crate::status::explainer::Explainer;
 use crate::status::standings::Standings;
@@ -217,10 +218,9 @@ impl StatusSource {
 
         if let Some(chain) = engine.snapshot.unserved.first() {
             return Some(format!(
-                "this cosigner has a share for chain {chain} but does not serve it. If the chain \
-                 was moved out or removed, that is expected: do not re-add it while another signer \
-                 has the key. If the chain is new, run `cosigner reload`, or copy its [[chain]] \
-                 table from another cosigner's cosigner.toml"
+                "this cosigner has a share for chain {chain} but does not serve it, so if the chain \
+                 is new, copy its [[chain]] table from another cosigner and run `cosigner reload`. \
+                 If it was moved out or removed, do not re-add it while another signer has the key"
             ));
         }
 
@@ -355,6 +355,9 @@ impl StatusSource {
                 .and_then(|record| record.suspended_at())
                 .map(Height::get),
             compared_height: blocks.flatten().filter(|_| is_compared).map(|heights| heights.to),
+            latest_blocks: self.observed.borrow().block_clock.latest(chain).filter(|_| is_compared),
+            outcome: None,
+            serving: Vec::new(),
             id: chain.to_string(),
             backend: facts.backend.to_owned(),
             public_key: STANDARD.encode(facts.public_key.as_bytes()),
@@ -368,6 +371,7 @@ impl StatusSource {
                 step: step.number(),
             }),
             pause_approved: record.as_ref().is_some_and(|it| it.is_pause_approved(threshold)),
+            is_left_out: record.as_ref().is_some_and(is_left_out),
             key_state: record.map(|record| shown_state(&record).into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
@@ -436,6 +440,7 @@ pub(crate) struct Observed {
     pub(crate) votes: Arc<BTreeMap<String, Vec<Vote>>>,
     pub(crate) refusals: BTreeMap<MemberId, Refusal>,
     pub(crate) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,
+    pub(super) block_clock: BlockClock,
     pub(crate) timeline: Timeline,
 }
 
@@ -475,6 +480,11 @@ fn shown_state(record: &Record) -> &'static str {
     }
 }
 
+/// Whether the key is shown as handed over, although no export has named a next signer.
+fn is_left_out(record: &Record) -> bool {
+    shown_state(record) == KeyState::LeftOut.code() && record.state() != KeyState::HandedOver
+}
+
 #[cfg(test)]
 mod tests {
     use cosigner_core::watermark::Epochs;
@@ -488,5 +498,6 @@ mod tests {
 
         let returned = staged.with_epochs(Epochs { handover: Epoch(5), ..Epochs::NONE });
         assert_eq!(shown_state(&returned), "handed_over");
+        assert!(is_left_out(&returned));
     }
 }

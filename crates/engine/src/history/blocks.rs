@@ -103,6 +103,14 @@ impl Blocks {
         self.run_at(height).map_or(Author::Unremarkable, Run::author)
     }
 
+    /// The outcome of the latest block that could be read, and the heights since it last differed.
+    pub fn latest_known(&self) -> Option<(InBlock, HeightRange)> {
+        let mut known = self.runs.iter().rev().filter(|run| run.vote() != InBlock::Unknown);
+        let last = known.next()?;
+        let first = known.take_while(|run| run.vote == last.vote).last().unwrap_or(last);
+        Some((last.vote(), HeightRange { from: first.from, to: last.to }))
+    }
+
     fn run_at(&self, height: i64) -> Option<&Run> {
         let run = self.runs.get(self.runs.partition_point(|run| run.to < height));
         run.filter(|run| run.from <= height)

@@ -92,7 +92,7 @@ const UNLISTED_HOLDER_REASON: &str = "another cosigner reports that it holds a s
 /// Status text for a peer whose answer is insufficient because its shares are stale.
 const STALE_SHARES_REASON: &str = "it answered, but its shares are stale, so it does not know which \
     cosigners have signed since. If this cosigner's disk was never rolled back or restored, stop \
-    this cosigner, run `cosigner state trust-disk`, start it again, and run `cosigner reshare`";
+    this cosigner, run `cosigner state trust-disk`, start it again, and reshare";
 
 /// Status text for a peer whose answer is needed to confirm what too few peers have reported.
 const UNCONFIRMED_REASON: &str = "its answer is also needed, because the other cosigners disagree about a \
@@ -104,8 +104,8 @@ const CONFIRMER_REASON: &str = "it must confirm the planned stop";
 /// Status text for a peer whose answer is needed because the share holders have changed, and this
 /// disk has no record of the change.
 const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the other cosigners and this disk \
-    disagree about which cosigners hold shares. If it has left the cluster, never start it. \
-    Instead, replace the cosigner that is waiting for it (see docs/membership.md)";
+    disagree about which cosigners hold shares; if it has left the cluster, never start it, but \
+    replace the cosigner that is waiting for it";
 
 /// An answer to a peer's recovery request. It is held back until everything that it reports is on
 /// disk.
@@ -189,9 +189,9 @@ impl StateRecovery {
             "it has no share: run `cosigner reshare` on another cosigner"
         } else {
             "its member list does not include this chain: stop that cosigner and run \
-             `cosigner share import` with its share file. If there is no such file, replace the \
-             cosigner, starting from an empty home directory (see docs/membership.md). For a \
-             renamed chain, repeat `cosigner chain rename` instead"
+             `cosigner share import` with its share file, or repeat the rename of a renamed chain. \
+             If there is no such file, replace the cosigner. See \
+             docs/membership.md#replace-a-cosigner"
         }
         .to_owned()
     }

@@ -45,7 +45,7 @@ impl Standing {
             ),
             StandingState::Tombstoned => Advice::new(
                 "the validator is tombstoned for a double sign, and can never vote again",
-                "confirm this on a second node. Then stop every signer that uses this key, and keep \
+                "confirm this on a second node, then stop every signer that uses this key, and keep \
                  their logs and state. To validate again, create a new validator with a new key. \
                  See docs/validator.md#a-tombstoned-validator",
             ),

@@ -111,9 +111,15 @@ fn explains(cause: &Finding, symptom: &Finding) -> bool {
         Code::ChainCheckBlind => {
             matches!(cause.code, Code::RpcSilent | Code::RpcBehind | Code::BelowThreshold)
         }
+        Code::VotesStopped if is_inactive_key(cause) => true,
         Code::VotesStopped | Code::VotesMissed => stops_votes(cause),
         _ => false,
     }
+}
+
+/// Whether the finding is about a key that the whole cluster has stopped.
+const fn is_inactive_key(cause: &Finding) -> bool {
+    matches!(cause.code, Code::KeyStaged | Code::CeilingReached) && cause.member.is_none()
 }
 
 const fn hides_a_node(code: &Code) -> bool {

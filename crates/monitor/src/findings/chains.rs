@@ -55,7 +55,7 @@ fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findin
     let id = &own.id;
     let remedy = format!(
         "to set it on all cosigners, run `cosigner chain pause --chain-id {id} --at-height \
-         {lowest}`. To remove it from all, see `cosigner resume --help`",
+         {lowest}`. To remove it from all, resume the chain. See docs/chains.md#pause-a-chain",
         id = shell_quote(&id)
     );
 

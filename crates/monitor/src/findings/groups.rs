@@ -91,7 +91,7 @@ fn merge(equal: &[(usize, &Finding)]) -> Option<Finding> {
     let remedy = if all().all(|finding| finding.remedy == first.remedy) {
         first.remedy.clone()
     } else {
-        format!("for chain {chain}, {}. Do the same for the other chains", first.remedy)
+        format!("for chain {chain}, and likewise for the others, {}", first.remedy)
     };
     Some(Finding {
         chain_id: None,

@@ -76,10 +76,10 @@ pub fn refusal_status(
                  is unknown"
             ),
             format!(
-                "run `cosigner certificate show` on cosigner {peer}. If the fingerprint matches, \
-                 run `cosigner certificate accept {peer} {found}` on cosigner {me}. Otherwise the \
-                 address belongs to another cluster, so correct it. If cosigner {me} has missed a \
-                 cluster recovery, accept nothing, and stop it permanently"
+                "if cosigner {peer} itself shows that fingerprint, run `cosigner certificate accept \
+                 {peer} {found}` on cosigner {me}, and otherwise correct the address. If cosigner \
+                 {me} has missed a cluster recovery, accept nothing, and stop it permanently. See \
+                 docs/membership.md#replace-a-cosigner"
             ),
         ),
         Refusal::UnknownThere(own) => (
@@ -88,10 +88,10 @@ pub fn refusal_status(
                  not in its member list"
             ),
             format!(
-                "if cosigner {me} has left the cluster, stop it permanently. If it has recently \
-                 joined, run `cosigner member add` with its join request on cosigner {peer}. If it \
-                 was replaced or its certificate was rotated, run `cosigner certificate accept \
-                 {me} {own}` on cosigner {peer}"
+                "if cosigner {me} has left the cluster, stop it permanently. If it was replaced or \
+                 its certificate was rotated, run `cosigner certificate accept {me} {own}` on \
+                 cosigner {peer}, and if it has recently joined, add it there. See \
+                 docs/membership.md#add-a-cosigner"
             ),
         ),
         Refusal::FormerHere(member) => (
@@ -136,15 +136,17 @@ fn link(view: &View, own: &Status, member: &MemberStatus) -> Option<Finding> {
         return None;
     }
 
-    let redundancy = match own.spare_cosigners() {
-        None => String::new(),
-        Some(0) => ". The other cosigners are still signing, but one more failure will stop \
-                    signing. Until this is fixed, do not reboot another machine"
+    let outlook = match own.spare_cosigners() {
+        None => "If several machines are lost, start none from a backup, but recover the cluster"
             .to_owned(),
-        Some(spare) => format!(
-            ". The other cosigners are still signing, and the cluster can lose {spare} more"
-        ),
+        Some(0) => {
+            "One more failure will stop signing, so do not reboot another machine".to_owned()
+        }
+        Some(spare) => {
+            format!("The others are still signing, and the cluster can lose {spare} more")
+        }
     };
+    let section = own.spare_cosigners().map_or("recover-the-cluster", |_| "restore-a-cosigner");
     let has_left = view.statuses().any(|peer| {
         peer.member_list_version > own.member_list_version
             && peer.members.iter().all(|listed| listed.id != *id)
@@ -152,7 +154,10 @@ fn link(view: &View, own: &Status, member: &MemberStatus) -> Option<Finding> {
     let remedy = if has_left {
         "do not start it, because it has left the cluster".to_owned()
     } else {
-        let advice = format!("start it, or check the network if it is already running{redundancy}");
+        let advice = format!(
+            "start it, or check the network if it is already running. {outlook}. See \
+             docs/recovery.md#{section}"
+        );
         before_starting_a_cosigner(view, &advice)
     };
 
@@ -306,7 +311,7 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
          accepts only one identity"
     );
     let remedy = "use `cosigner peer-id` to find the cosigner whose peer ID the node expects. Copy \
-                  its identity.json to the other cosigner, and run `cosigner reload` there";
+                  its identity.json to the other cosigner, and reload that one";
     (is_shared && ours != theirs).then(|| Finding::warning(Code::IdentityDiffers, text, remedy))
 }
 

@@ -38,7 +38,8 @@ pub(super) fn derive_readiness(view: &mut View) {
     attribute_stale_shares(view);
 
     // For each chain: why the cluster has stopped it, the cosigners that do not sign because their
-    // watermark is ahead of the chain or because only they have stopped, and who reaches a node.
+    // watermark is ahead of the chain or because only they have stopped, and who reaches or
+    // serves a node.
     let chain_facts = |id: &str| {
         let reports = ChainSurvey::new(view, id);
         let stop = reports.stop();
@@ -50,13 +51,15 @@ pub(super) fn derive_readiness(view: &mut View) {
         }
         let nodes = view.nodes(id).filter(|(_, node)| view.works(node));
         let reaching_node: BTreeSet<u16> = nodes.map(|(status, _)| status.node_id).collect();
-        (id.to_owned(), (stop, idle, reaching_node))
+        let used = view.nodes(id).filter(|(_, node)| node.connected);
+        let serving: BTreeSet<u16> = used.map(|(status, _)| status.node_id).collect();
+        (id.to_owned(), (stop, idle, reaching_node, serving))
     };
     let facts: BTreeMap<String, _> = all_chains(view).into_iter().map(chain_facts).collect();
 
     for Status { node_id, members, chains, .. } in view.members.values_mut().flatten() {
         for chain in chains {
-            let Some((stop, idle, reaching_node)) = facts.get(&chain.id) else { continue };
+            let Some((stop, idle, reaching_node, serving)) = facts.get(&chain.id) else { continue };
             chain.stopped.clone_from(stop);
             chain.able = able_holders(*node_id, members, chain);
             chain.able.retain(|member| !idle.contains(member));
@@ -64,6 +67,7 @@ pub(super) fn derive_readiness(view: &mut View) {
             // A peer's last report outlives its connection.
             let is_online = |id: &u16| members.iter().all(|it| it.id != *id || it.connected);
             chain.reaching_node = reaching_node.iter().copied().filter(is_online).collect();
+            chain.serving = serving.iter().copied().filter(is_online).collect();
         }
     }
 
@@ -290,50 +294,62 @@ fn describe_recovery(view: &View, status: &Status, recovery: &RecoveryStatus) ->
         None => format!("cosigner {}", missing.id),
     };
     let names: Vec<String> = missing.iter().map(describe).collect();
-    let remedy = describe_refusals(status).unwrap_or_else(|| way_out(view, status, recovery));
-    let remedy = before_starting_a_cosigner(view, &remedy);
+    let remedy = describe_refusals(status).or_else(|| way_out(view, status, recovery));
+    let remedy = remedy.map(|remedy| format!("; {}", before_starting_a_cosigner(view, &remedy)));
 
     // While the holders are changing or responses disagree, every listed peer must respond.
     let needed = if answered.len() < *needed { *needed } else { answered.len() + missing.len() };
 
     format!(
-        "{} of {needed} responses received, waiting for {}; {remedy}",
+        "{} of {needed} responses received, waiting for {}{}",
         answered.len(),
-        names.join(", ")
+        names.join(", "),
+        remedy.unwrap_or_default()
     )
 }
 
-/// What ends a state recovery whose peers do not answer.
-fn way_out(view: &View, status: &Status, recovery: &RecoveryStatus) -> String {
-    const RECOVER: &str = "stop all cosigners, and run `cosigner state recover-cluster` on each \
-        (see docs/recovery.md)";
-
+/// What ends a state recovery whose peers do not answer. `None` if it only waits for peers that
+/// have answered or are not listed, because their reasons have their own remedies.
+fn way_out(view: &View, status: &Status, recovery: &RecoveryStatus) -> Option<String> {
     // A cosigner with a lost state answers only after it has got enough answers itself.
     let lost = view.statuses().filter(|it| it.recovery.as_ref().is_some_and(|it| it.lost)).count();
     if lost > 1 && status.members.len().saturating_sub(lost) < recovery.needed {
-        return format!(
-            "{lost} cosigners have lost their state, so waiting cannot help: {RECOVER}"
-        );
+        return Some(format!(
+            "{lost} cosigners have lost their state, so waiting cannot help: stop all cosigners, \
+             and run `cosigner state recover-cluster` on each. See \
+             docs/recovery.md#recover-the-cluster"
+        ));
     }
 
-    let trust = if recovery.lost {
-        ","
+    let is_listed = |id| status.members.iter().any(|member| member.id == id);
+    if recovery
+        .missing
+        .iter()
+        .all(|peer| recovery.answered.contains(&peer.id) || !is_listed(peer.id))
+    {
+        return None;
+    }
+
+    let otherwise = if recovery.lost {
+        "stop all cosigners, and run `cosigner state recover-cluster` on each. See \
+         docs/recovery.md#recover-the-cluster"
     } else {
-        " and the waiting cosigner's disk was never restored or copied, stop that cosigner and run \
-         `cosigner state trust-disk`. Otherwise"
+        "run `cosigner state trust-disk` on the waiting one, but only if its disk was never \
+         restored or copied. See docs/recovery.md#when-the-other-cosigners-are-offline"
     };
-    format!("start any cosigner that is offline. If you cannot{trust} {RECOVER}")
+    Some(format!("start any cosigner that is offline. If you cannot, {otherwise}"))
 }
 
-/// Explains why each disconnected peer is disconnected. `None` unless at least one of them is
-/// running and its connection is being rejected.
+/// Explains why the disconnected peers are disconnected, with the remedy for the first rejection.
+/// `None` unless at least one of them is running and its connection is being rejected.
 fn describe_refusals(status: &Status) -> Option<String> {
     let disconnected = status.members.iter().filter(|member| !member.connected);
-    let describe = |member: &MemberStatus| match &member.refusal {
-        Some(refusal) => format!("{}: {}", refusal.text, refusal.remedy),
-        None => format!("cosigner {} is offline or unreachable: start it", member.id),
-    };
+    let first = disconnected.clone().find_map(|member| member.refusal.as_ref())?;
 
-    let all = || disconnected.clone().map(describe).collect::<Vec<_>>().join("; ");
-    disconnected.clone().any(|member| member.refusal.is_some()).then(all)
+    let describe = |member: &MemberStatus| match &member.refusal {
+        Some(refusal) => refusal.text.clone(),
+        None => format!("cosigner {} is offline or unreachable", member.id),
+    };
+    let causes: Vec<String> = disconnected.map(describe).collect();
+    Some(format!("{}: {}", causes.join("; "), first.remedy))
 }

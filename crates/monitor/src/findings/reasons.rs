@@ -6,7 +6,7 @@ use cosigner_core::fs::shell_quote;
 use cosigner_engine::wire_text;
 
 use super::readiness::{Reason, reasons, shortfall};
-use super::stops::{node_advice, resume_advice};
+use super::stops::node_advice;
 use super::{Code, Finding, Stop};
 use crate::status::{ChainStatus, Status};
 use crate::view::View;
@@ -108,9 +108,9 @@ fn finding(view: &View, status: &Status, reason: &Reason<'_>, reporter: Option<u
             "repair the disk or free up space, then restart the cosigner".to_owned()
         }
         (_, Code::CeilingReached, Some(chain)) if chain.state().is_active() => format!(
-            "run `cosigner chain pause --chain-id {}` to pause all cosigners. Or, {}",
-            shell_quote(&chain.id),
-            resume_advice(&chain.id, chain.rpc.is_some(), ", and approve it on another cosigner")
+            "run `cosigner chain pause --chain-id {}` to pause all cosigners. Or stop every other \
+             signer for this chain, and resume it. See docs/chains.md#pause-a-chain",
+            shell_quote(&chain.id)
         ),
         _ => "check the log".to_owned(),
     };

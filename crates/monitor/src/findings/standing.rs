@@ -5,7 +5,8 @@ use cosigner_core::fs::shell_quote;
 use cosigner_engine::history::{Vote, VoteVerdict};
 use cosigner_engine::standing::Advice;
 
-use super::{Code, Finding};
+use super::{Code, Finding, Stop};
+use crate::status::ChainStatus;
 use crate::view::View;
 
 pub(super) fn finding(view: &View, chain: &str) -> Option<Finding> {
@@ -41,6 +42,12 @@ pub(super) fn not_in_set(view: &View, chain: &str, votes: &[Vote]) -> Option<Fin
         },
     };
     Some(from_advice(Code::NotInSet, advice).problem_if(true))
+}
+
+/// Warns of a staged key that the chain does not know, which is often the wrong key.
+pub(super) fn staged_outside_set(view: &View, chain: &ChainStatus) -> Option<Finding> {
+    let votes = view.votes.get(&chain.id).filter(|_| chain.stopped == Some(Stop::Staged))?;
+    Some(not_in_set(view, &chain.id, votes)?.problem_if(false))
 }
 
 /// Whether the usual remedy of this finding is to start signing again, which a tombstoned validator

@@ -10,7 +10,6 @@ use cosigner_core::fs::shell_quote;
 use cosigner_core::types::Threshold;
 use cosigner_core::watermark::KeyState;
 
-use super::votes::is_recent;
 use super::{Code, Finding, Stop};
 use crate::status::finding::name_chains;
 use crate::status::{ChainStatus, DenialCode, Status};
@@ -145,40 +144,40 @@ fn leftover(chain: &str, member: u16) -> Finding {
 fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     let id = &chain.id;
     let all = || view.chain_statuses(id).map(|(_, chain)| chain);
-    let approval = match view.members.len() {
-        1 => String::new(),
-        _ => format!(
-            ", and `cosigner approve --chain-id {id}` on the other cosigners",
-            id = shell_quote(&id)
-        ),
-    };
+    let place = place_of_command(view);
     let has_rpc = all().all(|chain| chain.rpc.is_some());
+    let unwatched = if all().all(|chain| chain.rpc.is_none()) {
+        ". Without `rpc`, its validator cannot be watched"
+    } else {
+        ""
+    };
 
     Some(match chain.stopped.as_ref()? {
         Stop::Staged if chain.is_staged_at_genesis() => Finding::warning(
             Code::KeyStaged,
-            "the key is staged for a new chain ID, and signs nothing until `cosigner begin` \
-             activates it",
             format!(
-                "when the old chain has halted, remove its ID with `cosigner chain remove`. If no \
-                 other signer has used the key on the new chain, run `cosigner begin --chain-id \
-                 {id} --state-height 0`{approval}",
+                "the key is staged for a new chain ID, and signs nothing until `cosigner begin` \
+                 activates it{unwatched}"
+            ),
+            format!(
+                "when the old chain has halted, remove its ID. If no other signer has used the key \
+                 on the new chain, run `cosigner begin --chain-id {id} --state-height 0`{place}. \
+                 See docs/chains.md#change-the-chain-id",
                 id = shell_quote(&id)
             ),
         ),
         Stop::Staged => Finding::warning(
             Code::KeyStaged,
-            "the key is staged and signs nothing until `cosigner begin` activates it",
             format!(
-                "stop the old signer for this chain permanently, and copy its final state to \
-                 FILE. Then run `cosigner begin --chain-id {id} --state-file FILE`{approval}",
-                id = shell_quote(&id)
+                "the key is staged and signs nothing until `cosigner begin` activates it{unwatched}"
             ),
+            "run `cosigner-cutover` to activate it, or to finish an interrupted cutover. Never let \
+             the old signer run after that. See docs/migrate.md#the-cutover",
         ),
         Stop::Paused => {
             let ceiling = all().filter_map(|chain| chain.ceiling).min()?;
             let text = format!("signing is paused at height {ceiling} (ceiling_reached)");
-            Finding::warning(Code::CeilingReached, text, resume_advice(id, has_rpc, &approval))
+            Finding::warning(Code::CeilingReached, text, resume_advice(id, has_rpc, place))
                 .with_summary("signing is paused (ceiling_reached)")
         }
         Stop::UnapprovedPause => {
@@ -192,30 +191,28 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let upgrade = if versions.len() > 1 { "finish the upgrade, then " } else { "" };
             let remedy = format!(
                 "if the pause is intended, {upgrade}run `cosigner chain pause --chain-id \
-                 {}`{approval}. Otherwise, {}",
-                shell_quote(&id),
-                resume_advice(id, has_rpc, &approval)
+                 {}`{place}. Otherwise stop every other signer for this chain, and resume it. See \
+                 docs/chains.md#pause-a-chain",
+                shell_quote(&id)
             );
             let finding = Finding::warning(Code::CeilingReached, text, remedy).problem_if(true);
             finding.with_summary("signing has stopped at an unapproved ceiling (ceiling_reached)")
         }
         Stop::HandedOver => {
-            let text = "the key was handed over to another signer (ceiling_reached)";
+            let text =
+                format!("the key was handed over to another signer (ceiling_reached){unwatched}");
             let (state, note) = if has_rpc {
                 ("--from-chain", "")
             } else {
                 ("--state-height H", ", where H is a height that the chain has not reached yet")
             };
             let remedy = format!(
-                "to sign here again, permanently stop any other signer for this chain. Then run \
-                 `cosigner begin --chain-id {id} {state}`{note}{approval}. If the key has \
-                 moved permanently, run `cosigner chain remove --chain-id {id}`",
+                "if the key has moved permanently, remove the chain. To sign here again, \
+                 permanently stop any other signer, then run `cosigner begin --chain-id {id} \
+                 {state}`{place}{note}. See docs/chains.md#remove-a-chain",
                 id = shell_quote(&id)
             );
-            // Votes are being lost if a node is still sending its requests here.
-            let mut denials = all().filter_map(|chain| chain.last_denied.as_ref());
-            let is_needed = denials.any(|denied| is_recent(view, denied.at));
-            Finding::warning(Code::CeilingReached, text, remedy).problem_if(is_needed)
+            Finding::warning(Code::CeilingReached, text, remedy)
         }
         Stop::Recovered => {
             let advice = recovery_advice(id, all().find_map(|chain| chain.recovery)?);
@@ -225,17 +222,22 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
     })
 }
 
-pub(super) fn resume_advice(chain: &str, has_rpc: bool, approval: &str) -> String {
-    if has_rpc {
-        return format!(
-            "to resume, first stop every other signer for this chain. Then run `cosigner resume \
-             --chain-id {chain}`{approval}",
-            chain = shell_quote(&chain)
-        );
-    }
+/// Where to run a command that needs a threshold of operators.
+fn place_of_command(view: &View) -> &'static str {
+    if view.members.len() == 1 { "" } else { " on each cosigner" }
+}
+
+fn resume_advice(chain: &str, has_rpc: bool, place: &str) -> String {
+    let (precondition, flag) = if has_rpc {
+        ("first stop every other signer for this chain", "")
+    } else {
+        (
+            "make sure that no other signer has used the key since the pause, or is set up to",
+            " --no-other-signer",
+        )
+    };
     format!(
-        "to resume, make sure that no other signer has used the key since the pause, or is set up \
-         to. Then run `cosigner resume --chain-id {chain} --no-other-signer`{approval}",
+        "to resume, {precondition}. Then run `cosigner resume --chain-id {chain}{flag}`{place}",
         chain = shell_quote(&chain)
     )
 }
@@ -301,11 +303,11 @@ pub(super) fn before_starting_a_cosigner(view: &View, advice: &str) -> String {
     if at_risk.is_empty() || !at_risk.iter().all(may_be_partition) {
         return guarded;
     }
-    format!("if the missing cosigners are signing, just repair the network. Otherwise {guarded}")
+    format!("if the missing cosigners are signing, just repair the network; otherwise {guarded}")
 }
 
-pub(super) const NODE_ADVICE: &str = "if the node is running, check the network connection to it. \
-    Otherwise make sure that its priv_validator_laddr is set, so that it cannot sign with a key \
+pub(super) const NODE_ADVICE: &str = "if the node is running, check the network connection to it; \
+    otherwise make sure that its priv_validator_laddr is set, so that it cannot sign with a key \
     file, and start it";
 
 /// The advice for the unreachable nodes of `chains`.
@@ -326,7 +328,7 @@ fn with_precondition<'c>(chains: impl Iterator<Item = &'c str>, advice: &str) ->
     match chains.collect::<Vec<_>>().as_slice() {
         [] => advice.to_owned(),
         chains => format!(
-            "FIRST make sure that no other signer is using the key of {}. Only then: {advice}",
+            "FIRST make sure that no other signer is using the key of {}, and only then: {advice}",
             name_chains(chains)
         ),
     }

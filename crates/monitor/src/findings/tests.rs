@@ -1,5 +1,8 @@
 //! Checks that each finding appears exactly while its condition holds.
 
+mod outcome;
+#[path = "../../../../tests/support/src/findings/remedy.rs"]
+mod remedy;
 mod standing;
 mod whole;
 
@@ -9,7 +12,15 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::status::{MemberStatus, RpcStatus, Status};
-use crate::view::tests::{status, view, vote};
+use crate::view::tests::{status, vote};
+
+/// The view of cosigner 1. Checks the length of its remedies.
+fn view(statuses: Vec<Status>, votes: Vec<Vote>) -> View {
+    let view = crate::view::tests::view(statuses, votes);
+    group(&view.findings).iter().for_each(|group| remedy::assert_short(&group.cause.remedy));
+    view.findings.iter().for_each(|finding| remedy::assert_short(&finding.remedy));
+    view
+}
 
 fn from<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
@@ -117,9 +128,9 @@ fn every_not_ready_reason_has_a_line_and_a_finding() {
         (
             |status| (status.recovery, status.leader_id) = (from(fence()), None),
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
-             that is offline. If you cannot and the waiting cosigner's disk was never restored or \
-             copied, stop that cosigner and run `cosigner state trust-disk`. Otherwise stop all \
-             cosigners, and run `cosigner state recover-cluster` on each (see docs/recovery.md)\n",
+             that is offline. If you cannot, run `cosigner state trust-disk` on the waiting one, \
+             but only if its disk was never restored or copied. See \
+             docs/recovery.md#when-the-other-cosigners-are-offline\n",
         ),
         (|status| status.chains[0].key_state = Some("handed_over".into()), "ceiling_reached\n"),
         (
@@ -501,21 +512,15 @@ fn finding_tracks_its_duration_and_missed_votes() {
         view.findings
             .iter()
             .find(|finding| finding.code == Code::MemberAway)
-            .map(|finding| finding.age(now))
+            .map(|finding| format!("{}, {} missed", finding.age(now), finding.missed_votes))
     };
 
     assert_eq!(at(599, false, &[(1, "absent"), (2, "signed")]), None);
-    assert_eq!(at(601, true, &[(1, "absent"), (2, "signed")]).unwrap(), "for 0 s");
-    assert_eq!(
-        at(609, true, &[(2, "signed"), (3, "absent")]).unwrap(),
-        "for 8 s, 1 vote missed in that time"
-    );
-    assert_eq!(
-        at(901, true, &[(7, "absent"), (8, "signed")]).unwrap(),
-        "for 5 min, 2 votes missed in that time"
-    );
+    assert_eq!(at(601, true, &[(1, "absent"), (2, "signed")]).unwrap(), "for 0 s, 0 missed");
+    assert_eq!(at(609, true, &[(2, "signed"), (3, "absent")]).unwrap(), "for 8 s, 1 missed");
+    assert_eq!(at(901, true, &[(7, "absent"), (8, "signed")]).unwrap(), "for 5 min, 2 missed");
     assert_eq!(at(902, false, &[(8, "signed")]), None);
-    assert_eq!(at(903, true, &[(8, "signed")]).unwrap(), "for 0 s");
+    assert_eq!(at(903, true, &[(8, "signed")]).unwrap(), "for 0 s, 0 missed");
 }
 
 #[test]

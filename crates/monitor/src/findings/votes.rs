@@ -21,7 +21,7 @@ const MIN_VOTES_FOR_INTERVAL: usize = 20;
 const RECENT_REQUEST_SECS: u64 = 120;
 /// Every mainnet validator misses a vote now and then, so a warning needs this many. This many in a
 /// row mean that the validator is not voting.
-const MIN_MISSED_VOTES: usize = 3;
+pub(super) const MIN_MISSED_VOTES: usize = 3;
 /// The alert `CosignerVotesMissed` uses the same limit.
 const MAX_MISSED_PERCENT: usize = 5;
 
@@ -29,17 +29,18 @@ pub(super) fn findings(view: &View, chain: &ChainStatus) -> Vec<Finding> {
     let id = chain.id.as_str();
     let votes = view.votes.get(id).map_or(&[][..], Vec::as_slice);
 
-    let silence = not_in_set(view, id, votes).or_else(|| stopped(view, id, votes));
+    let silence = not_in_set(view, id, votes).or_else(|| stopped(view, chain, votes));
     let found = [silence, missed(view, chain, votes), height_jump(view, id)];
     found.into_iter().flatten().chain(watermark_ahead(view, chain)).collect()
 }
 
 /// `at` is the time of a request, in seconds since the Unix epoch.
-pub(super) const fn is_recent(view: &View, at: u64) -> bool {
+const fn is_recent(view: &View, at: u64) -> bool {
     at.saturating_add(RECENT_REQUEST_SECS) > view.now.0 / 1000
 }
 
-fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
+fn stopped(view: &View, own: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
+    let chain = own.id.as_str();
     let request_times: Vec<u64> = votes.iter().filter_map(|vote| vote.at).collect();
     // After a restart there may be no recorded vote. Measure from when a node last connected.
     let connected = || {
@@ -67,8 +68,17 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
         format!("{} min", quiet / 60_000)
     };
     let text = format!("no node has requested a vote for {time}");
-    let remedy = "check the node's log. The chain may have halted, the node may be offline or \
-                  catching up, or the validator may be jailed";
+    // The last blocks before a halt are compared a moment after the last request.
+    let is_chain_moving = own.latest_blocks.as_ref().is_some_and(|blocks| {
+        !blocks.is_from_history && blocks.age_seconds.saturating_mul(2000) < quiet
+    });
+    let remedy = if is_chain_moving {
+        "check the node's log, because the chain is making blocks. The node may be offline, \
+         catching up, or connected to another signer"
+    } else {
+        "check the node's log. The chain may have halted, the node may be offline or catching up, \
+         or the validator may be jailed"
+    };
 
     // Votes have not stopped if a node is retrying a failed request, because it requests no other
     // vote meanwhile. Nor have they if it is being denied below a raised watermark, because such
@@ -173,8 +183,8 @@ fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
             "the chain is at height {height}, but cosigner {member} signs nothing up to its \
              watermark at height {mark}"
         );
-        let remedy = "if the watermark was raised on purpose, wait for the chain to pass it. A \
-                      watermark is never lowered. If a testnet was restarted from genesis, see \
+        let remedy = "wait for the chain to pass it, because a watermark is never lowered. If a \
+                      testnet was restarted from genesis, see \
                       `cosigner state reset --help`";
         let finding = Finding::warning(Code::WatermarkAhead, text, remedy)
             .with_member(member)

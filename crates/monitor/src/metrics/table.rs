@@ -18,7 +18,7 @@ const CHAIN: Labels = &["chain_id"];
 
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
-pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
+pub(super) static TABLE: LazyLock<[Metric; 53]> = LazyLock::new(|| {
     [
         metric(
             "cosigner_build_info",
@@ -213,6 +213,14 @@ pub(super) static TABLE: LazyLock<[Metric; 52]> = LazyLock::new(|| {
             "1 for the chain's current state in the cluster: active, paused, unapproved_pause, \
              staged, handed_over, suspended, recovered or removed",
             chain_states,
+        ),
+        metric(
+            "cosigner_vote_outcome",
+            Gauge,
+            &["chain_id", "outcome"],
+            "1 for whether the validator is voting, whoever signs: voting, not_voting, unseen \
+             (another signer's votes cannot be seen), outside_set or unknown",
+            vote_outcomes,
         ),
         chain_gauge(
             "cosigner_nonces_ready",
@@ -601,6 +609,13 @@ fn chain_states(sample: &Sample) -> Vec<Row> {
     };
     // A served chain replaces a removed one with the same ID.
     removed.chain(served).collect::<BTreeMap<_, _>>().into_iter().map(to_row).collect()
+}
+
+fn vote_outcomes(sample: &Sample) -> Vec<Row> {
+    let to_row = |chain: &ChainStatus| {
+        Some(row([&chain.id, &chain.outcome.as_ref()?.to_string()], Value::Number(1)))
+    };
+    sample.status.chains.iter().filter_map(to_row).collect()
 }
 
 fn standings(sample: &Sample) -> Vec<Row> {

@@ -257,11 +257,11 @@ function showCluster(message) {
 }
 
 // A cause, with its symptoms and the chains' own texts folded under it.
-function finding({ level, text, remedy, since, missed_votes: missed, symptoms, details }) {
+function finding({ level, text, remedy, since, symptoms, details }) {
   const folded = (title, items) =>
     items.length ? html("details", {}, html("summary", {}, title), html("ul", {}, items)) : null;
   return html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy),
-    html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`),
+    html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC`),
     folded("Each chain", details.map((detail) => html("li", {}, sentence(detail)))),
     folded(`${symptoms.length} consequence${symptoms.length === 1 ? "" : "s"}`, symptoms.map((symptom) =>
       html("li", {}, html("strong", {}, sentence(symptom.text)), sentence(symptom.remedy)))));

@@ -284,7 +284,7 @@ code_enum! {
         ///
         /// Remedy: Check its peers, disk and CPU.
         NodeBehind,
-        /// No node has requested a vote for five block times.
+        /// No vote was requested for five block times, or nobody votes for a stopped key.
         ///
         /// Remedy: Read the node's log. The [chain may have halted](../chain-halts.md).
         ///
@@ -337,6 +337,30 @@ code_enum! {
         Recovered,
         /// Too few cosigners serve the chain, and the key is inactive on those that do.
         Removed,
+    }
+}
+
+code_enum! {
+    /// Whether the validator is voting, whoever signs for it.
+    pub enum VoteOutcome {
+        /// New blocks have its vote. Without new blocks, the cosigners are signing its votes.
+        Voting,
+        /// It is in the set and missing from the blocks, or its node's requests are not signed.
+        NotVoting,
+        /// The cosigners have stopped, and the blocks that showed another signer's votes have ended.
+        /// A key that was left out instead of exported is not known to have another signer at all.
+        Unseen,
+        OutsideSet,
+        Unknown,
+    }
+}
+
+code_enum! {
+    /// What a block shows of the validator's precommit. A nil precommit is present.
+    pub enum BlockVote {
+        Present,
+        Absent,
+        NotInSet,
     }
 }
 

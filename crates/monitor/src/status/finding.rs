@@ -70,18 +70,11 @@ impl Finding {
         Self { summary: Some(printable(summary.as_ref(), MAX_TEXT_BYTES)), ..self }
     }
 
-    /// Describes how long the finding has lasted and how many votes were missed meanwhile. `now` is
-    /// in seconds since the Unix epoch.
+    /// Describes how long the finding has lasted. `now` is in seconds since the Unix epoch.
     pub fn age(&self, now: u64) -> String {
-        let age = match now.saturating_sub(self.since) {
+        match now.saturating_sub(self.since) {
             seconds @ ..120 => format!("for {seconds} s"),
             seconds => format!("for {} min", seconds / 60),
-        };
-
-        match self.missed_votes {
-            0 => age,
-            1 => format!("{age}, 1 vote missed in that time"),
-            missed => format!("{age}, {missed} votes missed in that time"),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! A private Prometheus on loopback that scrapes much more often than one in production.
+//! A private Prometheus on loopback.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::net::SocketAddr;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use support::process::{Process, tail};
@@ -15,7 +15,6 @@ use support::{http, wait};
 /// The job name under which the cosigners are scraped.
 pub const JOB: &str = "cosigner";
 
-/// Scrapes the cosigners and evaluates the rules every half second.
 pub struct Prometheus {
     /// Declared before the directory, so that the process is gone when its files are removed.
     _process: Process,
@@ -24,17 +23,22 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
+    /// Scrapes one cluster every half second.
     pub fn start(rules: &str, cosigners: &[SocketAddr]) -> Self {
+        Self::with_jobs(rules, &[(JOB.to_owned(), cosigners.to_vec())], "500ms")
+    }
+
+    /// Scrapes each cluster under its own job name.
+    pub fn with_jobs(rules: &str, jobs: &[(String, Vec<SocketAddr>)], interval: &str) -> Self {
         let directory = tempfile::Builder::new().prefix("cosigner-test.").tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
-        let targets: Vec<_> = cosigners.iter().map(|target| format!("\"{target}\"")).collect();
-        let config = format!(
-            "global: {{ scrape_interval: 500ms, scrape_timeout: 500ms, evaluation_interval: 500ms }}\n\
-             rule_files: [alerts.yml]\n\
-             scrape_configs:\n  - job_name: {JOB}\n    static_configs: [{{ targets: [{}] }}]\n",
-            targets.join(", ")
-        );
-        fs::write(path("prometheus.yml"), config).unwrap();
+        let to_config = |(name, targets): &(String, Vec<SocketAddr>)| json!({ "job_name": name, "static_configs": [{ "targets": targets }] });
+        let config = json!({
+            "global": { "scrape_interval": interval, "scrape_timeout": interval },
+            "rule_files": ["alerts.yml"],
+            "scrape_configs": jobs.iter().map(to_config).collect::<Vec<_>>(),
+        });
+        fs::write(path("prometheus.yml"), config.to_string()).unwrap();
         fs::write(path("alerts.yml"), rules).unwrap();
 
         let mut command = Command::new("prometheus");
@@ -54,7 +58,7 @@ impl Prometheus {
         let prometheus = Self { _process: process, address, _directory: directory };
 
         // Anything that a cosigner counts before its first scrape does not show as an increase.
-        let all_up = format!("sum(up) == {}", cosigners.len());
+        let all_up = format!("sum(up) == {}", jobs.iter().flat_map(|(_, all)| all).count());
         let is_scraped = || prometheus.query(&all_up).is_ok_and(|found| !found.is_empty());
         wait::until(TIMEOUT, || "a scrape of each cosigner".into(), is_scraped);
         prometheus

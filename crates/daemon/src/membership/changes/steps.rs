@@ -396,7 +396,7 @@ fn missing_approvals(
         return Some(waiting_status(
             text,
             "run `cosigner approve` on each cosigner that has not approved. To withdraw an \
-             approval, run `cosigner approve --withdraw`",
+             approval, add `--withdraw`",
         ));
     }
 

@@ -49,8 +49,8 @@ fn inactive_only_here(chain: &ChainId, state: KeyState) -> String {
     format!(
         "its key is {state} while other cosigners are active: if you are handing the chain over, \
          stop those cosigners too. If the other signer is permanently stopped, run `cosigner \
-         approve --chain-id {chain}` on the affected cosigner, or `cosigner begin --chain-id \
-         {chain} --state-height H` with a height that the chain has not reached",
+         approve --chain-id {chain}` on the affected cosigner, or repeat the cutover there. See \
+         docs/migrate.md#the-cutover-by-hand",
         chain = shell_quote(&chain)
     )
 }

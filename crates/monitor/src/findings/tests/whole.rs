@@ -7,12 +7,12 @@ use cosigner_engine::code::in_words;
 use cosigner_net::node::NodeFault;
 use serde_json::json;
 
-use super::{from, lose_third, readyz};
+use super::{from, lose_third, readyz, view};
 use crate::findings::{Code, FindingGroup, Level, Stop, derive_findings, group};
 use crate::overview::{headline, overview};
 use crate::status::{ChainStatus, ConnectionStatus, NodeState, Status};
 use crate::view::View;
-use crate::view::tests::{view, vote};
+use crate::view::tests::vote;
 
 const CHAINS: usize = 20;
 
@@ -113,7 +113,7 @@ fn fault_on_one_chain_explains_and_marks_no_other() {
     assert_eq!(outline(&view), expected);
     assert_eq!(
         headline(&view.findings, &overview(&view)),
-        "Votes are not being signed on 2 of 20 chains"
+        "The validator is not voting on 2 of 20 chains"
     );
 }
 
@@ -140,7 +140,7 @@ fn chain_stopped_on_purpose_leaves_everyone_ready_and_needs_no_node() {
         assert!(view.statuses().all(|status| status.ready), "{stop}");
         let [finding] = view.findings.as_slice() else { panic!("{:#?}", view.findings) };
         assert!(finding.text.contains(&in_words(&stop)), "{finding}");
-        assert!(finding.remedy.contains("--chain-id c-0"), "{finding}");
+        assert!(finding.remedy.contains("--chain-id c-0") || stop == Stop::Staged, "{finding}");
         assert_eq!(finding.level == Level::Problem, stop == Stop::Suspended);
         assert_eq!(view.own().unwrap().margin().unwrap(), "the cluster can lose 1 cosigner");
     }
@@ -435,7 +435,7 @@ fn lagging_node_is_named_as_the_cause_of_missed_votes() {
 
 #[test]
 fn printed_commands_quote_the_chain_id() {
-    for (_, change) in stops() {
+    for (_, change) in stops().into_iter().filter(|(stop, _)| *stop != Stop::Staged) {
         let mut all = healthy();
         on_first_chain(&mut all, change);
         on_first_chain(&mut all, |chain| chain.id = "a $b".into());

@@ -1,6 +1,7 @@
 //! What several commands share: prompts, flags, and clients of the running cosigner.
 
 pub(super) mod approval;
+pub(super) mod chain_id_check;
 pub(super) mod chain_table;
 pub(super) mod files;
 pub(super) mod hooks;

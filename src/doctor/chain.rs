@@ -55,8 +55,9 @@ pub fn compare_with_chain(
             "the node at {rpc} is on chain {}, which is not configured on this cosigner",
             node.chain
         );
-        let remedy = "use the RPC of a configured chain. If you have renamed this chain, wait until \
-                      the node runs under the new ID";
+        let remedy = "use the RPC of a configured chain, or correct a mistyped chain ID \
+                      (docs/chains.md#correct-a-chain-id). If you have renamed this chain, wait \
+                      until the node runs under the new ID";
         return [Finding::problem(Check::Chain, text, remedy)].into_iter().chain(clock).collect();
     };
 

@@ -149,9 +149,9 @@ fn grade_relay(staged: &StagedNode<'_>, description: RelayDescription) -> Vec<Fi
     if !staged.previous_ids.iter().chain([chain]).any(|id| id.as_str() == theirs) {
         let text = format!("the relay at {address} is set up for chain {theirs:?}");
         let remedy = format!(
-            "if it belongs to that chain, correct the address in cosigner.toml. Otherwise run \
-             `cosigner relay init --config FILE --chain-id {}` with the relay's file, and restart \
-             the relay",
+            "if {chain} is a mistyped ID, run `cosigner chain remove --chain-id {}` and import the \
+             key again. Otherwise the address or the relay is wrong \
+             (docs/chains.md#correct-a-chain-id)",
             shell_quote(chain.as_str())
         );
         return vec![Finding::problem(Check::SignerPort, text, remedy)];

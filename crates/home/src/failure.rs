@@ -111,7 +111,9 @@ impl From<AdditionError> for Failure {
         match error {
             AdditionError::Home(error) => error.into(),
             AdditionError::Keystore(error) => error.into(),
-            AdditionError::NoWatermark(_) | AdditionError::Settings(..) => Self::usage(error),
+            AdditionError::NoWatermark(_)
+            | AdditionError::Settings(..)
+            | AdditionError::NodeOfAnotherChain { .. } => Self::usage(error),
             AdditionError::Watermarks(error) => error.into(),
             AdditionError::Dropped(_)
             | AdditionError::Origin(..)

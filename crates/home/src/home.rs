@@ -2,6 +2,7 @@
 //! and the operations by which commands create it and move keys into and out of it.
 
 pub mod add_chain;
+mod added_chain;
 mod addition;
 mod approval;
 pub mod backup;
@@ -29,6 +30,7 @@ pub mod share;
 mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
+pub use added_chain::AddedChain;
 pub use addition::{
     AdditionError, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
 };

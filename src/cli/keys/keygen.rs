@@ -1,8 +1,8 @@
 //! `keygen`: has a running cluster generate a new key with DKG.
 
 use cosigner_daemon::control::GenerateKey;
-use cosigner_home::Home;
 use cosigner_home::config::{Overrides, default_prefix};
+use cosigner_home::{AddedChain, Home};
 
 use crate::cli::address::{chain_id, describe};
 use crate::cli::common::network;
@@ -62,6 +62,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     network::warn_of_algorithm(&chain, args.algorithm);
 
     let wanted = args.options.settings(&chain)?;
+    args.options.check_ids(Some(home), &[AddedChain::from_settings(&wanted, false)])?;
     let request = GenerateKey {
         chain,
         threshold,

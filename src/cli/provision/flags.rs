@@ -7,9 +7,11 @@ use clap::ArgGroup;
 use cosigner_engine::chain::{RpcUrl, RpcUrls};
 use cosigner_home::config::{Bech32Prefix, KeySource, NewChain};
 use cosigner_home::provision::{FirstWatermark, NewKey};
+use cosigner_home::{AddedChain, Home};
 use cosigner_net::node::Address as ValidatorAddress;
 
 use crate::cli::address::{chain_id, prefix};
+use crate::cli::common::chain_id_check;
 use crate::cli::common::files::read_text;
 use crate::cli::common::network;
 use crate::cli::common::rpc::{UrlParser, given_urls};
@@ -62,6 +64,10 @@ pub(in crate::cli) struct ChainOptions {
     /// Watch the chain at this node RPC URL to detect another signer of the key (repeatable)
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     pub(super) rpc: Vec<RpcUrl>,
+    /// Do not compare the chain ID with the RPC, the relay or a shard's name. Use this for a chain
+    /// that has not started yet
+    #[arg(long)]
+    pub(in crate::cli) skip_chain_check: bool,
 }
 
 impl ChainArgs {
@@ -88,7 +94,8 @@ impl ChainArgs {
     /// Checks the flags that need no key, and prints the limits of the chain's network.
     pub(in crate::cli) fn check(&self) -> Result<(), Failure> {
         network::check_supported(&self.chain_id)?;
-        self.options.check_validators()
+        let settings = self.options.settings(&self.chain_id)?;
+        self.options.check_ids(None, &[AddedChain::from_settings(&settings, self.state_later)])
     }
 
     /// Combines the key with the initial watermark that the flags specify.
@@ -120,6 +127,15 @@ impl ChainOptions {
 
     pub(in crate::cli) fn rpc(&self) -> Result<Option<RpcUrls>, Failure> {
         given_urls(&self.rpc)
+    }
+
+    /// Refuses a chain ID that an RPC contradicts, or a relay that `home` can ask.
+    pub(in crate::cli) fn check_ids(
+        &self,
+        home: Option<&Home>,
+        chains: &[AddedChain],
+    ) -> Result<(), Failure> {
+        if self.skip_chain_check { Ok(()) } else { chain_id_check::check(home, chains) }
     }
 
     /// Checks the options, and returns the settings of a chain with a split key.

@@ -84,6 +84,8 @@ impl Entry {
                 bech32_prefix: bech32_prefix.map_err(|error| format!("bech32_prefix: {error}"))?,
                 validators: validators.collect::<Result<_, _>>()?,
                 rpc: rpc.collect::<Result<_, _>>()?,
+                // The import of the share files compares all chain IDs at once.
+                skip_chain_check: true,
             },
         })
     }

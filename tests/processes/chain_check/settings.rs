@@ -73,7 +73,13 @@ fn split_key_writes_the_rpc_into_every_home() {
 
     let mut split = command();
     split.args(["split-key", "--chain-id", CHAIN, "--threshold", "2", "--never-signed"]);
-    split.args(["--rpc", "https://a.example", "--rpc", "tcp://10.0.0.2:26657"]);
+    split.args([
+        "--rpc",
+        "https://a.example",
+        "--rpc",
+        "tcp://10.0.0.2:26657",
+        "--skip-chain-check",
+    ]);
     split.args((1..=3).map(|id| format!("--cosigner=10.0.0.{id}:2222")));
     assert!(
         split.arg("--key-file").arg(key).arg("--out").arg(&out).output().unwrap().status.success()

@@ -2,6 +2,8 @@
 //!
 //! Horcrux is another threshold signer, which calls its key shares "shards".
 
+mod chain_id;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

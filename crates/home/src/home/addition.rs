@@ -5,13 +5,14 @@
 //! and an interrupted addition can be repeated.
 
 use cosigner_core::added_key::{self, AddedBy, DroppedKeyError, FirstRecord, KeyPast, OriginError};
+use cosigner_core::fs::shell_quote;
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, UnixMillis};
 use cosigner_core::watermark::{
     Fault, FileError, KeyEvent, Record, Refusal, Stored, Transition, peek, transition,
 };
 use zeroize::Zeroizing;
 
-use super::{Arrival, Home, LoadError};
+use super::{AddedChain, Arrival, Home, LoadError};
 use crate::config::{ConfigError, Overrides, with_tables};
 use crate::keystore::{Keystore, KeystoreError};
 
@@ -58,6 +59,14 @@ pub enum AdditionError {
          and try again. If it has the line `validator = []`, remove that line"
     )]
     Settings(ChainId, Box<ConfigError>),
+    #[error(
+        "adding chain {added} would create a duplicate [[validator]] entry, because {address} is \
+         the node of chain {existing}. Nothing was changed. If {existing} is a mistyped ID, run \
+         `cosigner chain remove --chain-id {}` first. Otherwise correct the address \
+         (docs/chains.md#correct-a-chain-id)",
+        shell_quote(existing.as_str())
+    )]
+    NodeOfAnotherChain { added: ChainId, existing: ChainId, address: String },
     #[error(transparent)]
     Home(#[from] LoadError),
     #[error(transparent)]
@@ -203,6 +212,12 @@ pub fn settings_with_chain(
     let settings = home.settings_in(current, &Overrides::default()).map_err(LoadError::Config)?;
     if settings.chains.iter().any(|known| known.id == *chain) {
         return Ok(None);
+    }
+
+    let nodes = AddedChain::from_tables(chain, tables, false).nodes;
+    if let Some(taken) = settings.validators.iter().find(|known| nodes.contains(&known.address)) {
+        let (existing, address) = (taken.chain.clone(), taken.address.to_string());
+        return Err(AdditionError::NodeOfAnotherChain { added: chain.clone(), existing, address });
     }
 
     let invalid = |error| AdditionError::Settings(chain.clone(), Box::new(error));

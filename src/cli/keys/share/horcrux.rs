@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use cosigner_core::added_key::KeyOrigin;
-use cosigner_home::Home;
 use cosigner_home::keystore::MAX_SHARES_PER_FILE;
 use cosigner_home::share::{HorcruxExport, HorcruxShard, RunningMember};
+use cosigner_home::{AddedChain, Home};
 
 use crate::cli::address::{chain_id, describe};
+use crate::cli::common::chain_id_check::{check_shard_name, shard_chain};
 use crate::cli::common::files::files_in;
 use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::network;
@@ -47,12 +48,17 @@ impl Import<'_> {
         for (chain, file) in self.files()? {
             network::check_supported(&chain)?;
             let shard = HorcruxShard::read(&file, HOOKS)?;
+            if !self.options.skip_chain_check {
+                check_shard_name(&chain, &file)?;
+            }
             let public_key = shard.public_key();
             network::warn_of_algorithm(&chain, public_key.algorithm());
 
             let marks = self.read_state_files(home, &chain, public_key)?;
 
             let settings = self.options.settings(&chain)?;
+            let added = AddedChain::from_settings(&settings, self.is_staged());
+            self.options.check_ids(Some(home), &[added])?;
             text += &describe(public_key, &settings.bech32_prefix());
             text += &network::required_setting_lines(&chain);
             let given = self.watermark_from_flags.clone();
@@ -112,8 +118,7 @@ impl Import<'_> {
 
         let mut shards = Vec::new();
         for file in all {
-            let name = file.file_name().and_then(|name| name.to_str()?.strip_suffix("_shard.json"));
-            let Some(name) = name else { continue };
+            let Some(name) = shard_chain(&file) else { continue };
             let chain = chain_id(name)
                 .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
             if self.chain.is_none_or(|selected| *selected == chain) {

@@ -105,6 +105,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
         passphrase: &|| args.passphrase.read_existing(),
         watermark: watermark_from_flags.as_ref(),
         rpc: &|| args.options.rpc(),
+        check_chains: &|chains| args.options.check_ids(Some(home), chains),
         hooks: HOOKS,
     };
     let Some(running) = RunningMember::from_home(home)? else {

@@ -21,7 +21,7 @@ use crate::config::{parse_cluster, with_first_id, with_required_settings, with_r
 use crate::failure::Failure;
 use crate::home::add_chain::{Addition, Change, LockedHome, already_added, write_all};
 use crate::home::hooks::{Hooks, ReadPassphrase};
-use crate::home::{Home, InitialWatermark, KnownMembers};
+use crate::home::{AddedChain, Home, InitialWatermark, KnownMembers};
 use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareHead, open_share, read_head};
 
 /// A share file, and what the operator has said about it.
@@ -32,6 +32,8 @@ pub struct ShareImport<'a> {
     pub watermark: Option<&'a Record>,
     /// Returns the RPC URLs that replace the ones in the file.
     pub rpc: &'a dyn Fn() -> Result<Option<RpcUrls>, Failure>,
+    /// Verifies the IDs that were typed when the keys were split.
+    pub check_chains: &'a dyn Fn(&[AddedChain]) -> Result<(), Failure>,
     pub hooks: &'a Hooks,
 }
 
@@ -125,6 +127,14 @@ fn open(
         }
         shares.push(OpenedShare { key, share, settings, initial_watermark });
     }
+
+    // The chain of an exported share is one that its cluster already has.
+    let typed = shares.iter().filter_map(|share| {
+        let is_staged = share.initial_watermark.as_ref()?.is_staged();
+        Some(AddedChain::from_tables(&share.key.chain, &share.settings, is_staged))
+    });
+    (import.check_chains)(&typed.collect::<Vec<_>>())?;
+
     Ok(OpenedShareFile { head, list, list_text, shares })
 }
 

@@ -21,7 +21,7 @@ pub use cluster::{check_status, reach_members, refusing_members};
 pub use disk::check_disk;
 pub use machine::{check_machine, lock_holder};
 pub use signer_port::{StagedNode, VerifiedRelay, reach_nodes};
-pub use standing::{check_standing, read_standing, unreadable_standing};
+pub use standing::{check_staged_key, check_standing, read_standing, unreadable_standing};
 
 /// The severity of a finding, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cosigner_engine::chain::{RpcError, RpcUrls};
 use cosigner_engine::standing::{Advice, Standing};
+use cosigner_monitor::Code;
 use cosigner_net::rpc::{ChainReader, StandingError, StandingReader};
 
 use super::{Check, Finding};
@@ -38,6 +39,48 @@ async fn read_from(
     let blocks = ChainReader::new(urls, Duration::ZERO, chain, key).map_err(RpcError::Failed)?;
     let is_in_set = blocks.is_in_set(standing.height).await == Ok(Some(true));
     Ok(if is_in_set { standing.in_validator_set() } else { standing })
+}
+
+/// Looks for a staged key in the latest validator set, which also works without the Cosmos SDK.
+/// Returns `None` if no node of the chain has caught up, which `compare_with_chain` reports.
+pub async fn check_staged_key(
+    rpcs: impl Iterator<Item = RpcUrls>,
+    chain: &ChainId,
+    key: &PublicKey,
+) -> Option<Finding> {
+    let mut unknown = None;
+    for urls in rpcs {
+        let Ok(blocks) = ChainReader::new(&urls, Duration::ZERO, chain, key) else { continue };
+        let status = blocks.status().await.ok().filter(|status| !status.is_catching_up);
+        let Some(status) = status else { continue };
+
+        let reason = match blocks.is_in_set(status.latest).await {
+            Ok(Some(is_in_set)) => return Some(grade_staged_key(chain, key, is_in_set)),
+            Ok(None) => "the node has pruned the set".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        unknown = Some(Finding::warning(
+            Check::Standing,
+            format!("chain {chain}: cannot tell whether the staged key is a validator's: {reason}"),
+            "use an RPC that offers /validators",
+        ));
+    }
+    unknown
+}
+
+fn grade_staged_key(chain: &ChainId, key: &PublicKey, is_in_set: bool) -> Finding {
+    let subject = format!("chain {chain}: the staged key {}", hex::encode_upper(key.address()));
+    if is_in_set {
+        return Finding::ok(Check::Standing, format!("{subject} is in the validator set"));
+    }
+
+    let finding = Finding::warning(
+        Check::Standing,
+        format!("{subject} is not in the validator set"),
+        "this is expected for a validator that is new, jailed or inactive. Otherwise the key is the \
+         wrong one, so do not stop the old signer",
+    );
+    Finding { code: Some(Code::NotInSet), ..finding }
 }
 
 pub fn unreadable_standing(chain: &ChainId, error: &RpcError) -> Finding {

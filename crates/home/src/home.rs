@@ -19,6 +19,7 @@ mod keys_secret;
 mod load;
 mod member_list;
 mod noise_identity;
+mod owner;
 pub mod provision;
 mod recovery_file;
 pub mod rotation;
@@ -58,6 +59,7 @@ pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
+pub(crate) use owner::chown_command;
 pub use recovery_file::{Arrival, highest_recovery_id, store_recovery};
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
 pub use service_identity::{ServiceIdentity, ServiceIdentityError};

@@ -26,6 +26,7 @@ mod member;
 mod member_start;
 mod notes;
 mod places;
+mod service_user;
 mod standalone;
 mod standalone_start;
 mod start_count;
@@ -38,6 +39,8 @@ use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::Start;
 use cosigner_core::types::UnixMillis;
 
+use crate::home::Loaded;
+
 pub use boot_record_writer::BootRecordWriter;
 pub use command::StoppedDisk;
 pub use cosigner_core::state_current::DiskVerdict;
@@ -45,7 +48,8 @@ pub use error::{PersistError, RollbackError};
 pub use history::history_of;
 pub use member_start::{MemberStart, next_incarnation};
 pub use places::BootRecordPlaces;
-pub use standalone::{check_disk_of, record_rollback};
+pub use service_user::ServiceUser;
+pub use standalone::record_rollback;
 pub use standalone_start::{leave_out_all, start_standalone};
 pub use start_count::StartCount;
 pub use watermarks::{
@@ -62,6 +66,16 @@ pub struct OpenDisk {
     pub boot_record: BootRecordWriter,
     /// Call [`BootRecordPlaces::save`] once the boot record has been written.
     pub places: BootRecordPlaces,
+}
+
+/// Fails as a start would if its disk or boot record is refused. No watermark and no boot record
+/// changes. As in a start, the rollback of a standalone signer is noted on its disk.
+pub fn check_disk_of(loaded: &Loaded) -> Result<(), RollbackError> {
+    let Loaded { home, settings, membership, chains, .. } = loaded;
+    match membership.as_ref().zip(settings.node.as_ref()) {
+        Some((membership, node)) => MemberStart::check(home, node, membership, chains),
+        None => standalone::check_disk(home, chains),
+    }
 }
 
 pub(crate) fn now() -> UnixMillis {

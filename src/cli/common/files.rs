@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::ArgMatches;
-use cosigner_home::Home;
 use cosigner_home::destination::{Destination, reopen, unwritable};
 use cosigner_home::failure::Failure;
+use cosigner_home::{Home, hide_memory};
 use rustix::fs::{Access, OFlags, access};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -59,7 +59,11 @@ pub(in crate::cli) fn become_owner(home: &Home, matches: &ArgMatches) -> Result<
     set_thread_groups(&groups_of(&user_name(owner.uid())))
         .and_then(|()| set_thread_res_gid(group, group, group))
         .and_then(|()| set_thread_res_uid(user, user, user))
-        .map_err(|error| Failure::failed(format!("cannot become the home's owner: {error}")))
+        .map_err(|error| Failure::failed(format!("cannot become the home's owner: {error}")))?;
+
+    // Changing the user resets whether the process may be dumped.
+    hide_memory();
+    Ok(())
 }
 
 /// The supplementary groups, which may give access to an HSM.

@@ -106,10 +106,10 @@ fn changes_something(name: &str) -> bool {
     HOME_WRITERS.contains(&name) || OTHER_CHANGERS.contains(&name)
 }
 
-/// Whether root must run this command as the owner of the home directory. `config check` changes
-/// nothing, but opens the databases.
+/// Whether root must run this command as the owner of the home directory. `config check` and
+/// `doctor` change nothing, but open the databases and must see what the service sees.
 pub(in crate::cli) fn writes_home(name: &str) -> bool {
-    HOME_WRITERS.contains(&name) || name == "config check"
+    HOME_WRITERS.contains(&name) || matches!(name, "config check" | "doctor")
 }
 
 /// Adds `--json` and `--wait` to the subcommands that change something. `name` is empty at the top.

@@ -5,13 +5,15 @@ use std::fmt::Write as _;
 use cosigner_home::config::{KeySource, Settings};
 use cosigner_home::failure::Failure;
 use cosigner_home::key_health::{KeyHealth, KeyOwner, check_keys};
-use cosigner_home::rollback::check_disk_of;
 use cosigner_home::{
-    Home, HomeError, LoadError, Loaded, LoadedService, LoadedWatermark, Membership, ServiceKeyInfo,
-    check_without_lock, dropped_chain_warnings, load,
+    Home, Loaded, LoadedService, LoadedWatermark, Membership, ServiceKeyInfo, check_without_lock,
+    dropped_chain_warnings,
 };
 
-use super::preflight::{Port, REPLACE_CERTIFICATE, check_ports, service_expiry};
+use super::preflight::{
+    Checked, Port, REPLACE_CERTIFICATE, check_ports, check_service_user, check_start,
+    service_expiry,
+};
 use crate::cli::common::overrides::OverrideArgs;
 use crate::cli::common::running::is_served;
 use crate::cli::common::{network, variables};
@@ -43,17 +45,14 @@ pub(in crate::cli) struct Args {
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let overrides = args.overrides.overrides();
-    let mut loaded = match load(home, &overrides) {
-        Err(LoadError::Home(HomeError::InUse { .. })) => {
-            let settings = home.settings(&overrides)?;
-            check_without_lock(home, &settings)?;
-            warn_of_settings(home, &settings);
-            return crate::cli::print(&summary_while_running(home));
-        }
-        other => other?,
+    check_service_user(home)?;
+    let Checked::Stopped(mut loaded) = check_start(home, &overrides)? else {
+        let settings = home.settings(&overrides)?;
+        check_without_lock(home, &settings)?;
+        warn_of_settings(home, &settings);
+        return crate::cli::print(&summary_while_running(home));
     };
 
-    check_disk_of(&loaded)?;
     crate::cli::warn(&variables::unknown_variable_warnings(&loaded.settings));
     warn_of_settings(home, &loaded.settings);
 

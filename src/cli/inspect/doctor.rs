@@ -12,23 +12,25 @@ use cosigner_home::config::{
 };
 use cosigner_home::failure::{Exit, Failure};
 use cosigner_home::key_health::check_keys;
-use cosigner_home::rollback::{BootRecordPlaces, check_disk_of};
+use cosigner_home::rollback::BootRecordPlaces;
 use cosigner_home::{
-    Home, HomeError, LoadError, Loaded, LoadedWatermark, check_without_lock, load,
-    read_noise_identity,
+    Home, LoadError, Loaded, LoadedWatermark, check_without_lock, read_noise_identity,
 };
 use cosigner_monitor::{Code, Status};
 use cosigner_net::rpc::block_on;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::preflight::{Port, REPLACE_CERTIFICATE, check_ports, service_expiry};
+use super::preflight::{
+    Checked, Port, REPLACE_CERTIFICATE, check_ports, check_service_user, check_start,
+    service_expiry,
+};
 use crate::cli::common::rpc::UrlParser;
 use crate::cli::common::running::{RunningArgs, StatusClient};
 use crate::cli::common::values::now;
 use crate::doctor::{
-    Check, Finding, Level, StagedNode, check_disk, check_machine, check_standing, check_status,
-    compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
+    Check, Finding, Level, StagedNode, check_disk, check_machine, check_staged_key, check_standing,
+    check_status, compare_with_chain, lock_holder, reach_members, reach_nodes, read_standing,
     unreadable_standing,
 };
 use crate::types::{ChainId, PublicKey};
@@ -87,23 +89,23 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         running: None,
     };
     let mut cosigner_pid = None;
-    match load(home, &Overrides::default()) {
-        Ok(loaded) => match check_disk_of(&loaded) {
-            Ok(()) => {
-                let keys = loaded.chains.values();
-                let keys: Vec<_> =
-                    keys.map(|chain| (chain.settings.clone(), chain.public_key.clone())).collect();
-                report.check_stopped(loaded);
-                report.read_standings(&keys, &args.rpc);
-            }
-            Err(error) => report.add_start_failure(Check::Home, error.into()),
-        },
-        Err(LoadError::Home(HomeError::InUse { path })) => {
-            cosigner_pid = lock_holder(&path);
+    if let Err(failure) = check_service_user(home) {
+        report.add_start_failure(Check::Home, failure);
+    }
+    match check_start(home, &Overrides::default()) {
+        Ok(Checked::Stopped(loaded)) => {
+            let keys = loaded.chains.values();
+            let keys: Vec<_> =
+                keys.map(|chain| (chain.settings.clone(), chain.public_key.clone())).collect();
+            report.check_stopped(*loaded);
+            report.read_standings(&keys, &args.rpc);
+        }
+        Ok(Checked::InUse(lock)) => {
+            cosigner_pid = lock_holder(&lock);
             report.check_running(home, &args.running);
         }
-        Err(error) => {
-            report.add_start_failure(Check::Home, error.into());
+        Err(failure) => {
+            report.add_start_failure(Check::Home, failure);
             // A cosigner may still be running with the files that it loaded at startup.
             if let Ok(status) = status(home, &args.running) {
                 report.add_status(&status);
@@ -155,6 +157,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             report.running.as_ref(),
         ));
 
+        report.check_staged_keys(home, settings, &args.rpc);
+
         let chains = &settings.chains;
         let watermarks = home.watermarks();
         let configured =
@@ -188,6 +192,12 @@ fn staged_nodes<'s>(home: &Home, settings: &'s Settings) -> Vec<StagedNode<'s>> 
     nodes.collect()
 }
 
+/// The `given` URLs, or else those of the chain.
+fn rpcs_of(chain: &ChainSettings, given: &[RpcUrl]) -> impl Iterator<Item = RpcUrls> {
+    let configured = chain.rpc.clone().filter(|_| given.is_empty());
+    given.iter().cloned().map(RpcUrls::from).chain(configured)
+}
+
 fn status(home: &Home, args: &RunningArgs) -> Result<Status, Failure> {
     StatusClient::new(home, args)?.status()
 }
@@ -218,12 +228,10 @@ impl Report {
         }
     }
 
-    /// Asks the chains of a stopped cosigner. The `given` URLs replace the configured ones.
+    /// Asks the chains of a stopped cosigner.
     fn read_standings(&mut self, keys: &[(ChainSettings, PublicKey)], given: &[RpcUrl]) {
-        let readings = keys.iter().map(|(ChainSettings { id, rpc, .. }, key)| async move {
-            let configured = rpc.clone().filter(|_| given.is_empty());
-            let rpcs = given.iter().cloned().map(RpcUrls::from).chain(configured);
-            (id, read_standing(rpcs, id, key).await)
+        let readings = keys.iter().map(|(chain, key)| async move {
+            (&chain.id, read_standing(rpcs_of(chain, given), &chain.id, key).await)
         });
 
         // If no runtime can be started, `compare_with_chain` reports that.
@@ -237,6 +245,28 @@ impl Report {
                 Err(error) => self.findings.push(unreadable_standing(id, &error)),
             }
         }
+    }
+
+    /// Looks for each staged key in its validator set, unless its absence was already reported.
+    fn check_staged_keys(&mut self, home: &Home, settings: &Settings, given: &[RpcUrl]) {
+        // The check of the home directory has reported an unreadable member list.
+        let list = home.cluster().ok();
+        let checks = settings.chains.iter().filter_map(|chain| {
+            let listed = || list.as_ref()?.keys().get(&chain.id).map(|key| &key.public_key);
+            let key = listed().or(chain.public_key.as_ref())?;
+            let stored = watermark::peek(&home.watermarks(), &chain.id, &key.id()).ok()?;
+            (stored.record.is_staged() && !self.has_reported_absence(chain.id.as_str()))
+                .then(|| check_staged_key(rpcs_of(chain, given), &chain.id, key))
+        });
+
+        let findings = block_on(join_all(checks)).unwrap_or_default();
+        self.findings.extend(findings.into_iter().flatten());
+    }
+
+    fn has_reported_absence(&self, chain: &str) -> bool {
+        let mut findings = self.running.iter().flat_map(|status| &status.findings);
+        self.standings.get(chain).is_some_and(Standing::is_excluded)
+            || findings.any(|it| it.code == Code::NotInSet && it.chain_id.as_deref() == Some(chain))
     }
 
     /// Checks a stopped cosigner. The lock is released before the peers are contacted, so that a

@@ -2,15 +2,57 @@
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::process::Command;
 
 use cosigner_daemon::DaemonError;
-use cosigner_home::config::Settings;
-use cosigner_home::{Loaded, ServiceIdentity};
+use cosigner_home::config::{Overrides, Settings};
+use cosigner_home::failure::Failure;
+use cosigner_home::rollback::{ServiceUser, check_disk_of};
+use cosigner_home::{Home, HomeError, LoadError, Loaded, ServiceIdentity, load};
 
+use crate::access::user_name;
 use crate::cli::common::values::now;
 use crate::cli::run::supervisor;
+use crate::fs::shell_quote;
 
 pub(super) const REPLACE_CERTIFICATE: &str = "replace the tls_cert file and run `cosigner reload`";
+
+/// A home directory in which the checks of `start` have found no fault.
+pub(super) enum Checked {
+    Stopped(Box<Loaded>),
+    /// Another process holds this lock, so the keys and the state were not checked.
+    InUse(PathBuf),
+}
+
+/// Loads the home directory and judges its disk, with the functions that `start` uses.
+pub(super) fn check_start(home: &Home, overrides: &Overrides) -> Result<Checked, Failure> {
+    let loaded = match load(home, overrides) {
+        Err(LoadError::Home(HomeError::InUse { path })) => return Ok(Checked::InUse(path)),
+        loaded => loaded?,
+    };
+    check_disk_of(&loaded)?;
+    Ok(Checked::Stopped(Box::new(loaded)))
+}
+
+/// Fails if root could start the packaged home directory, but the service's user could not.
+pub(super) fn check_service_user(home: &Home) -> Result<(), Failure> {
+    let locked_out =
+        ServiceUser::for_root_in(home).filter(|user| home.check_user(user.uid).is_err());
+    let Some(user) = locked_out.filter(|_| !is_root_the_service()) else { return Ok(()) };
+
+    let (home, user) = (shell_quote(&home.root().display().to_string()), user_name(user.uid));
+    Err(Failure::refused(format!(
+        "{home} belongs to root, but the service runs as {user}. Run: chown -R {user}: {home}"
+    )))
+}
+
+/// Whether systemd says that the unit runs as root, or does not exist.
+fn is_root_the_service() -> bool {
+    let shown = Command::new("systemctl").args(["show", "cosigner", "--property=User"]).output();
+    shown
+        .is_ok_and(|shown| matches!(shown.stdout.trim_ascii(), b"User=" | b"User=root" | b"User=0"))
+}
 
 /// Whether the cosigner could listen on an address. Each text names the setting and the address.
 pub(super) enum Port {

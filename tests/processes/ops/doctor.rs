@@ -6,11 +6,13 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
 
 use support::cluster::{Cluster, ClusterSpec, command};
 use support::disk;
+use support::rpc::{Chain, serve, set_rpc};
 
 /// The findings of `doctor` by check, each as `level text`, and its exit code.
 struct DoctorReport {
@@ -187,6 +189,38 @@ fn doctor_checks_the_whole_key_and_the_listen_address() {
     let report = doctor(home, &[]);
     report.assert_findings("key", &["problem cannot be used"]);
     report.assert_findings("ports", &["warning is not an address of this machine"]);
+}
+
+#[test]
+fn doctor_looks_for_a_staged_key_in_the_validator_set() {
+    for spec in [ClusterSpec::new(2, 3), ClusterSpec::file(1)] {
+        let mut cluster = Cluster::new(spec.state_later());
+        let chain = Arc::new(Mutex::new(Chain { letters: "ccc".to_owned(), ..Chain::default() }));
+        set_rpc(&cluster, 1, &serve(&chain, hex::encode_upper(cluster.public_key().address())));
+        doctor(cluster.home(1), &[]).assert_findings("standing", &["ok is in the validator set"]);
+
+        "---".clone_into(&mut chain.lock().unwrap().letters);
+        let absent = ["warning is not in the validator set"];
+        doctor(cluster.home(1), &[]).assert_findings("standing", &absent);
+
+        cluster.start(1);
+        cluster.status(1);
+        let findings = doctor(cluster.home(1), &[]).findings;
+        let reports = findings.values().flatten().filter(|text| text.contains("validator set"));
+        assert_eq!(reports.count(), 1, "{findings:#?}");
+    }
+}
+
+#[test]
+fn checks_refuse_a_copy_of_a_running_cosigner() {
+    let mut cluster = Cluster::split(2, 3);
+    let copy = cluster.directory().join("copy");
+    disk::copy(cluster.home(1), &copy);
+    cluster.start(1);
+    cluster.status(1);
+
+    doctor(&copy, &[]).assert_findings("home", &["problem already running on this machine"]);
+    assert_eq!(support::cli::run(&copy, &["config", "check"], "").0, 3);
 }
 
 #[test]

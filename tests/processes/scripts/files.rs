@@ -1,6 +1,8 @@
 //! The files that commands read and write: `--out`, passphrase files, and file ownership when root
 //! runs a command on the home directory of the service's user.
 
+mod service_user;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;

@@ -5,11 +5,12 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use cosigner_core::access::{exposed_at, user_name, writable_at};
+use cosigner_core::access::{exposed_at, writable_at};
 use cosigner_core::fs::{LockFile, read_text, shell_quote};
 use cosigner_core::types::Cluster;
 use zeroize::Zeroizing;
 
+use super::owner::{describe_other_owner, explain_denial};
 use crate::config::{
     ConfigError, EffectiveSetting, Overrides, Settings, effective_settings, parse_cluster,
 };
@@ -154,7 +155,7 @@ impl Home {
 
     /// Reads the text of `cosigner.toml`, which may contain a PIN.
     pub fn settings_text(&self) -> Result<Zeroizing<String>, ConfigError> {
-        read(&self.cosigner_toml()).map_err(|error| match error {
+        self.read(&self.cosigner_toml()).map_err(|error| match error {
             ConfigError::Missing { .. } if self.member_key().exists() => {
                 ConfigError::Refused(format!(
                     "{}: this cosigner has no member list yet. Run `cosigner member list` with the \
@@ -202,7 +203,21 @@ impl Home {
 
     /// Reads the member list. An error names the file, the line and the remedy.
     pub fn cluster(&self) -> Result<Cluster, ConfigError> {
-        read_cluster(&self.cluster_toml())
+        let file = self.cluster_toml();
+        parse_cluster(&self.read(&file)?, &file)
+    }
+
+    fn read(&self, file: &Path) -> Result<Zeroizing<String>, ConfigError> {
+        read_text(file).map_err(|source| match explain_denial(&self.root, file, &source) {
+            Some(explanation) => ConfigError::Refused(explanation),
+            None => ConfigError::from_io(file, source),
+        })
+    }
+
+    /// Replaces a denied access with its remedy.
+    fn explain(&self, error: HomeError) -> HomeError {
+        let HomeError::Io { path, source } = &error else { return error };
+        explain_denial(&self.root, path, source).map_or(error, HomeError::Refused)
     }
 
     /// Refuses a home whose secrets other users can read or modify. This covers `cosigner.toml`,
@@ -211,6 +226,10 @@ impl Home {
     /// Other users may read but not write the home itself and `certificates.toml`, which controls
     /// who may connect. [`HomeError::Refused`] names the `chmod` to run.
     pub fn check_permissions(&self, is_member: bool) -> Result<(), HomeError> {
+        self.check_exposure(is_member).map_err(|error| self.explain(error))
+    }
+
+    fn check_exposure(&self, is_member: bool) -> Result<(), HomeError> {
         let mut exposed_paths = Vec::new();
         collect_exposed(&self.cosigner_toml(), &mut exposed_paths)?;
         if is_member {
@@ -244,7 +263,7 @@ impl Home {
             Err(source) if source.kind() == io::ErrorKind::NotFound => {
                 return Err(HomeError::Missing { path: self.state() });
             }
-            Err(source) => return Err(HomeError::Io { path, source }),
+            Err(source) => return Err(self.explain(HomeError::Io { path, source })),
         };
 
         match file.try_lock() {
@@ -263,7 +282,7 @@ impl Home {
     /// The databases create files as soon as they are opened, so the user must own `state/`. The
     /// exception is a volume that root owns and its group can write to. [`Home::check_permissions`]
     /// verifies that the group is the process's own.
-    fn check_user(&self, uid: u32) -> Result<(), HomeError> {
+    pub fn check_user(&self, uid: u32) -> Result<(), HomeError> {
         let path = self.state();
         // A missing directory is reported by the code that reads it.
         let Ok(metadata) = fs::metadata(&path) else { return Ok(()) };
@@ -272,14 +291,7 @@ impl Home {
         if owner == uid || is_group_volume {
             return Ok(());
         }
-
-        Err(HomeError::Refused(format!(
-            "{} belongs to user {owner}, but you are {}, so the cosigner could not use files that \
-             you write there; run: sudo -u {owner} cosigner …",
-            path.display(),
-            user_name(uid),
-            owner = user_name(owner)
-        )))
+        Err(HomeError::Refused(describe_other_owner(&self.root, &path, owner)))
     }
 }
 
@@ -356,6 +368,8 @@ fn exposed_paths_error(exposed_paths: &[ExposedPath]) -> HomeError {
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
+    use cosigner_core::access::user_name;
+
     use super::*;
 
     fn set_mode(path: &Path, mode: u32) {
@@ -405,7 +419,9 @@ mod tests {
             refused.contains(&format!("state belongs to user {name}, but you are")),
             "{refused}"
         );
-        assert!(refused.contains(&format!("sudo -u {name} cosigner")), "{refused}");
+        let remedy =
+            if us == 0 { "chown -R".to_owned() } else { format!("sudo -u {name} cosigner") };
+        assert!(refused.contains(&remedy), "{refused}");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use cosigner_core::fs::shell_quote;
 use cosigner_core::types::ChainId;
 use cosigner_core::watermark::{BootRecordError, FileError, Unproven};
 
-use crate::home::LoadError;
+use crate::home::{LoadError, chown_command};
 
 /// Any failure to store the result of the check, on the disk or in the boot record.
 pub type PersistError = Box<dyn Error + Send + Sync>;
@@ -39,10 +39,11 @@ pub enum RollbackError {
     /// Another user has started this cosigner in this boot, and owns the directory of its boot
     /// record.
     #[error(
-        "{}: another user has started this cosigner before. The boot record in this directory \
-         would still accept an older copy of this disk as current. Use `chown -R` to give the \
-         directory to the user that runs this cosigner, or reboot the machine",
-        .0.display()
+        "{}: another user has started this cosigner before, and the boot record in this directory \
+         would still accept an older copy of this disk as current. Reboot the machine, or run as \
+         root: {}",
+        .0.display(),
+        chown_command(.0)
     )]
     StartedByAnotherUser(PathBuf),
     #[error(transparent)]

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{DiskAtStart, DiskVerdict, Holders, Start, WaitingStart};
-use cosigner_core::types::{ChainId, Incarnation, Threshold, name_members};
+use cosigner_core::types::{CertificatePin, ChainId, Incarnation, Threshold, name_members};
 use cosigner_core::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Tag, Unproven};
 use cosigner_engine::log::{info, warn};
 use getrandom::SysRng;
@@ -65,6 +65,26 @@ impl MemberStart {
         Ok(member_start)
     }
 
+    /// Fails where [`Self::judge`] would, but invalidates no boot record and saves no location.
+    pub(super) fn check(
+        home: &Home,
+        node: &CosignerSettings,
+        membership: &Membership,
+        chains: &BTreeMap<ChainId, LoadedChain>,
+    ) -> Result<(), RollbackError> {
+        let places = BootRecordPlaces::locate(home, node.witness_dir.as_deref());
+        let evidence = MemberEvidence::read(home, &places, membership.name())?;
+        let current = evidence.current.as_ref();
+
+        // A cluster's first lock records when it began to sign, so join only locks that are held.
+        let is_held = |name: &String| {
+            current.is_some_and(|record| record.lock_file(name, Sharing::Nobody).is_err())
+        };
+        lock_keys_for_cluster(current, file_names(chains).filter(is_held), membership)?;
+
+        forgotten_boot_records(&places, membership.name()).try_for_each(|record| record.map(drop))
+    }
+
     fn judge_in(
         home: &Home,
         places: BootRecordPlaces,
@@ -76,7 +96,7 @@ impl MemberStart {
         let is_lost = has_lost_state(incarnations, chains);
         let evidence = MemberEvidence::read(home, &places, membership.name())?;
         let current = evidence.current.as_ref();
-        lock_keys_for_cluster(current, chains, membership.cluster.members_hash().0)?;
+        lock_keys_for_cluster(current, file_names(chains), membership)?;
 
         let disk = DiskAtStart {
             is_lost,
@@ -269,15 +289,23 @@ fn disown_forgotten_boot_records(
 ) -> Result<(), RollbackError> {
     places.link_current();
 
-    let name = membership.name();
-    for dir in places.all_for_current_user() {
-        if BootRecord::is_in(&dir, &name.0) && !places.contains(&dir) {
-            let forgotten = open_boot_record(&dir, name)?;
-            disown(forgotten.as_ref())?;
-            forgotten.iter().for_each(StartMark::remove_beside);
-        }
+    for forgotten in forgotten_boot_records(places, membership.name()) {
+        let forgotten = forgotten?;
+        disown(forgotten.as_ref())?;
+        forgotten.iter().for_each(StartMark::remove_beside);
     }
     Ok(())
+}
+
+/// Opens this cosigner's boot records in directories that its state does not name, one at a time.
+fn forgotten_boot_records(
+    places: &BootRecordPlaces,
+    name: CertificatePin,
+) -> impl Iterator<Item = Result<Option<BootRecord>, RollbackError>> {
+    places.all_for_current_user().into_iter().filter_map(move |dir| {
+        let is_forgotten = BootRecord::is_in(&dir, &name.0) && !places.contains(&dir);
+        is_forgotten.then(|| open_boot_record(&dir, name))
+    })
 }
 
 fn warn_if_setting_is_ignored(start: Start, current: Option<&BootRecord>) {
@@ -392,17 +420,22 @@ fn log_unproven_reason(
     }
 }
 
+/// The names of the chains' watermark files.
+fn file_names(chains: &BTreeMap<ChainId, LoadedChain>) -> impl Iterator<Item = String> {
+    chains.iter().map(|(chain, loaded)| watermark::file_name(chain, &loaded.public_key.id()))
+}
+
 /// Takes a lock on each key that only cosigners of this cluster can share. Fails if a standalone
 /// signer or another cluster on this machine is signing with one of the keys.
 fn lock_keys_for_cluster(
     boot_record: Option<&BootRecord>,
-    chains: &BTreeMap<ChainId, LoadedChain>,
-    cluster: [u8; 32],
+    file_names: impl Iterator<Item = String>,
+    membership: &Membership,
 ) -> Result<(), RollbackError> {
     let Some(boot_record) = boot_record else { return Ok(()) };
+    let cluster = membership.cluster.members_hash().0;
 
-    for (chain, loaded) in chains {
-        let name = watermark::file_name(chain, &loaded.public_key.id());
+    for name in file_names {
         if let Err(error @ BootRecordError::InUse { .. }) =
             boot_record.lock_file(&name, Sharing::MembersOf(cluster))
         {

@@ -8,9 +8,11 @@
 use std::collections::BTreeMap;
 use std::fs::metadata;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::Path;
 
 use cosigner_core::fs::replace_private;
+use rustix::process::geteuid;
 
 use crate::home::Home;
 
@@ -42,15 +44,14 @@ pub(super) fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::
 
 /// Replaces a file in `state/`.
 pub(super) fn write_note(home: &Home, name: &str, text: &str) -> io::Result<()> {
-    let note = home.state().join(name);
-    replace_private(&note, text.as_bytes())?;
+    replace_for_owner(&home.state().join(name), text)
+}
 
-    // Root may have run the command, but the owner of the home must be able to read the file.
-    let owner = metadata(home.state())?;
-    let writer = metadata(&note)?;
-    if owner.uid() == writer.uid() {
-        Ok(())
-    } else {
-        chown(&note, Some(owner.uid()), Some(owner.gid()))
-    }
+/// Replaces a private file. If root writes it, the owner of its directory can still read it.
+pub(super) fn replace_for_owner(path: &Path, text: &str) -> io::Result<()> {
+    replace_private(path, text.as_bytes())?;
+
+    let Some(directory) = path.parent().filter(|_| geteuid().is_root()) else { return Ok(()) };
+    let owner = metadata(directory)?;
+    if owner.uid() == 0 { Ok(()) } else { lchown(path, Some(owner.uid()), Some(owner.gid())) }
 }

@@ -6,20 +6,24 @@
 //! the wrong directory, so this user's default directories, and links from them, are also searched.
 //!
 //! A boot record accepts as current the disk that it last saw. A record that a later start
-//! overlooks would therefore accept a stale copy.
+//! overlooks would therefore accept a stale copy. For that reason, root keeps the record of the
+//! packaged home in a directory of the [`ServiceUser`], and searches that user's directories too.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown, symlink,
+};
 use std::path::{Path, PathBuf};
 
 use cosigner_engine::log::warn;
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
+use super::service_user::ServiceUser;
 use crate::home::Home;
 
 /// The file in `state/` that names the directory of the previous start. Commands and manual starts
@@ -57,11 +61,8 @@ impl BootRecordPlaces {
         // systemd separates multiple directories with colons.
         let unit_dir = env_var("RUNTIME_DIRECTORY")
             .and_then(|directories| std::env::split_paths(&directories).next());
-        Self::choose(
-            [setting.map(Path::to_owned), unit_dir],
-            saved_dir(home),
-            dir_visible_to_services,
-        )
+        let fallback = || service_memory_dir(home).or_else(dir_visible_to_services);
+        Self::choose([setting.map(Path::to_owned), unit_dir], saved_dir(home), fallback)
     }
 
     fn choose(
@@ -80,7 +81,8 @@ impl BootRecordPlaces {
     /// Both directories, plus every directory that another start by this user could have used. A
     /// restored disk may have saved a different directory, and a new state has saved none.
     pub(super) fn all_for_current_user(&self) -> BTreeSet<PathBuf> {
-        let defaults = default_dirs();
+        let mut defaults = default_dirs();
+        defaults.extend(ServiceUser::for_root().iter().flat_map(|user| default_dirs_of(user.uid)));
         let linked: Vec<PathBuf> = defaults.iter().flat_map(|dir| linked_from(dir)).collect();
         self.all().map(Path::to_owned).chain(defaults).chain(linked).collect()
     }
@@ -156,7 +158,10 @@ impl BootRecordPlaces {
 
 /// The directories that a start by this user may use if none is configured.
 fn default_dirs() -> BTreeSet<PathBuf> {
-    let user = geteuid().as_raw();
+    default_dirs_of(geteuid().as_raw())
+}
+
+fn default_dirs_of(user: u32) -> BTreeSet<PathBuf> {
     let own =
         [machine_path(&format!("{LOGIN_RUNTIME_ROOT}/{user}/cosigner")), shared_memory_dir(user)];
     own.into_iter()
@@ -188,7 +193,7 @@ fn linked_from(default_dir: &Path) -> Vec<PathBuf> {
 
 /// Resolves a machine-wide path. A release build cannot be redirected, because hiding a boot record
 /// would hide a rollback.
-fn machine_path(path: &str) -> PathBuf {
+pub(super) fn machine_path(path: &str) -> PathBuf {
     let root = if cfg!(test) {
         Some("/dev/null".into())
     } else if cfg!(debug_assertions) {
@@ -260,6 +265,21 @@ fn private_memory_dir() -> Option<PathBuf> {
     let dir = shared_memory_dir(user);
     // The directory may already exist. The check below decides whether it is usable.
     let _ = DirBuilder::new().mode(0o700).create(&dir);
+    if_private_to(user, dir)
+}
+
+/// Like [`private_memory_dir`], for the user who will run `home` after root has. The service can
+/// then read and invalidate root's boot record.
+fn service_memory_dir(home: &Home) -> Option<PathBuf> {
+    let ServiceUser { uid, gid } = ServiceUser::for_root_in(home)?;
+    let dir = shared_memory_dir(uid);
+    if DirBuilder::new().mode(0o700).create(&dir).is_ok() {
+        lchown(&dir, Some(uid), Some(gid)).ok()?;
+    }
+    if_private_to(uid, dir)
+}
+
+fn if_private_to(user: u32, dir: PathBuf) -> Option<PathBuf> {
     let metadata = fs::symlink_metadata(&dir).ok()?;
     let is_own = metadata.is_dir() && metadata.uid() == user && metadata.mode() & 0o077 == 0;
     is_own.then_some(dir)

@@ -11,7 +11,7 @@
 //!
 //! A disk that is restored across a reboot leaves no evidence, except in its own history.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use cosigner_core::state_current::{INCARNATIONS, StandaloneDisk, StateCurrent, WriteCounts};
@@ -29,7 +29,7 @@ use super::notes::{note_lost_writes, noted_lost_writes};
 use super::places::BootRecordPlaces;
 use super::start_count::StartCount;
 use super::watermarks::Watermarks;
-use crate::home::{Home, Loaded};
+use crate::home::{Home, LoadedChain};
 
 /// Records a rollback of a standalone signer's disk, without its settings or its lock. A start or a
 /// command that fails before its verdict calls this, because a reboot would erase the evidence.
@@ -40,14 +40,13 @@ pub fn record_rollback(home: &Home) -> bool {
         && judge().is_ok_and(|standalone| !standalone.disk.notes().is_empty())
 }
 
-/// Fails as a start would, if `loaded` is a standalone signer whose disk is refused.
-pub fn check_disk_of(loaded: &Loaded) -> Result<(), RollbackError> {
-    if loaded.membership.is_some() {
-        return Ok(());
-    }
-
-    let places = BootRecordPlaces::locate(&loaded.home, None);
-    let standalone = Standalone::judge(&loaded.home, places, keys_of(&loaded.chains))?;
+/// Fails as a start would if the disk is refused.
+pub(super) fn check_disk(
+    home: &Home,
+    chains: &BTreeMap<ChainId, LoadedChain>,
+) -> Result<(), RollbackError> {
+    let standalone =
+        Standalone::judge(home, BootRecordPlaces::locate(home, None), keys_of(chains))?;
     standalone.lock()?;
     standalone.receipt().map(drop)
 }

@@ -14,10 +14,9 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
-use cosigner_core::fs::replace_private;
 use sha2::{Digest as _, Sha256};
 
-use super::notes::write_note;
+use super::notes::{replace_for_owner, write_note};
 use super::places::BootRecordPlaces;
 use crate::home::Home;
 
@@ -69,7 +68,7 @@ impl StartCount {
 
         // If this start has no directory in memory, only the disk gets the count.
         let Some(dir) = &places.current else { return Ok(()) };
-        replace_private(&dir.join(next.file_name(home)), next.count.to_string().as_bytes())
+        replace_for_owner(&dir.join(next.file_name(home)), &next.count.to_string())
     }
 
     /// Writes the count to the disk, but not to memory.

@@ -13,10 +13,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cosigner_core::fs::{remove_if_exists, replace_private};
+use cosigner_core::fs::remove_if_exists;
 use cosigner_core::types::Incarnation;
 use cosigner_core::watermark::BootRecord;
 use cosigner_engine::log::warn;
+
+use super::notes::replace_for_owner;
 
 /// The mark of one incarnation.
 pub(super) struct StartMark {
@@ -39,7 +41,7 @@ impl StartMark {
     /// Call this only after the approvals of a disk without its mark were dropped.
     pub(super) fn write(&self) {
         let path = path_beside(&self.boot_record);
-        if let Err(error) = self.content().and_then(|it| replace_private(&path, it.as_bytes())) {
+        if let Err(error) = self.content().and_then(|it| replace_for_owner(&path, &it)) {
             warn!(why = %error, "cannot write {}, so a pause may page later", path.display());
         }
     }
@@ -82,7 +84,7 @@ mod tests {
         mark(1).write();
         assert!(mark(1).exists() && !mark(2).exists());
 
-        replace_private(&boot_record, b"").unwrap();
+        replace_for_owner(&boot_record, "").unwrap();
         assert!(!mark(1).exists());
     }
 }

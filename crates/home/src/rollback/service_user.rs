@@ -1,0 +1,41 @@
+//! The user of the packaged systemd unit. Root may use that unit's home directory before it gives
+//! the directory to this user.
+
+use std::fs;
+
+use rustix::process::geteuid;
+
+use super::places::machine_path;
+use crate::home::Home;
+
+const NAME: &str = "cosigner";
+const HOME: &str = "/var/lib/cosigner";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ServiceUser {
+    pub uid: u32,
+    pub gid: u32,
+}
+
+impl ServiceUser {
+    /// Returns the user if this process is root, and `home` is the unit's home directory.
+    pub fn for_root_in(home: &Home) -> Option<Self> {
+        let packaged = machine_path(HOME).canonicalize().ok()?;
+        Self::for_root().filter(|_| home.root().canonicalize().is_ok_and(|root| root == packaged))
+    }
+
+    /// Returns the user if it exists, and this process is root.
+    pub(super) fn for_root() -> Option<Self> {
+        if !geteuid().is_root() {
+            return None;
+        }
+
+        let from_line = |line: &str| match line.split(':').collect::<Vec<_>>().as_slice() {
+            [NAME, _, uid, gid, ..] => {
+                Some(Self { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
+            }
+            _ => None,
+        };
+        fs::read_to_string(machine_path("/etc/passwd")).ok()?.lines().find_map(from_line)
+    }
+}

@@ -5,6 +5,7 @@ mod flags;
 mod key_list;
 mod owner;
 mod report;
+mod service;
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -16,9 +17,10 @@ pub use key_list::fuzz_key_list;
 pub(in crate::cli) use key_list::read_key_list;
 pub(in crate::cli) use owner::give_to_service;
 pub(in crate::cli) use report::{
-    are_all_local, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
-    peer_line, start_lines, stop_step, trial_steps,
+    Signers, are_all_local, begin_step, cluster_heading, connect_steps, is_trial, key_heading,
+    member_lines, peer_line, start_lines, stop_step, trial_steps,
 };
+pub(in crate::cli) use service::{backup_step, copy_step, start_all_step, start_step};
 
 /// The width at which steps are wrapped. A longer word or command gets a line of its own.
 const MAX_LINE_WIDTH: usize = 96;
@@ -76,11 +78,6 @@ fn flush_line(text: &mut String, line: &mut String, indent: usize) {
         text.push('\n');
     }
     *line = " ".repeat(indent);
-}
-
-/// The step that checks and starts the new cosigners.
-pub(in crate::cli) fn on_each_machine(home: &str) -> String {
-    format!("On each machine:\n  cosigner config check {home}\n  cosigner start {home}")
 }
 
 /// The result of a command whose home directories already exist.

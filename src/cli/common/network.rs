@@ -69,15 +69,21 @@ fn network_needing_key_file(chains: &[&ChainId]) -> Option<&'static str> {
     networks.find(|network| network.node_needs_key_file).map(|network| network.name)
 }
 
-/// What to do with the node's key file before the node starts again. Ends with a space.
-pub(in crate::cli) fn key_file_at_cutover(chains: &[&ChainId]) -> String {
-    match network_needing_key_file(chains) {
-        Some(name) => format!(
+/// The warning for a node that keeps its key file. Ends with a space.
+pub(in crate::cli) fn key_file_warning(chains: &[&ChainId]) -> Option<String> {
+    network_needing_key_file(chains).map(|name| {
+        format!(
             "Leave the key file on the node, because {name} needs it there. Never start that node \
              without priv_validator_laddr: it would vote with the key file, and could double-sign. "
-        ),
-        None => "If the node has the key file, move it out of its config directory. ".to_owned(),
-    }
+        )
+    })
+}
+
+/// What to do with the node's key file before the node starts again. Ends with a space.
+pub(in crate::cli) fn key_file_at_cutover(chains: &[&ChainId]) -> String {
+    key_file_warning(chains).unwrap_or_else(|| {
+        "If the node has the key file, move it out of its config directory. ".to_owned()
+    })
 }
 
 /// The last set-up step. Until the new signer has voted, the old copies are the way back.

@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 use crate::cli::address::host_port;
 use crate::cli::common::files::read_text;
 use crate::cli::common::hooks::HOOKS;
-use crate::cli::provision::next_steps;
+use crate::cli::provision::{next_steps, start_step};
 use crate::cli::{Failure, Outcome};
 use crate::types::{CertificatePin, Cluster, Member, MemberId, Threshold, VerificationCode};
 #[cfg(fuzzing)]
@@ -212,7 +212,7 @@ fn create_list(home: &Home, mut requests: Vec<JoinRequest>) -> Result<String, Fa
          differs, a join request was altered in transit. In that case, do not start any cosigner, \
          and compare the join requests."
             .to_owned(),
-        format!("Run\n  cosigner config check --home {root}\n  cosigner start --home {root}"),
+        start_step(home.root()),
         format!("When all cosigners are running, give the cluster a key: {NO_KEY_REMEDY}."),
     ]);
     Ok(describe_list(&list, me)? + &steps)

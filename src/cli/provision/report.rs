@@ -1,15 +1,17 @@
 //! The parts of the report that commands print after they have created home directories.
 
 use std::net::Ipv4Addr;
-use std::path::Path;
+use std::path::{self, Path};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use cosigner_home::provision::{Cosigner, NewCluster, NewKey, home_of};
 use cosigner_net::node::Address;
 
+use super::service::{UNKNOWN_HOST, hosts};
+use crate::cli::PACKAGED_HOME;
 use crate::cli::address::describe;
-use crate::cli::common::network::{key_file_at_cutover, required_setting_lines};
+use crate::cli::common::network::{key_file_at_cutover, key_file_warning, required_setting_lines};
 use crate::cli::common::values::STAGED_HINT;
 use crate::fs::shell_quote;
 use crate::privval::noise::PeerId;
@@ -99,26 +101,82 @@ pub(in crate::cli) fn begin_step(key: &NewKey) -> &'static str {
     }
 }
 
-/// The step that points the node at the new signer.
-pub(in crate::cli) fn listen_step(key: &NewKey, signer: &PeerId, who: &str) -> String {
-    let begin = begin_step(key);
-    let key_file = key_file_at_cutover(&[key.chain()]);
+/// The signers that a new key was written for.
+#[derive(Clone, Copy)]
+pub(in crate::cli) enum Signers<'a> {
+    Cluster(&'a [Cosigner]),
+    /// With its home directory.
+    Standalone(&'a Path),
+}
+
+/// The steps that point the node at the new signer, once that is running.
+pub(in crate::cli) fn connect_steps(
+    key: &NewKey,
+    signer: &PeerId,
+    signers: Signers<'_>,
+) -> [String; 2] {
     let address = listen_address(key, "0.0.0.0", signer);
-    if let Some(Address::Noise { .. }) = key.validators().first() {
-        return format!(
+    let may_be_relay = matches!(key.validators().first(), Some(Address::Noise { .. }));
+    let path = if may_be_relay {
+        format!(
             "If --validator is a relay, run this on its machine, and follow what it prints:\n  \
-             cosigner relay init --chain-id {} --signer {signer}\n\
-             {begin}{key_file}If --validator is the node itself, set this in its config.toml:\n  \
-             priv_validator_laddr = \"{address}\"\n\
-             Then start the node.",
-            shell_quote(key.chain().as_str())
-        );
+             cosigner relay init --chain-id {} --signer {signer}",
+            shell_quote(key.chain())
+        )
+    } else {
+        let who = match signers {
+            Signers::Cluster(_) => "the cosigners",
+            Signers::Standalone(_) => "this signer",
+        };
+        format!("Allow only {who} to reach the node's signer address, {address}.")
+    };
+
+    if key.record().is_staged() {
+        let cutover = cutover_step(key, signers, &address, may_be_relay);
+        // A firewall before the cutover could lock out an old remote signer.
+        return if may_be_relay { [path, cutover] } else { [cutover, path] };
     }
+    let set = if may_be_relay { "If --validator is the node itself, set" } else { "Set" };
+    let node = format!(
+        "{}{set} this in the node's config.toml:\n  priv_validator_laddr = \"{address}\"\n\
+         Then start the node.",
+        key_file_at_cutover(&[key.chain()])
+    );
+    [path, node]
+}
+
+/// The cutover of a staged key. `address` is what the node needs if it has no relay.
+fn cutover_step(key: &NewKey, signers: Signers<'_>, address: &str, may_be_relay: bool) -> String {
+    let node = match key.validators().first() {
+        Some(Address::Tcp(at) | Address::Noise { at, .. }) => at.host(),
+        Some(Address::Unix(_)) | None => "NODE",
+    };
+    let (hosts, home) = match signers {
+        Signers::Cluster(cosigners) => (hosts(cosigners), Path::new(PACKAGED_HOME)),
+        Signers::Standalone(home) => (vec![UNKNOWN_HOST], home),
+    };
+
+    let mut flags: Vec<_> = hosts.iter().map(|host| format!("--cosigner root@{host}")).collect();
+    if home != Path::new(PACKAGED_HOME) {
+        let home = path::absolute(home).unwrap_or_else(|_| home.to_owned());
+        flags.push(format!("--home {}", shell_quote(&home.display())));
+    }
+    let without_relay = if may_be_relay {
+        format!("If --validator is the node itself, add --no-relay with its address, {address}. ")
+    } else {
+        flags.push(format!("--no-relay {}", shell_quote(address)));
+        String::new()
+    };
 
     format!(
-        "{begin}{key_file}Set this in the node's config.toml:\n  \
-         priv_validator_laddr = \"{address}\"\n\
-         Allow only {who} to reach that address, then start the node."
+        "Disable every other signer that has the key, such as a standby node, because two signers \
+         can double-sign. Then cut over, with the node's directory and systemd unit:\n  \
+         cosigner-cutover --chain-id {} --node root@{node} DIR --node-unit UNIT \\\n      {}\n\
+         {without_relay}{}For a node with a remote signer, or a cutover by hand with `cosigner \
+         begin`, see docs/migrate.md.",
+        shell_quote(key.chain()),
+        flags.join(" "),
+        key_file_warning(&[key.chain()]).unwrap_or_default()
     )
 }
 

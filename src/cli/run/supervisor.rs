@@ -38,6 +38,8 @@ use socket::{Directory, Listener, Reply, Request, Stop};
 /// The environment variable of `--supervise`.
 pub(super) const VARIABLE: &str = "COSIGNER_SUPERVISE";
 
+pub(in crate::cli) const START_SERVICE: &str = "systemctl enable --now cosigner";
+
 /// How long a second `cosigner start` waits for the cosigner to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -59,7 +61,7 @@ pub(in crate::cli) fn is_listening_at(address: SocketAddr) -> bool {
 
 /// The command with which an operator starts the cosigner in this environment.
 pub(in crate::cli) fn start_command() -> &'static str {
-    if is_enabled() { "cosigner start" } else { "systemctl enable --now cosigner" }
+    if is_enabled() { "cosigner start" } else { START_SERVICE }
 }
 
 /// Becomes the supervisor. If one is already running, asks it to start the cosigner.

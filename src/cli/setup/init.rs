@@ -24,8 +24,8 @@ use crate::cli::common::hooks::HOOKS;
 use crate::cli::keys::live_import::submit;
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::{
-    ChainArgs, already_set_up, are_all_local, begin_step, key_heading, member_lines, next_steps,
-    on_each_machine, start_lines, stop_step,
+    ChainArgs, already_set_up, are_all_local, begin_step, copy_step, key_heading, member_lines,
+    next_steps, start_all_step, start_lines, stop_step,
 };
 use crate::cli::{Failure, Outcome};
 use crate::types::Threshold;
@@ -244,7 +244,7 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
         "Make sure that every cosigner can access the key. If the key file's path is relative, \
          copy the file into each home directory."
             .to_owned(),
-        on_each_machine("--home HOME"),
+        start_all_step(),
         begin_step(&key).to_owned(),
     ]);
     let heading = key_heading(&key, true);
@@ -291,19 +291,7 @@ fn members_only(args: &Args) -> Result<Outcome, Failure> {
         let start = start_lines(out, &cosigners);
         next_steps(&[format!("Start each cosigner in its own terminal:\n{start}"), get_key])
     } else {
-        let first = out.join("cosigner-1");
-        let out = out.display();
-        next_steps(&[
-            format!(
-                "Copy each complete home directory to its own machine, for example:\n  \
-                 scp -rp {} HOST:/var/lib/cosigner\n\
-                 Then delete {out}/cosigner-* from this machine. Never run two copies of a home \
-                 directory.",
-                first.display()
-            ),
-            on_each_machine("--home /var/lib/cosigner"),
-            get_key,
-        ])
+        next_steps(&[copy_step(out, &cosigners, report::NO_SECOND_COPY), start_all_step(), get_key])
     };
 
     Outcome::Changed.report(&format!(

@@ -16,7 +16,7 @@ use super::{describe_list, read_arguments};
 use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::running::request_change;
 use crate::cli::common::values::{member, now};
-use crate::cli::provision::next_steps;
+use crate::cli::provision::{next_steps, start_step};
 use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
@@ -141,7 +141,7 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<Outcome, Failure> {
     remove_pending_identity(home)?;
 
     let steps = next_steps(&[
-        format!("Run\n  cosigner start --home {}", home.root().display()),
+        start_step(home.root()),
         format!(
             "When all new cosigners are running, run `cosigner reshare --add {me}` on every \
              cosigner. This cosigner receives its share after the last run."

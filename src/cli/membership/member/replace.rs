@@ -8,7 +8,7 @@ use cosigner_home::provision::{
 
 use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::values::{member, now};
-use crate::cli::provision::next_steps;
+use crate::cli::provision::{next_steps, start_step};
 use crate::cli::state::confirm;
 use crate::cli::{Failure, Outcome};
 use crate::types::{Cluster, MemberId, name_members};
@@ -42,7 +42,6 @@ pub(in crate::cli) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
-    let root = home.root().display();
     let me = args.member;
     let cluster = read_copied_list(home)?;
     let lost = listed_cosigner(&cluster, me)?;
@@ -73,7 +72,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
              different address, set `addresses` under [node] in their cosigner.toml, and run \
              `cosigner reload` there."
         ),
-        format!("Start this cosigner: cosigner start --home {root}"),
+        start_step(home.root()),
         "When `cosigner status` shows this cosigner as up, run `cosigner reshare` on another \
          cosigner. That gives this cosigner a share of each split key."
             .to_owned(),

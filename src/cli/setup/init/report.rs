@@ -6,25 +6,29 @@ use cosigner_home::provision::{NewCluster, NewKey};
 
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
-    COMPARE_ADDRESS_STEP, cluster_heading, is_trial, key_heading, listen_step, next_steps,
-    on_each_machine, peer_line, stop_step, trial_steps, wrapped,
+    COMPARE_ADDRESS_STEP, Signers, cluster_heading, connect_steps, copy_step, is_trial,
+    key_heading, next_steps, peer_line, start_all_step, start_step, stop_step, trial_steps,
+    wrapped,
 };
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
 
+pub(super) const NO_SECOND_COPY: &str = "Never run two copies of a home directory.";
+
 /// The report for a standalone signer: the key, the home directory and the next steps.
 pub(super) fn standalone(key: &NewKey, source: &Source, home: &Home, signer: &PeerId) -> String {
+    let start = start_step(home.root());
+    let [first_connect, last_connect] =
+        connect_steps(key, signer, Signers::Standalone(home.root()));
     let home = home.root().display();
     let steps = next_steps(&[
         COMPARE_ADDRESS_STEP.to_owned(),
         stop_old_signer_step(key, &format!("cosigner.toml and state/ in {home}")),
         add_validator_step(key, &format!("{home}/cosigner.toml")),
-        format!(
-            "Start the signer as the user that owns {home}:\n  \
-             cosigner config check --home {home}\n  \
-             cosigner start --home {home}"
-        ),
-        listen_step(key, signer, "this signer"),
+        secrets_step(source).to_owned(),
+        start,
+        first_connect,
+        last_connect,
         key_file_step(key, source),
     ]);
 
@@ -69,25 +73,22 @@ pub(super) fn cluster(
         let warning = "Never let any other signer use this key.";
         key_access + &trial_steps(new, signer, "access to the key", warning)
     } else {
-        let first = new.out.join("cosigner-1");
+        let [first_connect, last_connect] =
+            connect_steps(key, signer, Signers::Cluster(&new.cosigners));
         let out = new.out.display();
         next_steps(&[
             COMPARE_ADDRESS_STEP.to_owned(),
             stop_old_signer_step(key, &format!("{out}/cosigner-*")),
             add_validator_step(key, "each cosigner.toml"),
+            copy_step(new.out, &new.cosigners, NO_SECOND_COPY),
             format!(
-                "Copy each complete home directory to its own machine, for example:\n  \
-                 scp -rp {} HOST:/var/lib/cosigner\n\
-                 Then delete {out}/cosigner-* from this machine. Never run two copies of a home \
-                 directory.",
-                first.display()
+                "{} All cosigners have the same `key` in cosigner.toml. {}",
+                key_access_step(source),
+                secrets_step(source)
             ),
-            format!(
-                "{} All cosigners have the same `key` in cosigner.toml.",
-                key_access_step(source)
-            ),
-            on_each_machine("--home /var/lib/cosigner"),
-            listen_step(key, signer, "the cosigners"),
+            start_all_step(),
+            first_connect,
+            last_connect,
             key_file_step(key, source),
         ])
     };
@@ -161,6 +162,17 @@ fn key_file_step(key: &NewKey, source: &Source) -> String {
     match source {
         Source::File(_) => delete_key_file_step(&[key.chain()]),
         Source::Pkcs11(_) | Source::AwsKms(_) | Source::Vault(_) => String::new(),
+    }
+}
+
+/// The service has neither the operator's environment nor access to root's files.
+fn secrets_step(source: &Source) -> &'static str {
+    match source {
+        Source::File(file) if file.path.is_relative() => "",
+        _ => {
+            "Give the user that runs the cosigner access to the key file or credentials \
+             (docs/install.md#secrets)."
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use cosigner_home::provision::NewCluster;
 
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{
-    COMPARE_ADDRESS_STEP, cluster_heading, is_trial, listen_step, next_steps, on_each_machine,
-    stop_step, trial_steps,
+    COMPARE_ADDRESS_STEP, Signers, backup_step, cluster_heading, connect_steps, copy_step,
+    is_trial, next_steps, start_all_step, stop_step, trial_steps,
 };
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
@@ -47,10 +47,9 @@ pub(super) fn tolerance(threshold: Threshold) -> String {
 }
 
 fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String {
-    let first = new.out.join("cosigner-1");
     let out = new.out.display();
     let validators = match new.key.validators() {
-        [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
+        [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).",
         _ => "",
     };
     let signed = match new.key.record().mark() {
@@ -58,33 +57,32 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
         None => "anything for this chain",
     };
 
+    let reveal = format!("Any {} of them, or of their backups, reveal the key.", threshold.t());
+    let [first_connect, last_connect] =
+        connect_steps(&new.key, signer, Signers::Cluster(&new.cosigners));
+
     let steps = next_steps(&[
         COMPARE_ADDRESS_STEP.to_owned(),
         stop_step(
             &new.key,
             format!(
-                "Stop the node, and keep it stopped until step 5. If it uses a remote signer, stop \
-                 that signer permanently. If the validator has signed {signed}, delete \
-                 {out}/cosigner-* and split the key again with the current state file."
+                "Stop the node, and keep it stopped until the cosigners are running. If it uses a \
+                 remote signer, stop that signer permanently. If the validator has signed \
+                 {signed}, delete {out}/cosigner-* and split the key again with the current state \
+                 file."
             ),
         ),
-        format!(
-            "Back up each home directory with `cosigner backup`, and copy it to its own machine, \
-             for example:\n  \
-             scp -rp {} HOST:/var/lib/cosigner\n\
-             {validators}Then delete {out}/cosigner-* from this machine. Any {} of them together \
-             reveal the key.",
-            first.display(),
-            threshold.t()
-        ),
-        on_each_machine("--home /var/lib/cosigner"),
-        listen_step(&new.key, signer, "the cosigners"),
+        validators.to_owned(),
+        backup_step(new.out, &new.cosigners),
+        copy_step(new.out, &new.cosigners, &reveal),
+        start_all_step(),
+        first_connect,
+        last_connect,
         delete_key_file_step(&[new.key.chain()]),
     ]);
 
     format!(
-        "{steps}Run `cosigner backup` for each home directory, and store the backups separately.\n\
-         Never copy state/ back from a backup.\n\
+        "{steps}Never copy state/ back from a backup.\n\
          To add another chain to this cluster, see --members in `cosigner split-key --help`.\n"
     )
 }

@@ -5,6 +5,7 @@ use cosigner_home::state::rejoin;
 
 use super::confirm;
 use crate::cli::common::hooks::HOOKS;
+use crate::cli::run::supervisor::start_command;
 use crate::cli::{Failure, Outcome};
 use crate::types::MemberId;
 
@@ -31,8 +32,11 @@ pub(in crate::cli) struct Args {}
 pub(super) fn run(home: &Home, _: &Args) -> Result<Outcome, Failure> {
     let me = rejoin(home, confirm_rejoin, HOOKS)?;
     Outcome::Changed.report(&format!(
-        "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
-         answered.\n"
+        "Cosigner {me} has a new state.\n\
+         If another cosigner has lost its state too, start none of them, and see \
+         docs/recovery.md#recover-the-cluster.\n\
+         Otherwise start it to recover its state from its peers: {}\n",
+        start_command()
     ))
 }
 

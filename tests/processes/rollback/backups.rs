@@ -74,6 +74,7 @@ fn cosigner_is_backed_up_while_signing_and_recovers_after_a_restore() {
 
     let (code, text) = restore(&cluster, 2, "2.backup", &[]);
     assert!(code == 0 && text.contains("the backup is current"), "{text}");
+    assert!(!text.contains("start none"), "{text}");
     assert_eq!(run_ok(cluster.home(2), &["state", "show"], ""), "no watermarks\n");
 
     // The restored cosigner signs nothing until both peers have reported their watermarks.
@@ -87,6 +88,26 @@ fn cosigner_is_backed_up_while_signing_and_recovers_after_a_restore() {
     cluster.kill(1);
     assert_refuses(&mut node, height + 10);
     signs(&mut node, height + 11);
+}
+
+#[test]
+fn restore_warns_against_a_start_if_another_cosigner_may_be_lost() {
+    let (mut cluster, _node) = started(ClusterSpec::new(2, 3));
+    for id in [2, 3] {
+        backup(&cluster, id, &format!("{id}.backup"));
+        lose_machine(&mut cluster, id);
+    }
+
+    // The other lost cosigner is first offline, and then running without its state.
+    for (id, other) in [(2, 3), (3, 2)] {
+        let (code, text) = restore(&cluster, id, &format!("{id}.backup"), &[]);
+        assert!(code == 0 && text.contains(&format!("cosigner {other} is unreachable")), "{text}");
+        assert!(text.contains("start none of them"), "{text}");
+        if id == 2 {
+            cluster.start(2);
+            cluster.wait_recovery_blocked_on(2, &[3]);
+        }
+    }
 }
 
 #[test]

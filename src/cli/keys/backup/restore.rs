@@ -27,7 +27,7 @@ use crate::cli::run::supervisor::start_command;
 use crate::cli::state::confirm;
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::{read_up_to, shell_quote};
-use crate::types::{ChainId, Height, KeyId, Refusal, text_of};
+use crate::types::{ChainId, Height, KeyId, MemberId, Refusal, members_and_verb, text_of};
 use crate::watermark::Record;
 
 const CONFIRMATION_WORD: &str = "restore";
@@ -191,15 +191,36 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
 }
 
 fn next_step_of_member(home: &Home, node: &CosignerSettings, inventory: &Inventory) -> String {
-    let start = format!("Start it to recover its state from its peers: {}", start_command());
     let me = node.id;
+    let comparison = compare_with_peers(home, node, inventory);
 
-    match compare_with_peers(home, node, inventory) {
+    // A peer that is offline or recovering may have been lost too.
+    let doubt = match &comparison {
+        Ok((_, doubtful)) if doubtful.is_empty() => None,
+        Ok((_, doubtful)) => {
+            Some(format!("{} unreachable or recovering. ", members_and_verb(doubtful, "is", "are")))
+        }
+        Err(_) => Some(String::new()),
+    };
+    let next = doubt.map_or_else(
+        || "To continue,".to_owned(),
+        |doubt| {
+            format!(
+                "WARNING: {doubt}If several cosigners were lost, start none of them, and see \
+                 docs/recovery.md#recover-the-cluster.\n\
+                 If no other cosigner was lost,"
+            )
+        },
+    );
+    let start =
+        format!("{next} start it to recover its state from its peers: {}\n", start_command());
+
+    match comparison.map(|(age, _)| age) {
         Ok(BackupAge::Current) => {
-            format!("Cosigner {me} is restored, and the backup is current. {start}\n")
+            format!("Cosigner {me} is restored, and the backup is current.\n{start}")
         }
         Ok(BackupAge::HasRemovedChains(chains)) => {
-            chains.iter().fold(format!("Cosigner {me} is restored. {start}\n"), |text, chain| {
+            chains.iter().fold(format!("Cosigner {me} is restored.\n{start}"), |text, chain| {
                 format!(
                     "{text}The other cosigners no longer serve chain {chain}. After the start, run \
                      `cosigner chain remove --chain-id {quoted_chain}` here.\n",
@@ -210,15 +231,12 @@ fn next_step_of_member(home: &Home, node: &CosignerSettings, inventory: &Invento
         Ok(BackupAge::Obsolete(changes)) => format!(
             "WARNING: cosigner {me} is restored, but the backup is OBSOLETE. Since it was made, \
              {changes}.\n\
-             To continue, {}.\n",
+             {next} {}.\n",
             changes.remedy(me.get())
         ),
         Err(Failure { message, .. }) => format!(
             "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
-             If several cosigners were lost, start none of them, and see `cosigner state \
-             recover-cluster --help`.\n\
-             If no other cosigner was lost, start it to recover its state from its peers: {}\n",
-            start_command()
+             {start}"
         ),
     }
 }
@@ -230,12 +248,13 @@ enum BackupAge {
     Obsolete(InventoryChanges),
 }
 
-/// Asks the peers what has changed in the cluster since the backup was made.
+/// Asks the peers what has changed in the cluster since the backup was made. Also returns the peers
+/// that have not shown that they have their state.
 fn compare_with_peers(
     home: &Home,
     node: &CosignerSettings,
     inventory: &Inventory,
-) -> Result<BackupAge, Failure> {
+) -> Result<(BackupAge, Vec<MemberId>), Failure> {
     let known = known_members(home)?
         .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
     let identity = current_identity(home, node)?;
@@ -258,7 +277,7 @@ fn compare_with_peers(
     let is_refused = answers
         .iter()
         .any(|answer| matches!(answer, Err(Some(Refusal::FormerThere | Refusal::UnknownThere(_)))));
-    match peers.iter().find_map(|peer| peer.changes_since(inventory)) {
+    let age = match peers.iter().find_map(|peer| peer.changes_since(inventory)) {
         Some(changes) => Ok(BackupAge::Obsolete(changes)),
         None if is_refused => Ok(BackupAge::Obsolete(InventoryChanges {
             certificates: true,
@@ -280,5 +299,12 @@ fn compare_with_peers(
                 BackupAge::HasRemovedChains(removed)
             })
         }
-    }
+    }?;
+
+    let has_state = |member: MemberId| {
+        let mut statuses = answers.iter().flatten();
+        statuses.any(|status| status.node_id == member.get() && status.recovery.is_none())
+    };
+    let others = known.cluster.members().keys().copied().filter(|member| *member != node.id);
+    Ok((age, others.filter(|member| !has_state(*member)).collect()))
 }

@@ -26,13 +26,19 @@ impl OriginArgs {
     }
 }
 
+/// How to activate a key, if a cluster recovery has stopped it.
+pub(in crate::cli) fn advice_if_recovered(
+    home: &Home,
+    chain: &ChainId,
+    key: &KeyId,
+) -> Option<String> {
+    let stop = peek(&home.watermarks(), chain, key).ok()?.record.recovery_stop()?;
+    Some(recovery_advice(chain.as_str(), stop))
+}
+
 /// Says how to activate an added key that a cluster recovery has stopped.
 pub(in crate::cli) fn note_recovery_stop(home: &Home, chain: &ChainId, key: &KeyId) {
-    let stored = peek(&home.watermarks(), chain, key).ok();
-    if let Some(stop) = stored.and_then(|stored| stored.record.recovery_stop()) {
-        note(format_args!(
-            "chain {chain} is not signing yet: {}",
-            recovery_advice(chain.as_str(), stop)
-        ));
+    if let Some(advice) = advice_if_recovered(home, chain, key) {
+        note(format_args!("chain {chain} is not signing yet: {advice}"));
     }
 }

@@ -158,6 +158,9 @@ fn previous_machines_are_refused_and_the_same_backups_work_again() {
     // The operators run the command one after the other, so their heights differ.
     assert_eq!(script(cluster.home(1), &begin(CHAIN, first, 20_999_990)).state, "pending");
     assert!(wait_finding(&cluster, 1, "action_pending").contains("the same command"));
+    let (code, text) = run(cluster.home(2), &["approve"], "y\n");
+    assert!(code == 3 && text.contains(&format!("--recovery {first}")), "{text}");
+    assert!(!text.contains("has approved"), "{text}");
     let mistyped = format!("{} --wait 2", begin(CHAIN, first, 210_000_000));
     assert_eq!(script(cluster.home(2), &mistyped).state, "pending");
     run(cluster.home(2), &["approve", "--withdraw"], "");

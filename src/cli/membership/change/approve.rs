@@ -15,6 +15,7 @@ use cosigner_engine::custody::{
 use cosigner_engine::key_state::{
     Command, Request, StartingPoint, Withdrawal, unresponsive_warning,
 };
+use cosigner_home::state::chosen_key;
 use cosigner_home::{Home, KnownMembers, read_approval};
 
 use super::members;
@@ -26,6 +27,7 @@ use crate::cli::common::prompt::prompt;
 use crate::cli::common::rpc::chosen_rpc;
 use crate::cli::common::running::{ask, ask_across_restarts};
 use crate::cli::common::script::wait_for;
+use crate::cli::keys::origin::advice_if_recovered;
 use crate::cli::{Failure, Outcome, note, print};
 use crate::types::{ChainId, MemberId, members_and_verb, name_members};
 
@@ -120,6 +122,9 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         ));
     }
     let Pending { action, by, unresponsive, .. } = chosen.map_err(Failure::usage)?;
+    if let Action::Activate(chain, _) = action {
+        check_not_recovered(home, chain)?;
+    }
 
     note(format_args!("{} approved {action}:", members_and_verb(by, "has", "have")));
     if let Some(warning) = unresponsive_warning(unresponsive) {
@@ -140,6 +145,17 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         Action::Membership(change) => approve(home, &known, change.clone(), &args.answers),
         Action::Reshare(_) => Err(Failure::usage("run the same `cosigner reshare` command here")),
     }
+}
+
+/// Only a `begin` that names the recovery can activate a recovered key, so its proposal is not
+/// offered for approval.
+fn check_not_recovered(home: &Home, chain: &ChainId) -> Result<(), Failure> {
+    let key = chosen_key(home, Some(chain)).ok();
+    key.and_then(|(_, key)| advice_if_recovered(home, chain, &key.id())).map_or(Ok(()), |advice| {
+        Err(Failure::refused(format!(
+            "chain {chain} needs `begin` instead of `approve` after a cluster recovery: {advice}"
+        )))
+    })
 }
 
 /// Withdraws all approvals of this cosigner. Fails if a cutover cannot be aborted.

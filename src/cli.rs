@@ -33,6 +33,7 @@ use cosigner_monitor::write_exit_message;
 use common::script::{self, Outcome};
 #[doc(hidden)]
 pub use help::all_commands;
+use run::relay::Relays;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use {
@@ -217,6 +218,10 @@ fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
     // A command that creates a home directory never defaults to the packaged one.
     let is_creating =
         matches!(cli.command, Command::Init(_) | Command::Join(_) | Command::Restore(_));
+    let relays = || match home {
+        Some(_) => Ok(None),
+        None => Relays::instead_of(&home_or_default(None, false)?, matches),
+    };
     let home = || {
         let home = home_or_default(home.clone(), is_creating)?;
         if script::writes_home(name) {
@@ -241,8 +246,14 @@ fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
         Command::Backup(args) => keys::backup::run(&home()?, &args),
         Command::Restore(args) => keys::backup::restore::run(&home()?, &args),
         Command::Start(args) => run::start::run(&home, &args).map(read_only),
-        Command::Status(args) => inspect::status::run(&home()?, &args).map(read_only),
-        Command::Doctor(args) => inspect::doctor::run(&home()?, &args).map(read_only),
+        Command::Status(args) => match relays()? {
+            Some(relays) => relays.status(matches).map(read_only),
+            None => inspect::status::run(&home()?, &args).map(read_only),
+        },
+        Command::Doctor(args) => match relays()? {
+            Some(relays) => relays.doctor(matches).map(read_only),
+            None => inspect::doctor::run(&home()?, &args).map(read_only),
+        },
         Command::Explain(args) => inspect::explain::run(&home()?, &args).map(read_only),
         Command::Leader(args) => run::leader::run(&home()?, &args),
         Command::Reload(args) => run::reload::run(&home()?, &args),

@@ -1,6 +1,7 @@
 //! `relay`: sets up and runs a relay beside a node.
 
 mod init;
+mod status;
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,10 @@ use cosigner_home::config::{LogFormat, LogLevel};
 
 use crate::cli::{Failure, Outcome};
 use crate::relay::{self, Config, ConfigError, RelayError};
+pub(in crate::cli) use status::Relays;
+
+/// Where `cosigner-relay@.service` expects the configuration files.
+const CONFIG_DIRECTORY: &str = "/etc/cosigner-relay";
 
 /// Connect a node to all cosigners at once
 ///

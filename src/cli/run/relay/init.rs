@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use cosigner_home::config::quoted;
 use cosigner_net::node::Address;
 
-use super::config_failure;
+use super::{CONFIG_DIRECTORY, config_failure};
 use crate::cli::address::chain_id;
 use crate::cli::{Failure, Outcome, note};
 use crate::fs::shell_quote;
@@ -16,8 +16,6 @@ use crate::privval::noise::PeerId;
 use crate::relay::{Config, ConfigError, Settings};
 use crate::types::ChainId;
 
-/// Where `cosigner-relay@.service` expects the configuration files.
-const CONFIG_DIRECTORY: &str = "/etc/cosigner-relay";
 const DEFAULT_NODE: &str = "tcp://127.0.0.1:26659";
 const DEFAULT_OPS_PORT: u16 = 2224;
 

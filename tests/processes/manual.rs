@@ -11,8 +11,11 @@ mod horcrux;
 mod kubernetes;
 mod machines;
 mod page;
+mod printed;
 mod procedures;
+mod remedies;
 mod setup;
+mod users;
 mod vault;
 
 use std::fs;

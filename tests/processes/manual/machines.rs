@@ -3,7 +3,8 @@
 //! A block of commands runs in bash as it appears on the page, except that addresses are replaced
 //! and absolute paths move below the machine's directory. Commands that would change the host, or
 //! that need another host, are simulated: `sudo`, `chown`, `ssh`, `scp` and `systemctl`. The
-//! machines share the loopback interface, unless they are [distant](Machines::distant).
+//! machines share the loopback interface, unless they are [distant](Machines::distant). Everything
+//! runs as one user, unless they have [real users](Machines::with_users).
 
 use std::collections::BTreeMap;
 use std::env;
@@ -20,6 +21,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::page;
+use super::users::{self, Namespaces};
 use support::cluster::has_no_stopped_key;
 use support::network::Network;
 use support::process::{Process, tail};
@@ -70,6 +72,8 @@ pub struct Machines {
     ops: BTreeMap<&'static str, SocketAddr>,
     /// The links between distant machines.
     network: Option<Network>,
+    /// Present if the machines have real users.
+    namespaces: Option<Namespaces>,
     root: TempDir,
     /// The in-memory directories, which a reboot erases.
     memory: TempDir,
@@ -89,6 +93,18 @@ impl Machines {
         Self::with_network(Some(network))
     }
 
+    /// Runs the service and the node as [`users`] of their own. The caller must be inside
+    /// `namespaces::isolated_as_root`.
+    pub fn with_users() -> Self {
+        let mut machines = Self::new();
+        machines.namespaces = Some(Namespaces::new(machines.root.path(), &MACHINES));
+        for machine in MACHINES {
+            let address = format!("{machine}:{}", ports::free());
+            machines.map_address(&format!("{machine}:2222"), &address);
+        }
+        machines
+    }
+
     fn with_network(network: Option<Network>) -> Self {
         let temporary =
             |parent| tempfile::Builder::new().prefix("cosigner-test.").tempdir_in(parent).unwrap();
@@ -97,6 +113,7 @@ impl Machines {
             addresses: Vec::new(),
             ops: BTreeMap::new(),
             network,
+            namespaces: None,
             root: temporary(env::temp_dir()),
             memory: temporary("/dev/shm".into()),
         };
@@ -163,10 +180,13 @@ impl Machines {
 
     /// Replaces the addresses in `text`, and moves its absolute paths below the machine's
     /// directory, so that a page cannot change files outside it. Only `/usr/lib/` still refers to
-    /// the host.
+    /// the host. A mount namespace needs no other paths.
     fn localize(&self, machine: &str, text: &str) -> String {
-        let root = format!(" {}", self.path(machine, "").display());
-        let text = text.replace(" /", &root).replace(&format!("{root}usr/lib/"), " /usr/lib/");
+        let mut text = text.to_owned();
+        if self.namespaces.is_none() {
+            let root = format!(" {}", self.path(machine, "").display());
+            text = text.replace(" /", &root).replace(&format!("{root}usr/lib/"), " /usr/lib/");
+        }
         let ops = ("127.0.0.1:2223".to_owned(), self.ops[machine].to_string());
         replace_all(&text, &[self.addresses.as_slice(), &[ops]].concat())
     }
@@ -183,12 +203,16 @@ impl Machines {
         let mut bash = Command::new("env");
         let path = env::var("PATH").unwrap();
         bash.args(launcher.unwrap_or_default());
-        bash.args(["bash", "-c", &format!("{PRELUDE}{}", self.localize(machine, script))]);
+        bash.args(self.namespaces.iter().flat_map(|namespaces| namespaces.launcher(machine)));
+        let users = if self.namespaces.is_some() { users::PRELUDE } else { "" };
+        bash.args(["bash", "-c", &format!("{PRELUDE}{users}{}", self.localize(machine, script))]);
         bash.env_clear().env("PATH", format!("{}:{path}", self.path("", "bin").display()));
         bash.env("HOME", self.path(machine, "root")).env("MACHINES", self.root.path());
         bash.env("COSIGNER_OPS_LISTEN", self.ops[machine].to_string());
-        bash.env("XDG_RUNTIME_DIR", self.runtime_dir(machine, "login"));
-        bash.envs([cluster::isolated_root()]);
+        if self.namespaces.is_none() {
+            bash.env("XDG_RUNTIME_DIR", self.runtime_dir(machine, "login"));
+            bash.envs([cluster::isolated_root()]);
+        }
         bash.current_dir(self.path(machine, "root"));
         bash
     }
@@ -221,6 +245,9 @@ impl Machines {
                     }
                     _ if action.starts_with("enable --now cosigner-relay@") => {
                         self.start_relay(machine);
+                    }
+                    "enable --now gaiad" | "start gaiad" if self.namespaces.is_some() => {
+                        self.run_script(machine, users::START_NODE, "");
                     }
                     "reload cosigner" => {
                         output += &self.run_script(machine, &unit_line("ExecReload"), "")
@@ -262,13 +289,22 @@ impl Machines {
 
     /// Starts a machine's cosigner with the command of the packaged systemd unit.
     pub fn start(&mut self, machine: &'static str) {
-        self.start_by(machine, &unit_line("ExecStart"));
+        let command = unit_line("ExecStart");
+        if self.namespaces.is_some() {
+            self.spawn(machine, self.bash(machine, &users::as_service(&command)));
+        } else {
+            self.start_by(machine, &command);
+        }
     }
 
     /// Starts a machine's cosigner with a block that ends in `cosigner start`.
     pub fn start_by(&mut self, machine: &'static str, block: &str) {
         let mut bash = self.bash(machine, &block.replace("cosigner start", "exec cosigner start"));
         bash.env("RUNTIME_DIRECTORY", self.runtime_dir(machine, "service"));
+        self.spawn(machine, bash);
+    }
+
+    fn spawn(&mut self, machine: &'static str, bash: Command) {
         self.running.insert(machine, Process::start(bash, &self.path(machine, "log")));
     }
 
@@ -294,7 +330,14 @@ impl Machines {
     /// Stops the cosigner and erases the machine's memory. The cosigner is not started again.
     pub fn reboot(&mut self, machine: &'static str) {
         self.stop(machine);
-        fs::remove_dir_all(self.memory.path().join(machine)).unwrap();
+        self.erase_memory(machine);
+    }
+
+    fn erase_memory(&mut self, machine: &'static str) {
+        match &mut self.namespaces {
+            Some(namespaces) => namespaces.boot(machine),
+            None => fs::remove_dir_all(self.memory.path().join(machine)).unwrap(),
+        }
     }
 
     /// Loses a machine with its disk. A distant machine does not even close its connections.
@@ -303,7 +346,7 @@ impl Machines {
             network.vanish(site);
         }
         self.running.remove(machine).unwrap().kill();
-        fs::remove_dir_all(self.memory.path().join(machine)).unwrap();
+        self.erase_memory(machine);
         fs::remove_dir_all(self.path(machine, "var/lib/cosigner")).unwrap();
     }
 
@@ -362,7 +405,7 @@ impl Machines {
     }
 
     #[track_caller]
-    fn wait_status(&self, machine: &str, condition: impl Fn(&Value) -> Option<bool>) {
+    pub fn wait_status(&self, machine: &str, condition: impl Fn(&Value) -> Option<bool>) {
         let answer = || {
             let answer = http::get(self.ops[machine], "/status").ok()?;
             condition(&serde_json::from_str(&answer.body).ok()?)

@@ -90,6 +90,22 @@ impl Page {
         Self { remaining: blocks(path).into_iter().filter(Block::is_run).collect() }
     }
 
+    /// The commands among the steps that `cosigner` has printed. Prose is indented less.
+    pub fn printed(output: &str) -> Self {
+        let lines: Vec<&str> = output.lines().collect();
+        let is_indented = |line: &str| line.starts_with("    ");
+        let groups = lines.chunk_by(|one, next| is_indented(one) == is_indented(next));
+        let blocks = groups.filter(|group| is_indented(group[0])).map(|group| Block {
+            location: "a printed step".to_owned(),
+            language: "sh".to_owned(),
+            text: group.iter().flat_map(|line| [line.trim_start(), "\n"]).collect(),
+            not_run: None,
+        });
+
+        let is_setting = |block: &Block| block.text.contains(" = ");
+        Self { remaining: blocks.filter(|block| !is_setting(block)).collect() }
+    }
+
     /// Removes and returns the next block that starts with `prefix`.
     #[track_caller]
     pub fn take(&mut self, prefix: &str) -> String {

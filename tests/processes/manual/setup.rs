@@ -103,7 +103,7 @@ fn doctor(machines: &mut Machines, machine: &'static str) -> String {
     machines.run(machine, &format!("{} || true", page::block("docs/setup.md", DOCTOR).trim_end()))
 }
 
-fn between<'t>(text: &'t str, before: &str, after: char) -> &'t str {
+pub fn between<'t>(text: &'t str, before: &str, after: char) -> &'t str {
     text.split_once(before).expect(text).1.split_once(after).unwrap().0
 }
 

@@ -23,6 +23,8 @@ const ROUTER: &str = include_str!("router.py");
 /// Set in the hub, to the name of the network namespace that the process came from.
 const OUTER_NAMESPACE: &str = "COSIGNER_TEST_OUTER_NAMESPACE";
 
+const HUB_FLAGS: [&str; 2] = ["--map-root-user", "--net"];
+
 const REQUIREMENTS: &str =
     "this needs python3, iproute2, util-linux, and permission to create user namespaces";
 
@@ -44,9 +46,24 @@ pub fn isolated(body: impl FnOnce()) {
         return body();
     }
 
+    rerun_current_test(unshared(&HUB_FLAGS));
+}
+
+/// Runs the body of the current test as the machine's own root, who can become other users. It gets
+/// a network namespace in which every address of 10.0.0.0/24 is local.
+pub fn isolated_as_root(body: impl FnOnce()) {
+    assert!(rustix::process::geteuid().is_root(), "this test needs root");
+    if is_in_hub() {
+        bring_up(&[], "lo", [Ipv4Addr::new(10, 0, 0, 1)]);
+        return body();
+    }
+    rerun_current_test(unshared(&["--net"]));
+}
+
+fn rerun_current_test(mut command: Command) {
     // The test harness names each thread after its test.
     let test = thread::current().name().unwrap().to_owned();
-    let output = rerun_in_hub(["--exact", &test, "--include-ignored"]).output();
+    let output = command.args(["--exact", &test, "--include-ignored"]).output();
     let output = output.unwrap_or_else(|error| panic!("unshare: {error}; {REQUIREMENTS}"));
     let [stdout, stderr] =
         [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
@@ -61,9 +78,15 @@ pub fn is_in_hub() -> bool {
 
 /// A command that runs the current executable in a new hub.
 pub fn rerun_in_hub(arguments: impl IntoIterator<Item = impl Into<OsString>>) -> Command {
-    let mut command = Command::new("unshare");
-    command.args(["--map-root-user", "--net"]).arg(env::current_exe().unwrap());
+    let mut command = unshared(&HUB_FLAGS);
     command.args(arguments.into_iter().map(Into::into));
+    command
+}
+
+/// A command that runs the current executable in new namespaces.
+fn unshared(flags: &[&str]) -> Command {
+    let mut command = Command::new("unshare");
+    command.args(flags).arg(env::current_exe().unwrap());
     command.env(OUTER_NAMESPACE, current_namespace());
     command
 }

@@ -91,11 +91,14 @@ impl ChainArgs {
         FirstWatermark::from_state_file((path, &text), (&self.chain_id, key), note, now)
     }
 
-    /// Checks the flags that need no key, and prints the limits of the chain's network.
-    pub(in crate::cli) fn check(&self) -> Result<(), Failure> {
+    /// Checks the flags that need no key, and prints the limits of the chain's network. `joined`
+    /// are the home directories of `--join`, whose identity a relay accepts.
+    pub(in crate::cli) fn check(&self, joined: &[PathBuf]) -> Result<(), Failure> {
         network::check_supported(&self.chain_id)?;
         let settings = self.options.settings(&self.chain_id)?;
-        self.options.check_ids(None, &[AddedChain::from_settings(&settings, self.state_later)])
+        let home = joined.first().map(|path| Home::new(path));
+        self.options
+            .check_ids(home.as_ref(), &[AddedChain::from_settings(&settings, self.state_later)])
     }
 
     /// Combines the key with the initial watermark that the flags specify.

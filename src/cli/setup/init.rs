@@ -134,10 +134,12 @@ pub(in crate::cli) fn run(
         return members_only(args);
     };
     let request = KeyRequest { chain, key, public_key: args.public_key.as_ref() };
-    chain.check()?;
-
     if let Some(first) = args.join.first() {
         become_owner(&Home::new(first), matches)?;
+    }
+    chain.check(&args.join)?;
+
+    if !args.join.is_empty() {
         join(args, request)
     } else if args.cosigners.is_empty() {
         init_standalone(args, request, &home()?)

@@ -122,7 +122,7 @@ pub(in crate::cli) fn run(args: &Args) -> Result<Outcome, Failure> {
     let sources = listed.iter().map(|(chain, file)| (chain, file)).chain(from_flags);
     let sources: Vec<KeyInput<'_>> =
         sources.map(|(chain, file)| KeyInput { chain, file }).collect();
-    sources.iter().try_for_each(|source| source.chain.check())?;
+    sources.iter().try_for_each(|source| source.chain.check(&args.join))?;
 
     match (&args.members, sources.as_slice()) {
         (Some(list), sources) => members::run(args, sources, list),

@@ -78,6 +78,14 @@ fn mistyped_id_of_a_shard_is_refused_and_a_forced_one_can_be_corrected() {
         assert_refused(&script(cluster.home(1), import(file, TYPO, flags).trim_end()), source);
     }
 
+    let whole = directory.join("priv_validator_key.json");
+    let init = format!(
+        "init --join {} --chain-id {TYPO} --backend file --path {} --state-later {validator}",
+        cluster.home(1).display(),
+        whole.display()
+    );
+    assert_refused(&script(cluster.home(1), &init), "the relay");
+
     changes_all(&cluster, &import("{}.json", TYPO, &format!("{validator} --skip-chain-check")));
     wait_chains(&cluster, &[TYPO]);
     let remedy = format!("chain remove --chain-id {TYPO}");

@@ -30,12 +30,17 @@ impl ServiceUser {
             return None;
         }
 
+        Self::from_passwd(&fs::read_to_string(machine_path("/etc/passwd")).ok()?)
+    }
+
+    /// Finds the user in the text of `/etc/passwd`.
+    pub fn from_passwd(passwd: &str) -> Option<Self> {
         let from_line = |line: &str| match line.split(':').collect::<Vec<_>>().as_slice() {
             [NAME, _, uid, gid, ..] => {
                 Some(Self { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
             }
             _ => None,
         };
-        fs::read_to_string(machine_path("/etc/passwd")).ok()?.lines().find_map(from_line)
+        passwd.lines().find_map(from_line)
     }
 }

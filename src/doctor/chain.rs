@@ -171,9 +171,9 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         return Finding::problem(
             Check::Chain,
             format!("{text}. Votes are denied until the chain passes the watermark"),
-            "if the node is stuck, use the RPC of another node. If the watermark was raised on \
-             purpose, wait. Otherwise find out what raised it. If a testnet was restarted from \
-             genesis, see `cosigner state reset --help`",
+            "if the node is stuck, use the RPC of another node, and if a testnet was restarted \
+             from genesis, see `cosigner state reset --help`. Otherwise wait if the watermark was \
+             raised on purpose, or find out what raised it",
         );
     }
 
@@ -207,7 +207,8 @@ fn handed_over(id: &ChainId, height: Height, record: &Record) -> Finding {
         ),
         format!(
             "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
-             stop the other signer permanently and pass its final state to `cosigner begin`",
+             stop the other signer permanently and cut over from its final state. See \
+             docs/migrate.md#the-cutover-by-hand",
             id = shell_quote(&id)
         ),
     )

@@ -151,9 +151,9 @@ fn probe_findings(member: &Member, result: Result<ProbeSuccess, ProbeError>) -> 
             format!("{peer} presents the certificate {found}, but {certificate} was expected"),
             format!(
                 "correct the address, or make sure that all cosigners have the cluster.toml from \
-                 the same key split. If the certificate was rotated, run `cosigner certificate \
-                 show` on cosigner {id}. If the fingerprint matches, run `cosigner certificate \
-                 accept {id} {found}` here"
+                 the same key split. If the certificate was rotated and cosigner {id} itself \
+                 shows this fingerprint, run `cosigner certificate accept {id} {found}` here. See \
+                 docs/operation.md#rotate-a-certificate"
             ),
         ),
         Err(ProbeError::Refused(reason)) => Finding::problem(

@@ -139,9 +139,9 @@ pub enum ClusterError {
     /// signatures by majority, which requires that all of them have the same list.
     #[error(
         "chain {0} uses a whole key, so cosigners cannot be added or removed. Create a new cluster \
-         for the key with `cosigner init`. If the chain has ended, remove it from cosigner.toml \
-         and reload instead. Then, unless you are adding a cosigner, run \
-         `cosigner member drop-key {quoted}` on each cosigner",
+         for the key. If the chain has ended, remove it from cosigner.toml and reload instead; \
+         then, unless you are adding a cosigner, run `cosigner member drop-key {quoted}` on each \
+         cosigner",
         quoted = super::shell_quote(.0)
     )]
     WholeKey(ChainId),

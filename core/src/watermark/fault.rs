@@ -140,8 +140,8 @@ pub enum Fault {
     /// The path no longer leads to the open file.
     #[error(
         "the file was moved, removed or replaced while in use, so signing with it has stopped. If \
-         the original file still exists, move it back and restart the cosigner. Never use a copy \
-         or a backup, because it lacks the later signatures. If the original is gone, run \
+         the original file still exists, move it back and restart the cosigner, but never use a \
+         copy or a backup, because it lacks the later signatures. If the original is gone, run \
          `cosigner state init --height H` with {SAFE_HEIGHT_ADVICE}"
     )]
     Moved,

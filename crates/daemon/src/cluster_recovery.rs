@@ -35,8 +35,8 @@ pub use exchange::Missing;
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     #[error(
-        "this is a standalone signer. Use `cosigner restore` or `cosigner state raise`, with a \
-         height that the chain has not reached"
+        "this is a standalone signer. Restore its backup or use `cosigner state raise`, with a \
+         height that the chain has not reached. See docs/recovery.md#a-standalone-signer"
     )]
     Standalone,
     #[error("--destroyed {0}: the member list has no other cosigner with that ID")]

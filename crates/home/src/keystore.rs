@@ -156,7 +156,7 @@ impl Keystore {
                 "{} is for {}, but cluster.toml lists {}. If cluster.toml is outdated, copy it \
                  from another cosigner. If keys/ was restored from a backup, restore cluster.toml \
                  from the same backup, then repeat the later membership changes here with \
-                 `cosigner member add` and `cosigner member remove`",
+                 `cosigner member` (add and remove)",
                 self.path.display(),
                 name_members(self.members.pins.keys()),
                 name_members(listed()),

@@ -107,9 +107,9 @@ impl MemberRef {
         let found = list.members().values().find(|member| member.address == address);
         found.map(|member| member.id).ok_or_else(|| {
             Failure::usage(format!(
-                "the member list has no cosigner at {address}. Add it with `cosigner propose \
-                 --add`. To continue with `reshare` instead, first run `cosigner member add` on \
-                 every cosigner"
+                "the member list has no cosigner at {address}. Propose adding it, or, to continue \
+                 with `reshare`, first run `cosigner member add` on every cosigner. See \
+                 docs/membership.md#add-a-cosigner"
             ))
         })
     }

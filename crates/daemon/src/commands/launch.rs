@@ -78,7 +78,7 @@ fn fail_on_settings_error(home: &Home, error: ConfigError) -> Result<Settings, F
         return Err(Failure::usage(format!(
             "{error}. The chains that this signer served are now marked as handed over to another \
              signer. If you add one back, record what was signed in the meantime with `cosigner \
-             state import` or `cosigner state raise`"
+             state import`, or raise the watermark to a height that the chain has not reached"
         )));
     }
     Err(error.into())

@@ -77,7 +77,7 @@ fn settings_without(
     match home.settings_in(&next, &Overrides::default()) {
         Err(ConfigError::NoChain { .. }) => Err(CallError::rejected(
             "a standalone signer cannot run without a chain. Run `cosigner chain export` if you \
-             have not done so yet, then `systemctl disable --now cosigner`",
+             have not done so yet, then stop and disable the service",
         )),
         Err(error) => Err(error.into()),
         Ok(_) => Ok(next),

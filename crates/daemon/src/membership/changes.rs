@@ -213,7 +213,7 @@ impl ChangeKeeper {
         if previous_approval.as_ref().is_some_and(|approval| approval.change != change) {
             return Err(CallError::rejected(
                 "this cosigner has already approved a different change. Run `cosigner approve` to \
-                 see it, or `cosigner approve --withdraw` to withdraw that approval",
+                 see it, and add --withdraw to withdraw that approval",
             ));
         }
 

@@ -48,10 +48,10 @@ pub enum CustodyError {
     DifferentDealings,
     #[error(
         "{} and this cosigner have different member lists (cluster.toml). Run the same \
-         `cosigner member add` or `cosigner member remove` on all cosigners, or finish the \
-         interrupted command for the chains that differ. If a cosigner was restored from before \
-         another chain was added, replace it with `cosigner propose --replace`, using an empty \
-         home directory",
+         `cosigner member` command (add or remove) on all cosigners, or finish the interrupted \
+         command for the chains that differ. If a cosigner was restored from before another chain \
+         was added, replace it, using an empty home directory. See \
+         docs/membership.md#replace-a-cosigner",
         name_members(.0)
     )]
     DifferentLists(Vec<MemberId>),
@@ -91,8 +91,8 @@ pub enum CustodyError {
     )]
     Unsettled(Vec<MemberId>),
     #[error(
-        "{} not in the member list. To add a cosigner, use `cosigner propose --add`. If you \
-         started with `cosigner member add`, run it on all cosigners first",
+        "{} not in the member list. To add a cosigner, propose it. If you started with `cosigner \
+         member add`, run it on all cosigners first. See docs/membership.md#add-a-cosigner",
         members_and_verb(.0, "is", "are")
     )]
     Unlisted(Vec<MemberId>),

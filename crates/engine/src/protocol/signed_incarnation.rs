@@ -39,8 +39,8 @@ pub enum SignedIncarnationError {
     #[error(
         "the incarnation of cosigner {member} is signed with the unknown certificate {found} \
          (expected {expected}). If its machine was replaced, get the fingerprint of cosigner \
-         {member} from `cosigner certificate show` on another cosigner, then run \
-         `cosigner certificate accept {member} CERTIFICATE`"
+         {member} from another cosigner, then run `cosigner certificate accept {member} \
+         CERTIFICATE`. See docs/operation.md#rotate-a-certificate"
     )]
     OtherCertificate {
         member: MemberId,

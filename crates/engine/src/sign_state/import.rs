@@ -166,9 +166,9 @@ fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, I
 /// Such a file is refused, because a program that counts steps differently could have written it.
 /// It would then be imported one step too low.
 const QUOTED_ROUND_MESSAGE: &str = "the round is in quotes, so this looks like a tmkms, gno.land or Horcrux \
-     state file. With `cosigner begin` or `cosigner state import`, set the format with `--from \
-     tmkms`, `--from gno` or `--from horcrux` (also for Tendermint before v0.34). If the command \
-     has no --from, use --state-later instead of the file, then pass the file to `cosigner begin`";
+     state file. Set the format with `--from tmkms`, `--from gno` or `--from horcrux` (also for \
+     Tendermint before v0.34). If the command has no --from, use --state-later instead of the \
+     file, then pass the file to `cosigner begin`";
 
 /// A round in quotes, which identifies the files of some programs.
 #[derive(Deserialize)]

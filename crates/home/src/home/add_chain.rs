@@ -84,9 +84,9 @@ pub(crate) fn already_added(place: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "{} already has chain {chain} with this key. If another signer has used the key in the \
          meantime, stop that signer permanently and stop all cosigners. On each cosigner, put the \
-         [[chain]] and [[validator]] tables back into cosigner.toml. Then run `cosigner state \
-         import` with the other signer's state file, or `cosigner state raise` with a height that \
-         the chain has not reached. Finally, start the cosigners",
+         [[chain]] and [[validator]] tables back into cosigner.toml, run `cosigner state import` \
+         with the other signer's state file (or raise the watermark to a height that the chain \
+         has not reached), and only then start the cosigners",
         place.display()
     ))
 }

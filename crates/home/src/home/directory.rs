@@ -17,12 +17,11 @@ use crate::config::{
 
 /// The remedy for a state that is missing or damaged.
 pub(super) const LOST_STATE: &str = ". This cosigner cannot sign until its state is recovered. \
-    Never restore state/ from a backup, because an old copy lacks what was signed since. In a \
+    Never restore state/ from a backup, because an old copy lacks what was signed since; in a \
     cluster, move what is left of state/ out of the home directory, run `cosigner state rejoin`, \
-    and start the cosigner. It then recovers its state from the other cosigners. For a standalone \
-    signer, create a new home directory with `cosigner restore` or `cosigner init`, and set \
-    --state-height to a height that the chain has not reached. If another signer is using the key, \
-    pass --state-later instead";
+    and start the cosigner. For a standalone signer, restore or create a new home directory with \
+    --state-height set to a height that the chain has not reached, or with --state-later if \
+    another signer is using the key. See docs/recovery.md#a-standalone-signer";
 
 /// The remedy for any other missing part of a home.
 const INCOMPLETE_HOME: &str = ". A home directory needs cosigner.toml and state/, plus cluster.toml and \

@@ -87,10 +87,10 @@ fn open_checked<'t>(
     };
     Err(Failure::refused(format!(
         "chain {chain}: {reason}. A stale export can make the new signer double-sign. Run this \
-         cosigner together with its peers until `cosigner status` shows it as ready. Then stop ALL \
-         cosigners, export from each again, and discard the earlier exports. If the other \
+         cosigner together with its peers until `cosigner status` shows it as ready, then stop \
+         ALL cosigners, export from each again, and discard the earlier exports. If the other \
          cosigners are lost, skip the export and give the new signer a height that the chain has \
-         not reached (--state-height). Only if the disk is merely unverified and was never \
+         not reached (--state-height); only if the disk is merely unverified and was never \
          restored, copied or rolled back, add --disk-is-never-restored"
     )))
 }
@@ -148,9 +148,9 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     Err(Failure::refused(format!(
         "chain {chain}: a change of the key's share holders is unfinished, so this cosigner may \
          not know what the previous holders signed. Start this cosigner and finish the change \
-         before you export. If you began the change with `cosigner reshare`, repeat that command. \
-         If the other cosigners are lost, skip the export and give the new signer a height that \
-         the chain has not reached (--state-height)"
+         before you export (if you began it with `cosigner reshare`, repeat that command). If the \
+         other cosigners are lost, skip the export and give the new signer a height that the \
+         chain has not reached (--state-height)"
     )))
 }
 

@@ -98,11 +98,11 @@ fn highest_seen(
 fn refusal(home: &Home, chain: &ChainId, evidence: &str) -> Failure {
     Failure::refused(format!(
         "chain {chain}: this cosigner's history shows that {evidence}, and more may have been \
-         signed since. Permanently stop every other signer for this chain. Then run `cosigner \
-         state raise --height H` with a height that the chain has not reached (`cosigner state \
-         init --height H` if there is no watermark). Only if this is a test network that is \
-         restarting from its first block, delete history-* and seen-votes-* in {} instead. Nothing \
-         was changed",
+         signed since. Permanently stop every other signer for this chain, then run `cosigner \
+         state raise --height H` with a height that the chain has not reached (`init` instead of \
+         `raise` if there is no watermark). Only if this is a test network that is restarting \
+         from its first block, delete history-* and seen-votes-* in {} instead. Nothing was \
+         changed",
         home.state().display()
     ))
 }

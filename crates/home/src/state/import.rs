@@ -20,8 +20,8 @@ use crate::rollback::now;
 
 /// Tells the operator how to continue if a state file is refused.
 const WITHOUT_FILE_HINT: &str = "To continue without the file, run `cosigner state raise --height \
-     H` (`cosigner state init --height H` if there is no watermark). Use a height that the chain \
-     has not reached, a few blocks above its latest block";
+     H` (`init` instead of `raise` if there is no watermark). Use a height that the chain has not \
+     reached, a few blocks above its latest block";
 
 /// The result of [`import`].
 pub struct Import<'t> {

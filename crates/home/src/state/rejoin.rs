@@ -26,7 +26,7 @@ pub fn rejoin(
     let Some((me, certificate)) = identity_of(home)? else {
         return Err(Failure::refused(
             "this is a standalone signer, so no other cosigner knows what it has signed. Create a \
-             new home directory with `cosigner restore` or `cosigner init`, and set --state-height \
+             new home directory with `cosigner restore` or from the key, and set --state-height \
              to a height that the chain has not reached",
         ));
     };

@@ -47,8 +47,9 @@ pub(super) enum PinError {
     },
     #[error(
         "the peer's certificate {0} does not belong to another cosigner in this cluster. If a \
-         cosigner is joining or rotating its certificate, run `cosigner approve` on this cosigner. \
-         For a rotation without a pending proposal, use `cosigner certificate accept`"
+         cosigner is joining or rotating its certificate, approve the change on this cosigner. \
+         For a rotation without a pending proposal, use `cosigner certificate accept`. See \
+         docs/membership.md#approve-a-change"
     )]
     UnknownPeer(CertificatePin),
     /// The member has rotated this certificate, or has left the cluster.
@@ -69,9 +70,9 @@ fn remedy(member: MemberId, owner: Option<MemberId>, found: CertificatePin) -> S
             "That certificate belongs to cosigner {owner}. Correct the address of cosigner {member}"
         ),
         None => format!(
-            "Run `cosigner certificate show` on cosigner {member}. If it prints the presented \
-             fingerprint, the certificate was rotated. In that case, run `cosigner certificate \
-             accept {member} {found}` on this cosigner"
+            "If cosigner {member} itself shows the presented fingerprint, the certificate was \
+             rotated. In that case, run `cosigner certificate accept {member} {found}` on this \
+             cosigner. See docs/operation.md#rotate-a-certificate"
         ),
     }
 }

@@ -177,8 +177,9 @@ fn joining_machines(
         .find_map(|request| Some((request, list.member_by_pin(request.certificate)?)))
     {
         return Err(Failure::usage(format!(
-            "{} is already cosigner {member}. If its addition is still pending, run `cosigner \
-             approve`. If it has no share, run `cosigner reshare --add {member}` on every cosigner",
+            "{} is already cosigner {member}. If its addition is still pending, approve it. If it \
+             has no share, run `cosigner reshare --add {member}` on every cosigner. See \
+             docs/membership.md#approve-a-change",
             request.address
         )));
     }

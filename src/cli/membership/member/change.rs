@@ -127,13 +127,13 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<Outcome, Failure> {
     let identity = read_pending_identity(home)?.ok_or_else(|| {
         Failure::usage(
             "this home directory has no identity yet. Run `cosigner member new` here, then \
-             `cosigner member add` on the other cosigners",
+             add its join request to the member list on the other cosigners",
         )
     })?;
     let me = list.member_by_pin(identity.pin()).ok_or_else(|| {
         Failure::usage(
-            "cluster.toml does not list this machine. Pass the join request from `cosigner member \
-             new` to `cosigner member add` on the other cosigners, then copy cluster.toml again",
+            "cluster.toml does not list this machine. Pass its join request to `cosigner member \
+             add` on the other cosigners, then copy cluster.toml again",
         )
     })?;
 

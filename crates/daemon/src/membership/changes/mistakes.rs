@@ -76,7 +76,7 @@ impl ChangeKeeper {
                 return Err(CallError::Rejected(format!(
                     "cosigner {member} has approved a different change, and only one can be \
                      pending at a time. Run `cosigner approve` to see it. To cancel it, run \
-                     `cosigner approve --withdraw` on cosigner {member}"
+                     that command with --withdraw on cosigner {member}"
                 )));
             }
         }

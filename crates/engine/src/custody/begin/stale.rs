@@ -20,14 +20,14 @@ pub enum StaleStateError {
     Signed(Hrs),
     #[error(
         "this cosigner has already approved a later state, {0}, and the highest state applies. Run \
-         `cosigner approve` on the other cosigners. Only if the later state is wrong, run \
-         `cosigner approve --withdraw` first"
+         `cosigner approve` on the other cosigners. Only if the later state is wrong, first run \
+         it here with --withdraw"
     )]
     ApprovedHere(Hrs),
     #[error(
         "cosigner {0} has approved a later state, {1}, and the highest state applies. Run \
-         `cosigner approve` on this cosigner. Only if the later state is wrong, run `cosigner \
-         approve --withdraw` on cosigner {0} first"
+         `cosigner approve` on this cosigner. Only if the later state is wrong, run it with \
+         --withdraw on cosigner {0} first"
     )]
     ApprovedBy(MemberId, Hrs),
     #[error(

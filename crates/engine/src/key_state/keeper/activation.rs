@@ -278,8 +278,8 @@ impl KeyKeeper {
                     return Err(CallError::Rejected(format!(
                         "the key of chain {chain} is already active on this cosigner, with a \
                          watermark below {}. If the old signer has signed since the activation, \
-                         stop it and all cosigners. Then run `cosigner state import` or `cosigner \
-                         state raise` on each cosigner",
+                         stop it and all cosigners. Then run `cosigner state import` on each \
+                         cosigner, or raise its watermark",
                         last.hrs
                     )));
                 }

@@ -235,8 +235,7 @@ fn check_near(height: Height, status: &NodeStatus, alternative: &str) -> Result<
 fn rpc_failure(rpc: &Rpc, error: impl std::fmt::Display) -> CommandFailure {
     Failed(format!(
         "{}: {error}. Nothing was approved. Try again, or pass another node to `cosigner begin` \
-         with `--rpc URL`. If no RPC is available, see --skip-chain-check in `cosigner begin \
-         --help`",
+         with `--rpc URL`. If no RPC is available, see --skip-chain-check in its --help",
         rpc.urls
     ))
 }

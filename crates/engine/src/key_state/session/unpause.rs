@@ -39,7 +39,7 @@ impl Session<'_> {
             if !before.has_active_quorum() {
                 return Err(Usage(format!(
                     "chain {chain} is not suspended or paused on any reachable cosigner, but too \
-                     few cosigners have an active key. Check `cosigner status`. If the chain was \
+                     few cosigners have an active key. Check their status. If the chain was \
                      handed over, stop the other signer permanently and take the chain back with \
                      `cosigner begin --from-chain`"
                 )));
@@ -188,9 +188,9 @@ impl Session<'_> {
             None => Ok(()),
             Some(vote) => Err(Refused(format!(
                 "another signer has voted for this validator on chain {chain} at {vote}. Nothing \
-                 was approved. Stop and disable that signer. Run `cosigner approve --withdraw` on \
-                 each cosigner that has approved the resume, then run `cosigner resume --chain-id \
-                 {quoted_chain}`",
+                 was approved. Stop and disable that signer. Withdraw the approval on each \
+                 cosigner that has approved the resume, then run `cosigner resume --chain-id \
+                 {quoted_chain}`. See docs/membership.md#approve-a-change",
                 quoted_chain = shell_quote(&chain)
             ))),
         }
@@ -202,8 +202,8 @@ impl Session<'_> {
         if !paused.is_empty() {
             return Err(Failed(format!(
                 "chain {chain} still has a ceiling on {}. Run this command again. If the height \
-                 is further ahead than `height_jump` allows, stop the cosigners and use `cosigner \
-                 state raise` and `cosigner state ceiling --clear`",
+                 is further ahead than `height_jump` allows, stop the cosigners and raise the \
+                 watermark to it, then run `cosigner state ceiling --clear`",
                 name_members(&paused)
             )));
         }

@@ -102,7 +102,7 @@ fn watermarked_keys(home: &Home) -> Result<Vec<(KeyId, ChainId)>, LoadError> {
         LoadError::Refused(format!(
             "cannot read a watermark: {error}. [service] needs every watermark in the home directory \
              to make sure that it never serves a consensus key. If the file was put there \
-             manually, move it elsewhere. If it is damaged, add its chain back to cosigner.toml \
+             manually, move it elsewhere; if it is damaged, add its chain back to cosigner.toml \
              and run `cosigner state raise`. To start without the service, remove [service]"
         ))
     };

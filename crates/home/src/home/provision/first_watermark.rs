@@ -51,8 +51,9 @@ impl FirstWatermark {
             Some(mark) => Ok(Record::imported(mark, now)),
             None => Err(Failure::usage(format!(
                 "--state-file {shown} says that this key has never signed. If that is true, use \
-                 --never-signed instead. Otherwise the file was reset. Find the real state file, \
-                 or pass --state-height H with a height a few blocks above the chain's latest block"
+                 --never-signed instead. Otherwise the file was reset, so find the real state \
+                 file, or pass --state-height H with a height a few blocks above the chain's \
+                 latest block"
             ))),
         };
         record.map(Self)

@@ -160,9 +160,9 @@ impl<'h> RunningMember<'h> {
         if cluster_key.public_key != key.public_key {
             return Err(Failure::refused(format!(
                 "the member list has a different key for chain {chain}. If the validator has a new \
-                 key, first remove the chain with `cosigner chain remove --chain-id \
-                 {quoted_chain}`. Then, one cosigner at a time, stop the cosigner, run `cosigner \
-                 member drop-key {quoted_chain}`, and start it again",
+                 key, first remove the chain. Then, one cosigner at a time, stop the cosigner, \
+                 run `cosigner member drop-key {quoted_chain}`, and start it again. See \
+                 docs/chains.md#remove-a-chain",
                 quoted_chain = shell_quote(&chain)
             )));
         }
@@ -202,10 +202,9 @@ impl<'h> RunningMember<'h> {
             "this cluster already has the key of chain {chain}, and another signer may have used \
              it since (provided: {}; recorded: {}). Nothing was changed. Stop the other signer \
              permanently and stop all cosigners. On each cosigner, run `cosigner state import \
-             --chain-id {quoted_chain}` with the other signer's state files, or `cosigner state \
-             raise` with a height that the chain has not reached. Put the [[chain]] and \
-             [[validator]] tables back into cosigner.toml if they are missing. Then start the \
-             cosigners",
+             --chain-id {quoted_chain}` with the other signer's state files (or raise the \
+             watermark to a height that the chain has not reached), put any missing [[chain]] and \
+             [[validator]] tables back into cosigner.toml, and only then start the cosigners",
             describe_hrs(key.first.as_ref().and_then(Record::hrs)),
             describe_hrs(stored_record.hrs()),
             quoted_chain = shell_quote(&chain)

@@ -96,6 +96,14 @@ impl Claim {
             Self::Step(hrs) => *hrs,
         }
     }
+
+    /// Whether a signature of these fields would make the claim true.
+    pub fn matches(&self, signed: &Fields) -> bool {
+        match self {
+            Self::Vote(fields, encoding) => encoding.signed_fields(signed) == *fields,
+            Self::Step(hrs) => signed.hrs() == *hrs,
+        }
+    }
 }
 
 /// What one cosigner says about a [`Claim`].
@@ -155,13 +163,9 @@ impl Agreements {
     /// The testimony of a cosigner whose disk is current and has this record.
     pub fn testify(&self, record: &Record, claim: &Claim) -> Testimony {
         let hrs = claim.hrs();
-        let is_claimed = |own: &Fields| match claim {
-            Claim::Vote(fields, encoding) => encoding.signed_fields(own) == *fields,
-            Claim::Step(hrs) => own.hrs() == *hrs,
-        };
         // `votes` is lost at a restart, but the watermark still has the content of the last one.
         let last = record.mark().and_then(Mark::fields);
-        if self.votes.iter().rev().chain(last).any(is_claimed) {
+        if self.votes.iter().rev().chain(last).any(|own| claim.matches(own)) {
             return Testimony::Agreed;
         }
 

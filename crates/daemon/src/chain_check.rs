@@ -37,9 +37,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use cosigner_core::privval::{Fields, VoteEncoding};
 use cosigner_core::provenance::{Hold, SignedVote};
 use cosigner_core::types::{
-    Algorithm, ChainId, Height, Hrs, MemberId, PublicKey, Signature, UnixMillis, Verifier,
+    Algorithm, ChainId, Height, Hrs, KeyId, MemberId, PublicKey, Signature, UnixMillis, Verifier,
 };
-use cosigner_core::watermark::Record;
+use cosigner_core::watermark::{Mark, Record};
 use cosigner_engine::history::History;
 use cosigner_engine::key_state::VoteEvidence;
 use cosigner_engine::key_state::calls::KeyReport;
@@ -66,6 +66,7 @@ const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct WatchedChain {
     id: ChainId,
     mode: ChainCheck,
+    key: KeyId,
     algorithm: Algorithm,
     verifier: Verifier,
     encoding: VoteEncoding,
@@ -119,6 +120,7 @@ impl WatchedChain {
         let chain = Self {
             id: settings.id.clone(),
             mode: settings.chain_check,
+            key: key.id(),
             algorithm: key.algorithm(),
             verifier: Verifier::new(key).map_err(|error| error.to_string())?,
             encoding: settings.vote_encoding,
@@ -143,6 +145,10 @@ impl WatchedChain {
 
     /// Call this with each watermark record that was written. An activation restarts the check.
     pub(crate) fn note_record(&self, record: &Record) {
+        if let Some(content) = record.mark().and_then(Mark::fields) {
+            self.history.note_watermark(&self.id, self.key, content);
+        }
+
         if self.gate.note_record(record) {
             self.reopen_settled_vote(record);
             if let Some(height) = record.resumed_through() {

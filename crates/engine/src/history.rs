@@ -13,11 +13,12 @@ mod judge;
 mod members;
 mod missed;
 mod newest;
+mod precommits;
 mod ring;
 mod verdict;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use blocks::{Author, Blocks, HeightRange, InBlock};
 pub use event::record::ClockReading;
@@ -28,12 +29,15 @@ pub use members::{HistoryResponse, MemberHistory};
 pub use missed::{Gap, MissedVotes, missed};
 use newest::RecentEvents;
 pub use newest::{Vote, recent_votes};
+use precommits::{Precommits, StoredPrecommit};
 use prost::Message as _;
 use ring::Ring;
 use serde::{Deserialize, Serialize};
 pub use verdict::VoteVerdict;
 
-use cosigner_core::types::{ChainId, Hrs, UnixMillis};
+use cosigner_core::privval::Fields;
+use cosigner_core::provenance::Claim;
+use cosigner_core::types::{ChainId, Hrs, KeyId, UnixMillis};
 
 /// The newest events of every chain. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -41,6 +45,7 @@ pub struct History {
     chains: Arc<BTreeMap<ChainId, Mutex<ChainHistory>>>,
     /// These have separate locks, which the signing thread never takes.
     blocks: Arc<BTreeMap<ChainId, Mutex<Blocks>>>,
+    precommits: Arc<BTreeMap<ChainId, Mutex<Precommits>>>,
 }
 
 /// The events of one chain.
@@ -76,6 +81,8 @@ struct StoredChain {
     since: u64,
     #[prost(message, required, tag = "4")]
     blocks: Blocks,
+    #[prost(message, repeated, tag = "5")]
+    precommits: Vec<StoredPrecommit>,
 }
 
 /// A request for a peer's history, or for its current status.
@@ -220,9 +227,11 @@ impl History {
 
         let mut histories = BTreeMap::new();
         let mut all_blocks = BTreeMap::new();
+        let mut all_precommits = BTreeMap::new();
         for chain in chains {
             let mut history = ChainHistory { since: now.0, ..ChainHistory::default() };
             let mut blocks = Blocks::default();
+            let mut precommits = Precommits::default();
             if let Some(known) = stored.chains.iter().find(|saved| saved.chain == chain.as_str()) {
                 history.all = Ring::from_bytes(known.events.clone());
                 let newest = history.all.last(newest::MAX_EVENTS);
@@ -230,14 +239,20 @@ impl History {
                     history.push_recent(event);
                 }
                 blocks.merge(&known.blocks);
+                precommits.restore(&known.precommits);
                 // After a crash, the events since the last save are lost.
                 history.since = if stored.is_complete { known.since } else { now.0 };
             }
             histories.insert(chain.clone(), Mutex::new(history));
             all_blocks.insert(chain.clone(), Mutex::new(blocks));
+            all_precommits.insert(chain.clone(), Mutex::new(precommits));
         }
 
-        Self { chains: Arc::new(histories), blocks: Arc::new(all_blocks) }
+        Self {
+            chains: Arc::new(histories),
+            blocks: Arc::new(all_blocks),
+            precommits: Arc::new(all_precommits),
+        }
     }
 
     pub fn blocks(&self, chain: &ChainId) -> Blocks {
@@ -251,6 +266,22 @@ impl History {
         change: impl FnOnce(&mut Blocks) -> T,
     ) -> Option<T> {
         Some(change(&mut self.blocks.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// Remembers the content of a watermark that is on disk, if it is a precommit.
+    pub fn note_watermark(&self, chain: &ChainId, key: KeyId, content: &Fields) {
+        if let Some(mut precommits) = self.precommits(chain) {
+            precommits.add(key, content);
+        }
+    }
+
+    /// Whether a recent watermark had exactly the claimed precommit, even in an earlier process.
+    pub fn had_watermark(&self, chain: &ChainId, key: KeyId, claim: &Claim) -> bool {
+        self.precommits(chain).is_some_and(|precommits| precommits.contains(key, claim))
+    }
+
+    fn precommits(&self, chain: &ChainId) -> Option<MutexGuard<'_, Precommits>> {
+        Some(self.precommits.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Returns the last recorded watermark write, if it is above `hrs`.
@@ -269,11 +300,14 @@ impl History {
     pub fn to_bytes(&self, is_complete: bool) -> Vec<u8> {
         let chains = self.chains.iter().map(|(chain, history)| {
             let (ring, since) = history.lock().unwrap_or_else(PoisonError::into_inner).snapshot();
+            // Encode a copy, because a watermark write waits for the lock.
+            let precommits = self.precommits(chain).map(|own| own.clone()).unwrap_or_default();
             StoredChain {
                 chain: chain.to_string(),
                 events: ring.to_vec(),
                 since,
                 blocks: self.blocks(chain),
+                precommits: precommits.to_stored(chain),
             }
         });
         StoredHistory { chains: chains.collect(), is_complete }.encode_to_vec()

@@ -85,14 +85,19 @@ impl<T: PeerTransport> ChainChecker<T> {
     ) -> Result<Statement, CallError> {
         let chain = self.chain(&chain)?;
         let claim = chain.verify_encoded(&vote).ok_or(NotReady)?.claim();
-        self.testify(chain, claim).await.ok_or(NotReady)
+        self.answer(chain, claim).await
     }
 
     pub(crate) async fn testify_to_step(
         &self,
         TestifyStep(chain, hrs): TestifyStep,
     ) -> Result<Statement, CallError> {
-        self.testify(self.chain(&chain)?, Claim::Step(hrs)).await.ok_or(NotReady)
+        self.answer(self.chain(&chain)?, Claim::Step(hrs)).await
+    }
+
+    async fn answer(&self, chain: &WatchedChain, claim: Claim) -> Result<Statement, CallError> {
+        let statement = self.testify(chain, claim.clone()).await.ok_or(NotReady)?;
+        Ok(chain.with_history(&claim, statement))
     }
 
     pub(crate) async fn examine_for_peer(

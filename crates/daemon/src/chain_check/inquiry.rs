@@ -88,6 +88,18 @@ impl Drop for Doubt<'_> {
     }
 }
 
+impl WatchedChain {
+    /// Completes the engine's statement, because the engine forgets its votes at a restart. The
+    /// history never overrules a denial, since it can survive a rollback of the watermark.
+    pub(super) fn with_history(&self, claim: &Claim, mut statement: Statement) -> Statement {
+        let is_covered = statement.testimony == Testimony::Covered;
+        if is_covered && self.history.had_watermark(&self.id, self.key, claim) {
+            statement.testimony = Testimony::Agreed;
+        }
+        statement
+    }
+}
+
 impl<T: PeerTransport> ChainChecker<T> {
     /// Determines who signed a vote, and passes it on if it is not explained. The peers then judge
     /// it themselves, so it does not matter whether this cosigner's own share or key can be used.
@@ -120,7 +132,7 @@ impl<T: PeerTransport> ChainChecker<T> {
     pub(super) async fn examine_step(&self, chain: &WatchedChain, hrs: Hrs) -> Option<Inquiry> {
         let call = TestifyStep(chain.id.clone(), hrs);
         let own = self.testify(chain, Claim::Step(hrs)).await?;
-        Some(self.collect(chain, own, &call, |_| {}).await)
+        Some(self.collect(chain, &Claim::Step(hrs), own, &call, |_| {}).await)
     }
 
     /// Collects the statements about a vote, suspends the key if they prove the vote foreign, and
@@ -145,7 +157,7 @@ impl<T: PeerTransport> ChainChecker<T> {
         let _doubt = is_in_doubt.then(|| Doubt::raise(chain, hrs));
 
         let call = Testify(chain.id.clone(), chain.encode(vote));
-        let inquiry = self.collect(chain, own, &call, record).await;
+        let inquiry = self.collect(chain, &vote.claim(), own, &call, record).await;
 
         let denies = inquiry.own.testimony == Testimony::Denied;
         if denies && let Some(proof) = ForeignVote::prove(vote, &inquiry.own, &inquiry.others) {
@@ -199,6 +211,7 @@ impl<T: PeerTransport> ChainChecker<T> {
     async fn collect(
         &self,
         chain: &WatchedChain,
+        claim: &Claim,
         own: Statement,
         call: &impl PeerCall<Reply = Statement>,
         on_interim: impl Fn(&Inquiry),
@@ -208,6 +221,8 @@ impl<T: PeerTransport> ChainChecker<T> {
             return inquiry;
         }
 
+        // The peers are asked even about a vote from the history, so that it hides no denials.
+        inquiry.own = chain.with_history(claim, inquiry.own);
         let mut replies = self.ask_holders(chain, call).await;
         loop {
             let Ok(next) = timeout(USUAL_ANSWER_TIME, replies.next()).await else {

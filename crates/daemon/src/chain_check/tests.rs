@@ -13,6 +13,7 @@ mod driver;
 mod initial_check;
 mod nodes;
 mod quiet_blocks;
+mod restarts;
 mod rig;
 mod seen_votes;
 #[allow(unreachable_pub)]

@@ -1,7 +1,7 @@
 //! Joins each cosigner's chain check to its engine and to its peers, as the daemon's threads do.
 //!
 //! Nothing runs outside [`Cluster::tick`]. There is no Raft: the lowest connected member leads, and
-//! signatures are not replicated. Only the votes that were seen are stored in real files.
+//! signatures are not replicated. Only the history and the seen votes are stored in real files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,8 +16,8 @@ use cosigner_core::types::{Incarnation, MemberId};
 use cosigner_core::watermark::Record;
 use cosigner_engine::protocol::{Identity, SignedIncarnation};
 use cosigner_engine::signing::Input;
-use cosigner_home::Home;
 use cosigner_home::config::ChainSettings;
+use cosigner_home::{Home, write_history};
 use cosigner_monitor::{RequestStats, Status, View, derive_findings};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
@@ -77,7 +77,7 @@ impl Cluster {
     pub(super) fn start(&mut self, me: MemberId, settings: ChainSettings, nodes: &Nodes) {
         self.start_engine(me);
         let record = self.engines.at(me).engine.snapshot().chains[&chain_id()].record.clone();
-        let home = Home::new(&self.homes.path().join(me.to_string()));
+        let home = self.home(me);
         fs::create_dir_all(home.state()).unwrap();
 
         let cosigner = {
@@ -87,6 +87,14 @@ impl Cluster {
         self.engines.input(me, Input::Hold(chain_id(), cosigner.watched.hold()));
         self.running.insert(me, cosigner);
         self.connect(me);
+    }
+
+    fn home(&self, me: MemberId) -> Home {
+        Home::new(&self.homes.path().join(me.to_string()))
+    }
+
+    pub(super) fn save_history(&self, me: MemberId) {
+        write_history(&self.home(me), &self.running[&me].watched.history.to_bytes(true)).unwrap();
     }
 
     fn start_engine(&mut self, me: MemberId) {

@@ -9,8 +9,8 @@ use cosigner_core::watermark::Record;
 use cosigner_engine::call::{Call, CallError, Channel, Incoming};
 use cosigner_engine::history::History;
 use cosigner_engine::signing::Snapshot;
-use cosigner_home::Home;
 use cosigner_home::config::ChainSettings;
+use cosigner_home::{Home, read_histories};
 use cosigner_monitor::{Counts, Status, key_state_code};
 use prost::bytes::Bytes;
 use serde_json::json;
@@ -69,7 +69,7 @@ impl Cosigner {
     ) -> Self {
         let (engine, events) = unbounded_channel();
         let (transport, calls) = unbounded_channel();
-        let history = History::new([&settings.id], START_TIME, &[]);
+        let history = History::new([&settings.id], START_TIME, &read_histories(home));
         let reader = settings.rpc.as_ref().map(|urls| nodes.reader(urls));
         let key = public_key();
         let watched =

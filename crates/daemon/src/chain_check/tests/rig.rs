@@ -61,6 +61,15 @@ impl Rig {
         Self::new(whole_keys(&chain_id(), members, None))
     }
 
+    /// A running cluster in which cosigner 1 reads the blocks while it is cut off, and the others
+    /// sign.
+    pub(super) fn partitioned() -> Self {
+        let mut rig = Self::split().without_rpc(&[2, 3]).started();
+        rig.cluster.cut_off(id(1));
+        rig.asked = 2;
+        rig
+    }
+
     fn new(keys: Keys) -> Self {
         let settings = ChainSettings {
             id: chain_id(),
@@ -120,6 +129,15 @@ impl Rig {
         for member in members {
             self.cluster.freeze(id(*member));
             self.cluster.cut_off(id(*member));
+        }
+    }
+
+    /// Restarts each cosigner in turn. Unlike a crash, this stores its history.
+    pub(super) fn reload(&mut self, members: &[u64]) {
+        for &member in members {
+            self.cluster.save_history(id(member));
+            self.kill(&[member]);
+            self.start(&[member]);
         }
     }
 

@@ -50,14 +50,6 @@ fn vote_is_held_while_a_frozen_peer_is_being_asked() {
     rig.refuses(5);
 }
 
-/// Cosigner 1 reads the blocks while it is cut off, and the others sign.
-fn partitioned() -> Rig {
-    let mut rig = Rig::split().without_rpc(&[2, 3]).started();
-    rig.cluster.cut_off(id(1));
-    rig.asked = 2;
-    rig
-}
-
 /// Has cosigners 2 and 3 sign a vote and puts it in a block. Waits until cosigner 1, which is cut
 /// off, reports the vote as unexplained.
 fn commit_own(rig: &mut Rig, height: i64) {
@@ -68,7 +60,7 @@ fn commit_own(rig: &mut Rig, height: i64) {
 
 #[test]
 fn own_votes_seen_during_a_partition_are_cleared_by_their_signers() {
-    let mut rig = partitioned();
+    let mut rig = Rig::partitioned();
     [4, 5].into_iter().for_each(|height| commit_own(&mut rig, height));
 
     rig.kill(&[3]);
@@ -81,7 +73,7 @@ fn own_votes_seen_during_a_partition_are_cleared_by_their_signers() {
 
 #[test]
 fn own_vote_does_not_clear_a_foreign_vote_below_it() {
-    let mut rig = partitioned();
+    let mut rig = Rig::partitioned();
     rig.chain().commit(foreign(4, 9));
     rig.wait_check(1, |check| check.unexplained_height == Some(4));
     commit_own(&mut rig, 6);
@@ -97,7 +89,7 @@ fn own_vote_does_not_clear_a_foreign_vote_below_it() {
 /// notice.
 #[test]
 fn restarted_signers_cannot_tell_so_the_cluster_reports_and_signs_above() {
-    let mut rig = partitioned();
+    let mut rig = Rig::partitioned();
     rig.sign(4);
     rig.sign(5);
     rig.chain().commit(foreign(4, 1));

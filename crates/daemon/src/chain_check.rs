@@ -5,7 +5,7 @@
 //! cosigner at a time follows the new blocks (`follow`, `evidence`). When they find a vote from
 //! this validator, they ask all cosigners that hold the key about it (`inquiry`), and
 //! [`cosigner_core::provenance`] decides who signed it. A vote that is not known to be theirs is
-//! stored and shared (`seen`).
+//! stored and shared (`seen`), and reported if no cosigner remembers it (`unconfirmed`).
 //!
 //! All of this runs on the background runtime, and reaches a signing request in only two ways. The
 //! `gate` makes requests wait for the initial check, and the [`Hold`] tells the engine which votes
@@ -29,6 +29,7 @@ mod progress;
 mod seen;
 #[cfg(test)]
 pub(crate) mod tests;
+mod unconfirmed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -90,6 +91,8 @@ pub(crate) struct WatchedChain {
     turn: watch::Sender<Option<Turn>>,
     /// The blocks whose evidence has not been read yet.
     evidence_queue: watch::Sender<BTreeSet<i64>>,
+    /// The unconfirmed votes about which some cosigners have yet to be asked.
+    unconfirmed_queue: watch::Sender<Vec<SignedVote>>,
     observations: Mutex<ChainObservations>,
 }
 
@@ -135,6 +138,7 @@ impl WatchedChain {
             peers_ahead: watch::Sender::default(),
             turn: watch::Sender::new(None),
             evidence_queue: watch::Sender::default(),
+            unconfirmed_queue: watch::Sender::default(),
             observations: Mutex::default(),
         };
 

@@ -165,7 +165,7 @@ impl<T: PeerTransport> ChainChecker<T> {
         }
         let is_news = (denies || was_unexplained) && !was_settled;
         if is_news && inquiry.verdict() == Provenance::Unconfirmed {
-            chain.report_unconfirmed(hrs);
+            chain.queue_unconfirmed(vote);
         }
 
         // A suspended cosigner still forwards requests to its peers, which could sign them. While

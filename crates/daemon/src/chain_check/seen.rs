@@ -166,6 +166,7 @@ impl<T: PeerTransport> ChainChecker<T> {
             tokio::join!(
                 chain.save_sightings(),
                 self.resolve_unexplained(chain),
+                self.resolve_unconfirmed(chain),
                 self.fetch_when_behind(chain)
             );
         }

@@ -75,3 +75,18 @@ fn stored_votes_do_not_hide_a_rollback_of_the_watermarks() {
     rig.start_all();
     rig.wait_state("suspended");
 }
+
+#[test]
+fn signer_that_connects_late_confirms_a_vote_that_the_other_has_forgotten() {
+    let mut rig = Rig::partitioned();
+    let vote = rig.sign(4);
+    rig.sign(5);
+    rig.kill(&[2]);
+    rig.start(&[2]);
+    rig.cluster.cut_off(id(3));
+
+    rig.chain().commit(vote);
+    rig.wait_check(1, |check| check.seen_height == Some(4));
+    rig.cluster.connect(id(3));
+    assert_no_suspicion_follows(&mut rig, &[1, 2, 3]);
+}

@@ -277,6 +277,9 @@ pub struct ChainCheckStatus {
     /// The highest vote that too few cosigners have answered for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unexplained_height: Option<i64>,
+    /// Whether a connected threshold of cosigners have failed to answer for such a vote in time.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_answer_overdue: bool,
     /// A vote that the cosigners cannot tell about, for ten minutes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unconfirmed_height: Option<i64>,

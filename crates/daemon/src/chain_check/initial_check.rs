@@ -212,7 +212,7 @@ impl<T: PeerTransport> ChainChecker<T> {
 
     /// Whether a threshold of the key's cosigners are running with a disk that is known to be
     /// current.
-    async fn can_sign(&self, chain: &WatchedChain) -> bool {
+    pub(super) async fn can_sign(&self, chain: &WatchedChain) -> bool {
         let Some((engine, own)) = self.snapshot(&chain.id).await else { return false };
         let is_proven = |member: &&_| match engine.reachable.get(member) {
             Some(peer) => peer.state_current,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cosigner_core::provenance::SignedVote;
 use cosigner_core::types::{Height, Hrs};
 use cosigner_engine::history::{Blocks, InBlock};
 use cosigner_engine::log::warn;
@@ -16,6 +17,10 @@ use super::progress::{Progress, Sample};
 
 /// How long a vote that has not suspended the key is reported.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// How long connected cosigners may take to answer for a vote. A peer that has vanished still counts
+/// as connected for 3 s.
+const QUORUM_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A validator that is voting this many heights after a double sign has survived it.
 const EVIDENCE_REPORT_BLOCKS: i64 = 1000;
@@ -32,6 +37,8 @@ pub(super) struct ChainObservations {
     pub(super) unchecked: Option<String>,
     /// The votes that this cosigner is asking its peers about, and does not know itself.
     pub(super) in_doubt: Vec<Hrs>,
+    /// An unexplained vote, and since when a threshold of cosigners have been asked about it.
+    pub(super) asking_quorum: Option<(SignedVote, Instant)>,
     pub(super) foreign: RecentVote,
     pub(super) unread_evidence: Option<i64>,
     /// A vote of which the cosigners cannot tell whether they signed it.
@@ -138,6 +145,9 @@ impl WatchedChain {
         let is_current = |height: &i64| {
             observations.signed < Some(height.saturating_add(EVIDENCE_REPORT_BLOCKS))
         };
+        let is_overdue = |(vote, since): &(SignedVote, Instant)| {
+            sightings.votes.is_unexplained(vote) && since.elapsed() >= QUORUM_ANSWER_TIMEOUT
+        };
 
         ChainCheckStatus {
             is_checked: self.gate.is_checked(),
@@ -148,6 +158,7 @@ impl WatchedChain {
             evidence_height: sightings.double_sign_height().map(Height::get).filter(is_current),
             seen_height: sightings.highest().map(|hrs| hrs.height.get()),
             unexplained_height: sightings.highest_unexplained().map(Height::get),
+            is_answer_overdue: observations.asking_quorum.as_ref().is_some_and(is_overdue),
             unconfirmed_height: observations.unconfirmed.height().map(Height::get),
             unverified_height: observations.unverified.height().map(Height::get),
             stalled_height: observations.progress.stalled_height(),

@@ -127,6 +127,16 @@ impl WatchedChain {
         self.peers_ahead.send_if_modified(|known| std::mem::replace(known, ahead) != ahead);
     }
 
+    /// Times how long a quorum takes to answer for one unexplained vote. Without a quorum, the
+    /// question cannot reach enough cosigners, so that time does not count.
+    fn time_answers(&self, has_quorum: bool) {
+        let votes = self.sightings.borrow().votes.clone();
+        let asking = &mut self.observations().asking_quorum;
+        let continued = asking.take().filter(|(vote, _)| votes.is_unexplained(vote));
+        let new = || Some((votes.unexplained().first()?.clone(), Instant::now()));
+        *asking = continued.or_else(new).filter(|_| has_quorum);
+    }
+
     async fn save_sightings(&self) {
         let mut saved = Sightings::default();
         let mut backoff = Backoff::default();
@@ -180,6 +190,9 @@ impl<T: PeerTransport> ChainChecker<T> {
             .await
             .map(|sightings| unexplained(&sightings))
         {
+            let has_quorum = self.can_sign(chain).await;
+            chain.time_answers(has_quorum);
+
             // Ask about the highest vote first. If too few peers answer, the other calls are
             // pointless.
             let Some(highest) = votes.pop() else { continue };
@@ -187,6 +200,7 @@ impl<T: PeerTransport> ChainChecker<T> {
             if !inquiry.is_open() {
                 join_all(votes.iter().map(|vote| self.examine(chain, vote))).await;
             }
+            chain.time_answers(has_quorum);
             sleep(INQUIRY_INTERVAL).await;
         }
     }

@@ -20,7 +20,7 @@ pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
     let chain = own.id.as_str();
     let foreign = suspended(view, chain).or_else(|| foreign(view, chain));
     let found = [
-        foreign.or_else(|| unexplained(view, chain)).or_else(|| unconfirmed(view, chain)),
+        foreign.or_else(|| unexplained(view, own)).or_else(|| unconfirmed(view, chain)),
         evidence(view, chain),
         held(view, chain),
         unverified(view, chain),
@@ -93,8 +93,16 @@ fn foreign(view: &View, chain: &str) -> Option<Finding> {
     )
 }
 
-fn unexplained(view: &View, chain: &str) -> Option<Finding> {
+/// With a quorum, the answers normally arrive within a round trip, and settle who signed the vote.
+/// A peer that lacks a quorum reports its unexplained votes itself.
+fn unexplained(view: &View, own: &ChainStatus) -> Option<Finding> {
+    let chain = own.id.as_str();
     let (height, signer) = unexplained_vote(view, chain)?;
+    let is_overdue = view.chain_statuses(chain).any(|(_, it)| it.chain_check.is_answer_overdue);
+    if own.able.len() >= own.threshold.into() && !is_overdue {
+        return None;
+    }
+
     let text = format!(
         "block {height} contains a vote by this key, and too few cosigners have \
          answered whether they signed it"

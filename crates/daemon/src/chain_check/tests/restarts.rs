@@ -90,3 +90,31 @@ fn signer_that_connects_late_confirms_a_vote_that_the_other_has_forgotten() {
     rig.cluster.connect(id(3));
     assert_no_suspicion_follows(&mut rig, &[1, 2, 3]);
 }
+
+#[test]
+fn unexplained_vote_is_not_reported_while_the_returning_peers_are_being_asked() {
+    let mut rig = Rig::partitioned();
+    let vote = rig.sign(4);
+    rig.chain().commit(vote);
+    rig.wait_finding(1, Code::VoteUnexplained);
+    rig.advance(10);
+
+    rig.cluster.connect(id(1));
+    rig.cluster.engines.run();
+    assert_eq!(rig.status(1).chain_check.unexplained_height, Some(4));
+    assert_no_suspicion_follows(&mut rig, &[1, 2, 3]);
+}
+
+#[test]
+fn unexplained_vote_is_reported_if_a_connected_quorum_does_not_answer() {
+    let mut rig = Rig::partitioned();
+    rig.cluster.connect(id(1));
+    [2, 3].into_iter().for_each(|member| rig.cluster.freeze(id(member)));
+
+    rig.chain().commit(foreign(4, 9));
+    rig.wait_check(1, |check| check.unexplained_height == Some(4));
+    rig.advance(6);
+    let view = rig.cluster.view(id(1));
+    assert_eq!(view.own().unwrap().chains[0].able.len(), 3);
+    assert!(view.findings.iter().any(|finding| finding.code == Code::VoteUnexplained));
+}

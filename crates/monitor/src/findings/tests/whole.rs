@@ -341,6 +341,7 @@ fn own_vote_in_an_outage_raises_no_suspicion_of_another_signer() {
             status.chains[0].watermark = from(json!({ "height": 50, "round": round, "step": 3 }));
         }
         all[0].chains[0].chain_check.unexplained_height = Some(height);
+        all[0].chains[0].chain_check.is_answer_overdue = responding > 1;
         let remedies = diagnose(all, 0).findings.into_iter().map(|finding| finding.remedy);
         remedies
             .filter(|it| it.contains("other signer") && !it.starts_with("if the missing"))

@@ -13,8 +13,8 @@ use crate::view::View;
 /// A larger backlog delays the count of missed votes noticeably.
 const MAX_BACKLOG_BLOCKS: u64 = 50;
 
-const FIND_THE_SIGNER: &str = "find the other signer for this chain and stop it permanently. \
-                               If there is none, the cosigners' state was rolled back";
+const FIND_THE_SIGNER: &str = "find the other signer for this chain and stop it permanently";
+const SEE_SUSPENSION: &str = "See docs/chain-check.md#when-a-key-is-suspended";
 
 pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {
     let chain = own.id.as_str();
@@ -61,12 +61,12 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
     // The evidence survives a restart, whereas the standing needs a working RPC.
     let remedy = match highest(view, chain, |status| status.chain_check.evidence_height) {
         None => format!(
-            "{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`",
+            "{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`. {SEE_SUSPENSION}",
             chain = shell_quote(&chain)
         ),
         Some(_) => format!(
-            "{FIND_THE_SIGNER}. The double sign has probably tombstoned the validator. Only if it \
-             has not, continue with docs/chain-check.md#when-a-key-is-suspended"
+            "{FIND_THE_SIGNER}. The double sign has probably tombstoned the validator, so leave the \
+             key suspended. {SEE_SUSPENSION}"
         ),
     };
     Some(
@@ -84,8 +84,7 @@ fn foreign(view: &View, chain: &str) -> Option<Finding> {
         "block {height} contains a vote by this key that the cosigners have no \
          record of, and the key is not suspended"
     );
-    let remedy =
-        format!("stop the validator's node now. Then {FIND_THE_SIGNER}. See docs/chain-check.md");
+    let remedy = format!("stop the validator's node now. Then {FIND_THE_SIGNER}. {SEE_SUSPENSION}");
     Some(
         Finding::warning(Code::ForeignVote, text, remedy)
             .with_summary("a block contains a vote that the cosigners have no record of")
@@ -141,9 +140,8 @@ fn unconfirmed(view: &View, chain: &str) -> Option<Finding> {
          and are signing only above it"
     );
     let remedy = format!(
-        "this is normal after several cosigners have restarted, because each then remembers only \
-         its last vote. It clears after ten minutes. If none has restarted, run `cosigner explain \
-         {height} --chain-id {}`",
+        "this is normal after several cosigners have crashed or been upgraded, and clears after \
+         ten minutes. Otherwise run `cosigner explain {height} --chain-id {}`",
         shell_quote(chain)
     );
     Some(
@@ -238,7 +236,7 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
     );
 
     let remedy = "make sure that no other signer is running. Signing continues at the next height. \
-                  If the chain has halted, see docs/chain-halts.md";
+                  See docs/chain-halts.md#a-height-is-held-back";
     (!has_block && !is_passed).then(|| {
         Finding::warning(Code::HeightHeld, text, remedy)
             .with_summary("a height is not being signed, because the RPC shows an unknown vote")

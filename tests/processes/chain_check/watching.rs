@@ -3,14 +3,18 @@
 //! `rig.foreign(height, block)` is the other signer's precommit. The cluster's own precommits are
 //! always for `block` 1, so 9 is a conflicting block.
 
+use std::thread;
+
 use support::cli::{output_of, run, run_ok};
-use support::cluster::ClusterSpec;
+use support::cluster::{Cluster, ClusterSpec, edit};
 use support::findings::{get, wait_finding};
+use support::mock_node::MockNode;
 use support::rig::Rig;
 use support::rpc::{SignedVote, set_rpc};
 use support::script::script;
 use support::second_chain::SecondChain;
 use support::votes::signs;
+use support::voting_chains::{Suspicions, VotingChains};
 use support::wait::{self, TIMEOUT};
 use support::{disk, holders};
 
@@ -207,4 +211,57 @@ fn warn_setting_reaches_the_chain_check() {
     wait_finding(&rig.cluster, 2, "foreign_vote");
     rig.wait_state("active");
     rig.sign(6);
+}
+
+#[test]
+#[ignore = "keeps both cores busy; step: heavy"]
+fn reloads_and_the_loss_of_a_cosigner_lose_no_vote_and_suspect_no_other_signer() {
+    let node = MockNode::listen();
+    let mut spec = ClusterSpec::new(2, 3).in_memory().with_state_recovery();
+    spec.give_up_after = None;
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
+    let mut chains = VotingChains::add_to(&cluster, node);
+    cluster.start_all();
+    cluster.wait_all_ready();
+    chains.start_voting();
+    let first = chains.wait_checked(&cluster, &[1, 2, 3]);
+    let suspicions = [1, 2, 3].map(|id| Suspicions::watch(&cluster, id));
+
+    for host in ["a.example", "b.example"] {
+        thread::scope(|scope| {
+            for id in cluster.ids() {
+                edit(&cluster, id, |text| {
+                    let mut all: toml::Table = text.parse().unwrap();
+                    all["ops"].as_table_mut().unwrap().insert("hosts".into(), vec![host].into());
+                    all.to_string()
+                });
+                let home = cluster.home(id);
+                scope.spawn(move || run_ok(home, &["reload"], ""));
+            }
+        });
+        chains.wait_checked(&cluster, &[1, 2, 3]);
+    }
+
+    // First the cosigner that reads the blocks, then one that signs.
+    for (lost, others) in [(1, [2, 3]), (3, [1, 2])] {
+        cluster.kill(lost);
+        chains.wait_checked(&cluster, &others);
+        cluster.reboot(lost);
+        cluster.start(lost);
+        chains.wait_checked(&cluster, &[1, 2, 3]);
+    }
+    let last = chains.wait_checked(&cluster, &[1, 2, 3]);
+
+    // A cosigner that is cut off sees votes that nobody explains to it. It can also keep a node
+    // waiting for longer than a block.
+    chains.network.cut_off(1);
+    cluster.wait_offline(1, &[2, 3]);
+    let is_unexplained = || get(&cluster, 1, "/status").contains("vote_unexplained");
+    wait::until(TIMEOUT, || cluster.log(1), is_unexplained);
+    chains.network.heal(1);
+    cluster.wait_peers_connected();
+    chains.wait_checked(&cluster, &[1, 2, 3]);
+
+    Suspicions::assert_none(suspicions);
+    chains.assert_no_vote_lost(first..=last);
 }

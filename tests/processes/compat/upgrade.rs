@@ -14,6 +14,7 @@ use support::cluster::{CHAIN, Cluster, ClusterSpec, binary, command, command_of}
 use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use support::staged::{has_staged_key, wait_recovered};
 use support::votes::signs;
+use support::voting_chains::{Suspicions, VotingChains};
 use support::wait::TIMEOUT;
 use support::{double_sign_oracle, wait};
 
@@ -114,10 +115,7 @@ impl MixedCluster<'_> {
         let started_at = Instant::now();
 
         let current = self.programs[id - 1];
-        let mut drain = command_of(&current.path());
-        let drained = drain.args(["drain", "--home"]).arg(self.cluster.home(id)).output().unwrap();
-        assert!(drained.status.success(), "{}", String::from_utf8_lossy(&drained.stderr));
-        assert_eq!(self.cluster.wait_ended(id).code(), Some(0));
+        drain(self.cluster, id, current);
 
         let next = match current {
             Program::Released => Program::Present,
@@ -171,6 +169,11 @@ impl MixedCluster<'_> {
     }
 }
 
+fn drain(cluster: &mut Cluster, id: usize, program: Program) {
+    run_as(cluster, id, program, "drain");
+    assert_eq!(cluster.wait_ended(id).code(), Some(0));
+}
+
 /// Starts all cosigners on the previous release, and then upgrades and downgrades each in turn.
 /// `homes_of` is the binary that creates the home directories.
 fn upgrade_and_downgrade(spec: ClusterSpec, homes_of: Program) {
@@ -220,6 +223,41 @@ fn threshold_cluster_signs_every_vote_during_upgrade_and_downgrade() {
 #[ignore = "needs the binary of the previous release; step: upgrade"]
 fn whole_key_cluster_signs_every_vote_during_upgrade_and_downgrade() {
     upgrade_and_downgrade(ClusterSpec::file(3), Program::Present);
+}
+
+/// Each cosigner is drained as soon as the previous one is back, as a script would do.
+#[test]
+#[ignore = "needs the binary of the previous release; step: upgrade"]
+fn upgrade_with_twenty_chains_at_a_distance_loses_no_vote_and_suspects_no_other_signer() {
+    let released = Program::Released.path();
+    let node = MockNode::listen();
+    let mut spec = ClusterSpec::new(2, 3).made_by(&released).in_memory().with_state_recovery();
+    spec.give_up_after = None;
+    let mut cluster = Cluster::new(spec.shared_node(&node.address()));
+    let mut chains = VotingChains::add_to(&cluster, node);
+    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released));
+    cluster.wait_all_ready();
+    chains.start_voting();
+    let first = chains.wait_checked(&cluster, &[1, 2, 3]);
+
+    // Cosigner 1 reads the blocks, so it is last to ask about the votes of the other two.
+    let suspicions = [2, 3, 1].map(|id| {
+        drain(&mut cluster, id, Program::Released);
+        if id == REBOOTED_MEMBER {
+            cluster.reboot(id);
+        }
+        cluster.start(id);
+        let suspicions = Suspicions::watch(&cluster, id);
+        cluster.wait_all_ready();
+        cluster.wait_peers_connected();
+        suspicions
+    });
+
+    // A vote is reported as unconfirmed within a few blocks.
+    chains.wait_checked(&cluster, &[1, 2, 3]);
+    let last = chains.wait_checked(&cluster, &[1, 2, 3]);
+    Suspicions::assert_none(suspicions);
+    chains.assert_no_vote_lost(first..=last);
 }
 
 #[test]

@@ -54,6 +54,7 @@ pub mod states;
 pub mod trace;
 pub mod vault;
 pub mod votes;
+pub mod voting_chains;
 pub mod wait;
 
 pub use cosigner::localnet::node;

@@ -5,8 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use cosigner::types::Timestamp;
+
 use super::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use super::node::{MAX_ATTEMPTS, RETRY_INTERVAL};
+use super::rpc::{Chain, SignedVote};
 use super::wait::{self, TIMEOUT};
 
 /// A chain that advances with the clock, whether or not our validator votes.
@@ -48,10 +51,27 @@ pub struct Vote {
 
 /// Runs one height as CometBFT does: a prevote, a precommit, and a request for the public key.
 pub fn run_height(node: &mut MockNode, height: i64) -> [Vote; 2] {
+    run_height_on(node, height, None)
+}
+
+/// Like [`run_height`]. The signed precommit goes into the newest block of `chain`.
+fn run_height_on(node: &mut MockNode, height: i64, chain: Option<&Mutex<Chain>>) -> [Vote; 2] {
     let votes = [Kind::Prevote, Kind::Precommit].map(|kind| {
         let requested_at = Instant::now();
-        let took = match node.ask(&NodeRequest::new(kind, height, [5; 32]), TIMEOUT) {
-            SignOutcome::Signed(_) => Some(node.took()),
+        let request = NodeRequest::new(kind, height, [5; 32]);
+        let took = match node.ask(&request, TIMEOUT) {
+            SignOutcome::Signed(signed) => {
+                if let Some(chain) = chain.filter(|_| kind == Kind::Precommit) {
+                    let time = signed.timestamp.unwrap();
+                    let time = Timestamp::new(time.seconds, time.nanos).unwrap();
+                    let fields = request.fields.with_timestamp(time);
+                    let mut chain = chain.lock().unwrap();
+                    chain.commit(SignedVote { fields, signature: signed.signature });
+                    // The commit becomes final with the next height.
+                    chain.letters.pop();
+                }
+                Some(node.took())
+            }
             SignOutcome::Invalid(reason) => panic!("height {height}: {reason}"),
             SignOutcome::Refused(_) | SignOutcome::Silent => None,
         };
@@ -77,7 +97,16 @@ pub struct PacedNode {
 }
 
 impl PacedNode {
-    pub fn start(mut node: MockNode, pace: Pace) -> Self {
+    pub fn start(node: MockNode, pace: Pace) -> Self {
+        Self::spawn(node, pace, None)
+    }
+
+    /// A node whose precommits go into the blocks of `chain`.
+    pub fn committing(node: MockNode, pace: Pace, chain: Arc<Mutex<Chain>>) -> Self {
+        Self::spawn(node, pace, Some(chain))
+    }
+
+    fn spawn(mut node: MockNode, pace: Pace, chain: Option<Arc<Mutex<Chain>>>) -> Self {
         let address = node.address();
         let votes = Arc::new(Mutex::new(Vec::new()));
         let is_stopped = Arc::new(AtomicBool::new(false));
@@ -86,7 +115,7 @@ impl PacedNode {
         let thread = thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) {
                 let height = pace.height();
-                let votes = run_height(&mut node, height);
+                let votes = run_height_on(&mut node, height, chain.as_deref());
                 record.lock().unwrap().extend(votes);
                 while pace.height() == height {
                     node.idle(pace.time_until(height + 1));

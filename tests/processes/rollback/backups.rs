@@ -148,10 +148,7 @@ fn reshare_or_new_chain_makes_a_backup_obsolete_and_restore_names_the_fix() {
 
     lose_machine(&mut cluster, 2);
     let text = restore(&cluster, 2, "second.backup", &[]).1;
-    assert!(
-        text.contains("chain second-1 was added") && text.contains("propose --replace"),
-        "{text}"
-    );
+    assert!(text.contains("chain second-1 was added") && text.contains("cosigner join"), "{text}");
 
     // The cosigner can sign for the first chain, but it is never ready.
     cluster.start(2);

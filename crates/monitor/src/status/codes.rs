@@ -218,7 +218,7 @@ code_enum! {
         VoteUnverified,
         /// The cosigners could not confirm a recent vote.
         ///
-        /// Remedy: Wait ten minutes. This is normal after several restarts.
+        /// Remedy: Wait ten minutes. This is normal after several crashes.
         ///
         /// Alert: none
         VoteUnconfirmed,

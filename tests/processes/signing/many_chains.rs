@@ -289,11 +289,15 @@ fn refusals_and_floods_on_other_chains_do_not_disturb_a_healthy_chain() {
 fn flood(mut mock_node: MockNode, number: u8, stop: &AtomicBool) -> usize {
     let mut signed = 0;
     let started_at = Instant::now();
+    let mut requests: Option<(i64, [NodeRequest; 3])> = None;
     while !stop.load(Ordering::Relaxed) {
         // Derive the height from the clock, so that both nodes request the same heights together.
         let height = 1 + i64::try_from(started_at.elapsed().as_millis() / 100).unwrap();
-        for kind in KINDS {
-            match mock_node.ask(&NodeRequest::new(kind, height, [number; 32]), VOTE_TIMEOUT) {
+        // A repeated proposal must keep its timestamp, because the stored signature covers that.
+        requests.take_if(|(last, _)| *last != height);
+        let new = || (height, KINDS.map(|kind| NodeRequest::new(kind, height, [number; 32])));
+        for request in &requests.get_or_insert_with(new).1 {
+            match mock_node.ask(request, VOTE_TIMEOUT) {
                 SignOutcome::Signed(_) => signed += 1,
                 SignOutcome::Refused(_) => {}
                 other => panic!("{other:?}"),

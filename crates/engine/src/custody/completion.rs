@@ -16,6 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{APPROVAL_TIMEOUT, ChainAction, HolderReport, HolderReports};
 
+/// A cosigner that rejoins the majority learns of earlier actions within this time.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// What an action achieves for its chain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {
@@ -120,16 +123,30 @@ pub struct Completions {
     states: BTreeMap<ChainId, KeyState>,
     last: BTreeMap<ChainId, Entry>,
     online: BTreeSet<MemberId>,
+    /// The peers that have not connected since this cosigner was last cut off, and when that ended.
+    unseen: BTreeSet<MemberId>,
+    rejoined_at: Option<Instant>,
 }
 
 impl Completions {
     /// Call this after [`Self::observe`], because those changes may predate the connections.
-    pub fn observe_peers(&mut self, connected: BTreeSet<MemberId>, peers: &[MemberId]) {
+    pub fn observe_peers(
+        &mut self,
+        connected: BTreeSet<MemberId>,
+        peers: &[MemberId],
+        now: Instant,
+    ) {
         self.last.values_mut().for_each(|entry| entry.possible_proposers.extend(&connected));
 
         // A cosigner outside the majority cannot tell which peers are online.
         let is_cut_off = connected.len() < peers.len().div_ceil(2);
-        self.online = if is_cut_off { peers.iter().copied().collect() } else { connected };
+        if is_cut_off {
+            (self.unseen, self.rejoined_at) = (peers.iter().copied().collect(), None);
+        } else {
+            self.unseen.retain(|peer| !connected.contains(peer));
+            self.rejoined_at.get_or_insert(now);
+        }
+        self.online = connected;
     }
 
     pub fn observe(&mut self, chain: &ChainId, state: KeyState, now: Instant) {
@@ -161,7 +178,10 @@ impl Completions {
     }
 
     fn insert(&mut self, chain: &ChainId, goal: Goal, stage: Stage, now: Instant) {
-        let (expiry, possible_proposers) = (now + APPROVAL_TIMEOUT, self.online.clone());
+        let may_be_old = self.rejoined_at.is_none_or(|at| now < at + CATCH_UP_TIMEOUT);
+        let unseen = self.unseen.iter().filter(|_| may_be_old);
+        let possible_proposers = self.online.iter().chain(unseen).copied().collect();
+        let expiry = now + APPROVAL_TIMEOUT;
         self.last.insert(chain.clone(), Entry { goal, stage, expiry, possible_proposers });
     }
 
@@ -264,20 +284,22 @@ mod tests {
         let peers =
             |ids: &[u64]| BTreeSet::from_iter(ids.iter().map(|id| MemberId::new(*id).unwrap()));
         let all = Vec::from_iter(peers(&[2, 3, 4, 5]));
-        let proposers = |connected_before: &[u64]| {
+        let proposers = |connected_before: &[u64], delay: Duration| {
             let mut completions = observed(&[Active], now);
-            completions.observe_peers(peers(connected_before), &all);
-            completions.observe(&chain("a"), paused(9), now);
-            completions.observe_peers(peers(&[2, 4]), &all);
+            completions.observe_peers(peers(&[]), &all, now);
+            completions.observe_peers(peers(connected_before), &all, now);
+            completions.observe(&chain("a"), paused(9), now + delay);
+            completions.observe_peers(peers(&[2, 4]), &all, now);
 
             let mut reloaded = Completions::default();
             reloaded.restore(completions.remaining(now), now);
-            reloaded.observe_peers(peers(&[]), &all);
+            reloaded.observe_peers(peers(&[]), &all, now);
             reloaded.missed(Some(&chain("a")), now).unwrap().possible_proposers
         };
 
-        assert_eq!(proposers(&[2, 3]), peers(&[2, 3, 4]));
-        assert_eq!(proposers(&[2]), peers(&[2, 3, 4, 5]));
+        assert_eq!(proposers(&[2, 3], CATCH_UP_TIMEOUT), peers(&[2, 3, 4]));
+        assert_eq!(proposers(&[2, 3], Duration::ZERO), peers(&[2, 3, 4, 5]));
+        assert_eq!(proposers(&[2], CATCH_UP_TIMEOUT), peers(&[2, 3, 4, 5]));
     }
 
     #[test]

@@ -90,7 +90,7 @@ impl KeyKeeper {
         let mut inactive_at_start = BTreeSet::new();
         let mut not_dialled = BTreeSet::new();
         let mut completions = Completions::default();
-        completions.observe_peers(BTreeSet::new(), &host.peers());
+        completions.observe_peers(BTreeSet::new(), &host.peers(), host.now());
         for (chain, key, record) in chains {
             keys.insert(chain.clone(), key.clone());
             if let Some(record) = record {
@@ -203,7 +203,11 @@ impl KeyKeeper {
                 completions.observe(chain, record.state(), now);
             }
         }
-        completions.observe_peers(snapshot.reachable.into_keys().collect(), &self.host.peers());
+        completions.observe_peers(
+            snapshot.reachable.into_keys().collect(),
+            &self.host.peers(),
+            now,
+        );
         drop(completions);
         Ok(snapshot.chains)
     }

@@ -2,7 +2,7 @@
 //!
 //! An inquiry ends when a threshold of the connected cosigners have answered, so that signing can
 //! continue. Just after a restart, the signer that remembers the vote may not be connected yet.
-//! Nothing here affects what is signed: the vote stays settled either way.
+//! The vote stays settled meanwhile, unless the late answers prove that it is foreign.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -65,8 +65,11 @@ impl<T: PeerTransport> ChainChecker<T> {
                 others.extend(answer.map(|statement| (member, statement)));
             }
 
-            if judge(&own, &others) == Provenance::Explained {
-                return Some(true);
+            match judge(&own, &others) {
+                Provenance::Explained => return Some(true),
+                // A late denial has completed the proof, so the key must be suspended after all.
+                Provenance::Foreign => return self.examine(chain, vote).await.map(|_| false),
+                _ => {}
             }
             let have_answered = own.testimony != Testimony::Unknown
                 && holders.iter().all(|id| *id == self.me || others.contains_key(id));

@@ -92,6 +92,20 @@ fn signer_that_connects_late_confirms_a_vote_that_the_other_has_forgotten() {
 }
 
 #[test]
+fn denial_that_arrives_late_still_suspends_the_key() {
+    let mut rig = Rig::partitioned();
+    rig.sign(5);
+    rig.kill(&[2]);
+    rig.start(&[2]);
+    rig.cluster.cut_off(id(3));
+
+    rig.chain().commit(foreign(4, 9));
+    rig.wait_check(1, |check| check.seen_height == Some(4) && check.unexplained_height.is_none());
+    rig.cluster.connect(id(3));
+    rig.wait_finding(1, Code::KeySuspended);
+}
+
+#[test]
 fn unexplained_vote_is_not_reported_while_the_returning_peers_are_being_asked() {
     let mut rig = Rig::partitioned();
     let vote = rig.sign(4);

@@ -32,6 +32,13 @@ pub(super) fn check_start(home: &Home, overrides: &Overrides) -> Result<Checked,
         loaded => loaded?,
     };
     check_disk_of(&loaded)?;
+
+    // A start finds this only when it writes.
+    for directory in [home.state(), home.watermarks()] {
+        rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).map_err(|error| {
+            Failure::refused(format!("{}: cannot write it: {error}", directory.display()))
+        })?;
+    }
     Ok(Checked::Stopped(Box::new(loaded)))
 }
 
@@ -39,7 +46,7 @@ pub(super) fn check_start(home: &Home, overrides: &Overrides) -> Result<Checked,
 pub(super) fn check_service_user(home: &Home) -> Result<(), Failure> {
     let locked_out =
         ServiceUser::for_root_in(home).filter(|user| home.check_user(user.uid).is_err());
-    let Some(user) = locked_out.filter(|_| !is_root_the_service()) else { return Ok(()) };
+    let Some(user) = locked_out.filter(|_| has_service_without_root()) else { return Ok(()) };
 
     let (home, user) = (shell_quote(&home.root().display().to_string()), user_name(user.uid));
     Err(Failure::refused(format!(
@@ -47,11 +54,13 @@ pub(super) fn check_service_user(home: &Home) -> Result<(), Failure> {
     )))
 }
 
-/// Whether systemd says that the unit runs as root, or does not exist.
-fn is_root_the_service() -> bool {
+/// Whether systemd has the unit, and runs it as another user than root.
+fn has_service_without_root() -> bool {
     let shown = Command::new("systemctl").args(["show", "cosigner", "--property=User"]).output();
-    shown
-        .is_ok_and(|shown| matches!(shown.stdout.trim_ascii(), b"User=" | b"User=root" | b"User=0"))
+    shown.is_ok_and(|shown| {
+        let user = shown.stdout.trim_ascii().strip_prefix(b"User=");
+        user.is_some_and(|user| !matches!(user, b"" | b"root" | b"0"))
+    })
 }
 
 /// Whether the cosigner could listen on an address. Each text names the setting and the address.

@@ -20,7 +20,9 @@ pub(in crate::cli) use report::{
     Signers, are_all_local, begin_step, cluster_heading, connect_steps, is_trial, key_heading,
     member_lines, peer_line, start_lines, stop_step, trial_steps,
 };
-pub(in crate::cli) use service::{backup_step, copy_step, start_all_step, start_step};
+pub(in crate::cli) use service::{
+    backup_step, copy_step, restart_step, start_all_step, start_step,
+};
 
 /// The width at which steps are wrapped. A longer word or command gets a line of its own.
 const MAX_LINE_WIDTH: usize = 96;

@@ -148,8 +148,8 @@ pub(in crate::cli) fn connect_steps(
 /// The cutover of a staged key. `address` is what the node needs if it has no relay.
 fn cutover_step(key: &NewKey, signers: Signers<'_>, address: &str, may_be_relay: bool) -> String {
     let node = match key.validators().first() {
-        Some(Address::Tcp(at) | Address::Noise { at, .. }) => at.host(),
-        Some(Address::Unix(_)) | None => "NODE",
+        Some(Address::Tcp(at) | Address::Noise { at, .. }) if at.loopback().is_none() => at.host(),
+        _ => "NODE",
     };
     let (hosts, home) = match signers {
         Signers::Cluster(cosigners) => (hosts(cosigners), Path::new(PACKAGED_HOME)),

@@ -1,7 +1,7 @@
 //! The steps that put new home directories on their machines and start them, as in docs/setup.md.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use cosigner_home::provision::{Cosigner, home_of};
 
@@ -37,10 +37,12 @@ pub(in crate::cli) fn copy_step(out: &Path, cosigners: &[Cosigner], warning: &st
         format!("\n  scp -rp {home} {user}:{PACKAGED_HOME}")
     };
     let lines: String = cosigners.iter().zip(hosts(cosigners)).map(line).collect();
+    let home = |cosigner: &Cosigner| shell_quote(&home_of(out, cosigner.id).display());
+    let homes: Vec<String> = cosigners.iter().map(home).collect();
     format!(
         "Copy each home directory to its machine, where {PACKAGED_HOME} must not exist yet:{lines}\n\
-         Then delete them here. {warning}\n  rm -r {}/cosigner-*",
-        shell_quote(&out.display())
+         Then delete them here. {warning}\n  rm -r {}",
+        homes.join(" ")
     )
 }
 
@@ -65,6 +67,17 @@ pub(in crate::cli) fn start_step(home: &Path) -> String {
     )
 }
 
+/// The step that starts the cosigners of these existing home directories.
+pub(in crate::cli) fn restart_step(homes: &[PathBuf]) -> String {
+    if let [home] = homes {
+        return start_step(home);
+    }
+    let line =
+        |home: &PathBuf| format!("\n  cosigner start --home {}", shell_quote(&home.display()));
+    let lines: String = homes.iter().map(line).collect();
+    format!("Start each cosigner as the user that owns its home directory:{lines}")
+}
+
 #[cfg(test)]
 mod tests {
     use cosigner_home::provision::cosigners;
@@ -81,7 +94,7 @@ mod tests {
         let step = copy(["[fd00::1]:2222", "b.example:2222"]);
         assert!(step.contains("'my out/cosigner-1' 'root@[fd00::1]':/var/lib/cosigner"), "{step}");
         assert!(step.contains("'my out/cosigner-2' root@b.example:/var/lib/cosigner"), "{step}");
-        assert!(step.ends_with("rm -r 'my out'/cosigner-*"), "{step}");
+        assert!(step.ends_with("rm -r 'my out/cosigner-1' 'my out/cosigner-2'"), "{step}");
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::cli::keys::live_import::submit;
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::{
     ChainArgs, already_set_up, are_all_local, begin_step, copy_step, key_heading, member_lines,
-    next_steps, start_all_step, start_lines, stop_step,
+    next_steps, restart_step, start_all_step, start_lines, stop_step,
 };
 use crate::cli::{Failure, Outcome};
 use crate::types::Threshold;
@@ -246,7 +246,7 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<Outcome, Failure> {
         "Make sure that every cosigner can access the key. If the key file's path is relative, \
          copy the file into each home directory."
             .to_owned(),
-        start_all_step(),
+        restart_step(&args.join),
         begin_step(&key).to_owned(),
     ]);
     let heading = key_heading(&key, true);

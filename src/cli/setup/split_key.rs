@@ -23,7 +23,7 @@ use crate::cli::common::network::{delete_key_file_step, key_file_at_cutover};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::keys::share::PassphraseArgs;
 use crate::cli::provision::{
-    ChainArgs, already_set_up, begin_step, key_heading, next_steps, read_key_list, start_all_step,
+    ChainArgs, already_set_up, begin_step, key_heading, next_steps, read_key_list, restart_step,
     stop_step,
 };
 use crate::cli::{Failure, Outcome, note};
@@ -203,7 +203,7 @@ fn join(args: &Args, source: KeyInput<'_>) -> Result<Outcome, Failure> {
     let steps = next_steps(&[
         stop_step(key, format!("Stop the node or signer that has used this key. {signed}")),
         validators.to_owned(),
-        start_all_step(),
+        restart_step(&args.join),
         format!(
             "{}{}Set priv_validator_laddr in the node's config.toml, and start the node.",
             begin_step(key),

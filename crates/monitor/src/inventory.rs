@@ -96,10 +96,11 @@ impl InventoryChanges {
             );
         }
 
-        let import = if has_only_additions { "import the missing share files, " } else { "" };
+        let import =
+            if has_only_additions { "import the missing share files, or else " } else { "" };
         format!(
-            "on cosigner {member}, {import}restore a newer backup into an empty home directory, or \
-             run `cosigner join` to replace it. Do not start a cosigner that has been removed or \
+            "{import}stop cosigner {member} and empty its home directory, then restore a newer \
+             backup or run `cosigner join` to replace it. Do not start a cosigner that has been removed or \
              replaced. See docs/recovery.md#an-obsolete-backup"
         )
     }

@@ -53,7 +53,10 @@ pub(in crate::cli) fn check(home: Option<&Home>, chains: &[AddedChain]) -> Resul
 /// Compares the chain ID with the name of a Horcrux shard, unless the file was given another name.
 pub(in crate::cli) fn check_shard_name(typed: &ChainId, shard: &Path) -> Result<(), Failure> {
     // Exported shards are often numbered by their member IDs.
-    let named = shard_chain(shard).filter(|name| name.parse::<u8>().is_err());
+    let is_number = |name: &&str| {
+        name.trim_start_matches("cosigner").trim_start_matches(['_', '-']).parse::<u8>().is_ok()
+    };
+    let named = shard_chain(shard).filter(|name| !is_number(name));
     let answer = named.map(|named| Answer {
         typed,
         source: format!("the shard {}", shard.display()),

@@ -25,7 +25,8 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
 
     for id in cluster.ids() {
         assert!(
-            wait_finding(&cluster, id, "key_staged").contains("cosigner begin --chain-id second-1")
+            wait_finding(&cluster, id, "key_staged")
+                .starts_with("chain second-1: the key is staged")
         );
     }
     cluster.wait_all_ready();

@@ -164,9 +164,9 @@ fn rebooted_cosigner_waits_for_its_offline_peer_and_names_it() {
     assert_eq!(
         line,
         "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner that \
-         is offline. If you cannot and the waiting cosigner's disk was never restored or copied, \
-         stop that cosigner and run `cosigner state trust-disk`. Otherwise stop all cosigners, and \
-         run `cosigner state recover-cluster` on each (see docs/recovery.md)"
+         is offline. If you cannot, stop the waiting one and run `cosigner state trust-disk`, but \
+         if its disk was ever restored or copied, recover the cluster instead. See \
+         docs/recovery.md#when-the-other-cosigners-are-offline"
     );
 
     // Cosigner 2, whose disk is current, also names the offline cosigner, and logs an error.

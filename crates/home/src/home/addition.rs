@@ -61,9 +61,10 @@ pub enum AdditionError {
     Settings(ChainId, Box<ConfigError>),
     #[error(
         "adding chain {added} would create a duplicate [[validator]] entry, because {address} is \
-         the node of chain {existing}. Nothing was changed. If {existing} is a mistyped ID, run \
-         `cosigner chain remove --chain-id {}` first. Otherwise correct the address \
-         (docs/chains.md#correct-a-chain-id)",
+         the node of chain {existing}. Nothing was changed. Correct the address, or rename \
+         {existing} if its ID is changing. Only if {existing} is a mistyped ID that has never \
+         signed, run `cosigner chain remove --chain-id {}` first. See \
+         docs/chains.md#correct-a-chain-id",
         shell_quote(existing.as_str())
     )]
     NodeOfAnotherChain { added: ChainId, existing: ChainId, address: String },

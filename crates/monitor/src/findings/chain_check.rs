@@ -13,7 +13,8 @@ use crate::view::View;
 /// A larger backlog delays the count of missed votes noticeably.
 const MAX_BACKLOG_BLOCKS: u64 = 50;
 
-const FIND_THE_SIGNER: &str = "find the other signer for this chain and stop it permanently";
+const FIND_THE_SIGNER: &str = "find the other signer for this chain and stop it permanently (if \
+    there is none, the cosigners' state was rolled back)";
 const SEE_SUSPENSION: &str = "See docs/chain-check.md#when-a-key-is-suspended";
 
 pub(super) fn findings(view: &View, own: &ChainStatus) -> Vec<Finding> {

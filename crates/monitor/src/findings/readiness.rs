@@ -334,8 +334,8 @@ fn way_out(view: &View, status: &Status, recovery: &RecoveryStatus) -> Option<St
         "stop all cosigners, and run `cosigner state recover-cluster` on each. See \
          docs/recovery.md#recover-the-cluster"
     } else {
-        "run `cosigner state trust-disk` on the waiting one, but only if its disk was never \
-         restored or copied. See docs/recovery.md#when-the-other-cosigners-are-offline"
+        "stop the waiting one and run `cosigner state trust-disk`, but if its disk was ever \
+         restored or copied, recover the cluster instead. See docs/recovery.md#when-the-other-cosigners-are-offline"
     };
     Some(format!("start any cosigner that is offline. If you cannot, {otherwise}"))
 }

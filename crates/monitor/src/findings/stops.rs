@@ -12,7 +12,7 @@ use cosigner_core::watermark::KeyState;
 
 use super::{Code, Finding, Stop};
 use crate::status::finding::name_chains;
-use crate::status::{ChainStatus, DenialCode, Status};
+use crate::status::{ChainStatus, DenialCode, Status, VoteOutcome};
 use crate::view::View;
 use crate::{RECOVERED_KEY, recovery_advice};
 
@@ -171,8 +171,8 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             format!(
                 "the key is staged and signs nothing until `cosigner begin` activates it{unwatched}"
             ),
-            "run `cosigner-cutover` to activate it, or to finish an interrupted cutover. Never let \
-             the old signer run after that. See docs/migrate.md#the-cutover",
+            "run `cosigner-cutover` as the manual shows, also to finish an interrupted cutover. If \
+             you cut over by hand, first stop the old signer permanently. See docs/migrate.md#the-cutover",
         ),
         Stop::Paused => {
             let ceiling = all().filter_map(|chain| chain.ceiling).min()?;
@@ -206,12 +206,20 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             } else {
                 ("--state-height H", ", where H is a height that the chain has not reached yet")
             };
-            let remedy = format!(
-                "if the key has moved permanently, remove the chain. To sign here again, \
-                 permanently stop any other signer, then run `cosigner begin --chain-id {id} \
-                 {state}`{place}{note}. See docs/chains.md#remove-a-chain",
-                id = shell_quote(&id)
-            );
+            let quoted = shell_quote(&id);
+            let remedy = if all().any(|chain| chain.outcome == Some(VoteOutcome::NotVoting)) {
+                format!(
+                    "start the next signer, and connect the node to it. To sign here again \
+                     instead, permanently stop any other signer, then run `cosigner begin \
+                     --chain-id {quoted} {state}`{place}{note}"
+                )
+            } else {
+                format!(
+                    "if the key has moved permanently, run `cosigner chain remove --chain-id \
+                     {quoted}`. To sign here again, permanently stop any other signer, and cut \
+                     over. See docs/migrate.md#the-cutover-by-hand"
+                )
+            };
             Finding::warning(Code::CeilingReached, text, remedy)
         }
         Stop::Recovered => {

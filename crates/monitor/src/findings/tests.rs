@@ -128,8 +128,9 @@ fn every_not_ready_reason_has_a_line_and_a_finding() {
         (
             |status| (status.recovery, status.leader_id) = (from(fence()), None),
             "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
-             that is offline. If you cannot, run `cosigner state trust-disk` on the waiting one, \
-             but only if its disk was never restored or copied. See \
+             that is offline. If you cannot, stop the waiting one and run `cosigner state \
+             trust-disk`, but if its disk was ever restored or copied, recover the cluster \
+             instead. See \
              docs/recovery.md#when-the-other-cosigners-are-offline\n",
         ),
         (|status| status.chains[0].key_state = Some("handed_over".into()), "ceiling_reached\n"),
@@ -232,7 +233,7 @@ fn fault_is_a_problem_on_all_cosigners_and_a_warning_on_one() {
         handed_over,
         &[
             "Warning ceiling_reached: chain d: the key was handed over",
-            "`cosigner begin --chain-id d --state-height H`",
+            "`cosigner chain remove --chain-id d`",
         ],
     );
 

@@ -419,8 +419,8 @@ impl<S: Sign> Responder<S> {
         let asked: String = chain.chars().take(50).collect();
         let reason = format!(
             "the node at {at} is requesting chain {asked:?}, but this signer has that address \
-             configured for {ours:?}. Correct the address in cosigner.toml, or the relay's --node. \
-             If the chain has a new ID, see `cosigner chain rename --help`"
+             configured for {ours:?}. Correct the address in cosigner.toml, or the relay's --node, \
+             or if the chain has a new ID, see `cosigner chain rename --help`"
         );
 
         self.mismatch = Some(SettingsMismatch::Chain);

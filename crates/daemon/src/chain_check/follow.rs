@@ -5,7 +5,7 @@
 //! both. If that cosigner cannot check, a second one follows the blocks only to check them.
 //!
 //! Each cosigner reports a turn number in its status, and the lowest goes first. After an RPC
-//! error, a cosigner takes the highest number, so that a peer takes over.
+//! error, or without new blocks, a cosigner takes the highest number, so that a peer takes over.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use cosigner_home::config::ChainCheck;
 use cosigner_monitor::View;
 use cosigner_net::rpc::{ChainReader, Commit, Comparison, ComparisonStep, UnverifiedVote};
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{ChainChecker, WatchedChain, unix_millis};
 use crate::runtime::peer_calls::PeerTransport;
@@ -26,6 +26,10 @@ use crate::runtime::peer_calls::PeerTransport;
 /// time.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After this long without a new block, another URL and another cosigner are tried. A node can
+/// freeze and still answer, and for an inactive key no signature shows that.
+const NEW_BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the cosigner that follows the blocks needs to know about the cluster.
 #[derive(Clone, Copy)]
@@ -86,9 +90,14 @@ impl WatchedChain {
         observations.rpc.silent = step.error.as_ref().map(ToString::to_string);
 
         if step.error.is_some() {
-            observations.rpc.turn = turn.last_turn.saturating_add(1);
-            self.turn.send_replace(None);
+            drop(observations);
+            self.give_up_turn(turn);
         }
+    }
+
+    fn give_up_turn(&self, turn: Turn) {
+        self.observations().rpc.turn = turn.last_turn.saturating_add(1);
+        self.turn.send_replace(None);
     }
 }
 
@@ -98,6 +107,8 @@ impl<T: PeerTransport> ChainChecker<T> {
         let mut comparison = Comparison::default();
         let mut delay = MAX_POLL_INTERVAL / 2;
         let mut last_own_vote = None;
+        // The node's newest block, and since when this turn has seen it.
+        let mut newest = None;
 
         while let Ok(Some(turn)) = turns.wait_for(Option::is_some).await.map(|turn| *turn) {
             let blocks = chain.checked_blocks();
@@ -107,6 +118,14 @@ impl<T: PeerTransport> ChainChecker<T> {
                 _ => self.check_blocks(chain, &step.commits, &mut last_own_vote).await,
             };
             chain.record(&step, &authors, turn);
+
+            newest.take_if(|(height, _)| *height != step.latest);
+            let (_, since) = *newest.get_or_insert((step.latest, Instant::now()));
+            if since.elapsed() >= NEW_BLOCK_TIMEOUT && step.backlog == 0 {
+                newest = None;
+                reader.client.fail_over();
+                chain.give_up_turn(turn);
+            }
 
             delay = if step.heights.is_empty() { delay * 4 / 3 } else { delay * 3 / 4 };
             delay = delay.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);

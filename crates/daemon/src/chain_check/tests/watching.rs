@@ -3,6 +3,7 @@
 use cosigner_home::config::ChainCheck;
 use cosigner_monitor::Code;
 
+use super::chain::Chain;
 use super::rig::{Rig, foreign};
 
 /// Cosigners with the chain check on read the blocks themselves, even if a peer with the check off
@@ -51,4 +52,16 @@ fn foreign_vote_that_suspends_no_key_is_reported_for_ten_minutes() {
     assert_eq!(rig.status(1).chain_check.foreign_height, Some(4));
     rig.advance(10);
     assert_eq!(rig.status(1).chain_check.foreign_height, None);
+}
+
+#[test]
+fn peer_follows_the_blocks_if_the_rpc_of_the_first_cosigner_is_frozen() {
+    let mut rig = Rig::split();
+    rig.nodes.add("frozen", Chain { letters: "aa".into(), ..Chain::default() });
+    rig.set_rpc(1, &["frozen"]);
+    rig.start_all();
+    rig.chain().letters.push_str("aaaaa");
+
+    rig.advance(40);
+    assert_eq!(rig.status(1).compared_height, Some(5));
 }

@@ -8,9 +8,9 @@ groups:
     interval: 15s
     rules:
       # Chains whose validator may miss blocks. A cosigner that is not ready may have missed a resume.
-      - record: cosigner:chain_stopped_on_purpose
+      - record: cosigner:chain_paused
         expr: |
-          max by (job, chain_id) (cosigner_chain_state{state=~"paused|removed"} and on (job, instance) cosigner_ready == 1)
+          max by (job, chain_id) (cosigner_chain_state{state="paused"} and on (job, instance) cosigner_ready == 1)
             unless on (job, chain_id) cosigner_chain_state{state!~"paused|removed"}
 
       # A cosigner's own reasons to expect no signature. One that reports no outcome cannot watch the next signer.
@@ -38,7 +38,7 @@ groups:
           (
             max by (job, chain_id) (cosigner_vote_outcome{outcome=~"not_voting|unseen"})
             unless on (job, chain_id) cosigner_vote_outcome{outcome="voting"}
-            unless on (job, chain_id) cosigner:chain_stopped_on_purpose
+            unless on (job, chain_id) cosigner:chain_paused
           )
           or
           (
@@ -79,7 +79,7 @@ groups:
           (
             sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit="absent"}[5m]))
               > sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit=~"commit|nil"}[5m]))
-            unless on (job, chain_id) cosigner:chain_stopped_on_purpose
+            unless on (job, chain_id) cosigner:chain_paused
           )
           or
           (

@@ -374,7 +374,7 @@ pub struct ChainStatus {
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<KeyStateCode>,
-    /// Whether the key counts as handed over without having been exported.
+    /// Whether the key counts as handed over without having been exported or removed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_left_out: bool,
     /// The stop that keeps the cluster from signing for this chain. Absent if it should be signing.

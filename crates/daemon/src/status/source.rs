@@ -480,9 +480,11 @@ fn shown_state(record: &Record) -> &'static str {
     }
 }
 
-/// Whether the key is shown as handed over, although no export has named a next signer.
+/// Whether the key is shown as handed over, although nobody has exported or removed it.
 fn is_left_out(record: &Record) -> bool {
-    shown_state(record) == KeyState::LeftOut.code() && record.state() != KeyState::HandedOver
+    shown_state(record) == KeyState::LeftOut.code()
+        && record.state() != KeyState::HandedOver
+        && !record.is_removed()
 }
 
 #[cfg(test)]

@@ -38,17 +38,16 @@ fn judge(view: &View, chain: &ChainStatus) -> VoteOutcome {
     if has_unsigned_request {
         return VoteOutcome::NotVoting;
     }
-    let Some(stop) = &chain.stopped else { return from_signatures(view, &chain.id) };
+    if chain.stopped.is_none() {
+        return from_signatures(view, &chain.id);
+    }
 
-    match blocks {
+    match blocks.map(|blocks| (from_blocks(blocks), blocks.age_seconds)) {
+        Some((VoteOutcome::NotVoting, _)) => VoteOutcome::NotVoting,
         // The RPC is often the validator's own node, which stops with its signer.
-        Some(blocks) => match from_blocks(blocks) {
-            VoteOutcome::Voting if blocks.age_seconds < MAX_VOTE_AGE_SECS => VoteOutcome::Unknown,
-            VoteOutcome::Voting => VoteOutcome::Unseen,
-            outcome => outcome,
-        },
-        None if *stop == Stop::HandedOver && chain.is_left_out => VoteOutcome::Unseen,
-        None => VoteOutcome::Unknown,
+        Some((VoteOutcome::Voting, MAX_VOTE_AGE_SECS..)) => VoteOutcome::Unseen,
+        _ if chain.is_left_out => VoteOutcome::Unseen,
+        _ => VoteOutcome::Unknown,
     }
 }
 

@@ -119,7 +119,7 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
     let of_chain = |id| {
         let found: Vec<Finding> = match view.chain_statuses(id).next() {
             Some((_, ChainStatus { stopped: Some(Stop::Removed), .. })) => {
-                view.chain_statuses(id).map(|(member, _)| leftover(id, member)).collect()
+                view.chain_statuses(id).map(|(member, chain)| leftover(chain, member)).collect()
             }
             Some((_, chain)) => stopped(view, chain).into_iter().collect(),
             None => Vec::new(),
@@ -130,14 +130,15 @@ pub(super) fn findings(view: &View) -> Vec<Finding> {
 }
 
 /// A cosigner has a chain that the others lack, for example after a restore.
-fn leftover(chain: &str, member: u16) -> Finding {
+fn leftover(chain: &ChainStatus, member: u16) -> Finding {
     let text = format!("cosigner {member} has this chain in its settings, but the others do not");
     let remedy = format!(
         "if the chain was removed, run `cosigner chain remove --chain-id {chain}` on cosigner \
-         {member}. If you are adding it, continue on the other cosigners",
-        chain = shell_quote(&chain)
+         {member}. If you are adding or restoring it, continue on the other cosigners",
+        chain = shell_quote(&chain.id)
     );
-    Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member)
+    let is_needed = matches!(chain.outcome, Some(VoteOutcome::NotVoting | VoteOutcome::Unseen));
+    Finding::warning(Code::SettingsDiffer, text, remedy).with_member(member).problem_if(is_needed)
 }
 
 /// Reports a staged, paused, recovered or handed-over key. `chain_check` reports a suspension.

@@ -5,7 +5,7 @@ use cosigner_engine::history::Vote;
 
 use super::standing::not_in_set;
 use super::{Code, Finding};
-use crate::status::{ChainStatus, DenialCode};
+use crate::status::{ChainStatus, DenialCode, VoteOutcome};
 use crate::view::View;
 
 /// After this long without a vote, the chain or its node has stopped. The alert
@@ -116,8 +116,10 @@ fn missed(view: &View, chain: &ChainStatus, votes: &[Vote]) -> Option<Finding> {
     let streak = in_a_row(chain.compared_height).max(in_a_row(Some(i64::MAX)));
     // A node requests no other vote while it is retrying a failed one.
     let has_failed = last.at.is_some() && last.took_us.is_none() && last.verdict.is_failure();
-    let is_ongoing = streak >= MIN_MISSED_VOTES || (has_failed && known.last() == Some(last));
     let is_frequent = missed >= MIN_MISSED_VOTES && missed * 100 > known.len() * MAX_MISSED_PERCENT;
+    let is_ongoing = streak >= MIN_MISSED_VOTES
+        || (has_failed && known.last() == Some(last))
+        || (is_frequent && chain.outcome == Some(VoteOutcome::NotVoting));
 
     let text = format!("{missed} of the last {} votes were missed", known.len());
     let summary = if is_ongoing { "votes are being missed" } else { "votes were missed" };

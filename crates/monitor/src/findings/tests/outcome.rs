@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{from, healthy, view};
-use crate::findings::{Code, Level};
+use crate::findings::{Code, Level, Stop};
 use crate::overview::{headline, overview};
 use crate::status::VoteOutcome::{NotVoting, OutsideSet, Unknown, Unseen, Voting};
 use crate::status::{Status, VoteOutcome};
@@ -60,7 +60,7 @@ fn stopped_key_is_unseen_once_the_blocks_with_its_votes_end() {
     assert_eq!(staged(blocks("present", 9, 59)), Voting);
     assert_eq!(staged(blocks("present", 9, 60)), Unseen);
     assert_eq!(staged(blocks("absent", 9, 600)), NotVoting);
-    assert_eq!(staged(blocks("not_in_set", 9, 600)), OutsideSet);
+    assert_eq!(staged(blocks("not_in_set", 9, 600)), Unknown);
     assert_eq!(staged(Value::Null), Unknown);
 
     let mut restarted = blocks("present", 9, 1);
@@ -74,6 +74,17 @@ fn key_that_was_not_exported_has_no_next_signer() {
     assert_eq!(outcome(all.clone()), Unknown);
     all[0].chains[0].is_left_out = true;
     assert_eq!(outcome(all), Unseen);
+}
+
+#[test]
+fn chain_that_the_other_cosigners_have_dropped_is_a_problem_if_nobody_votes() {
+    let mut all = cluster("handed_over", blocks("absent", 9, 0));
+    all[1..].iter_mut().for_each(|peer| (peer.chains, peer.validators) = (vec![], vec![]));
+    let view = view(all, vec![]);
+
+    assert_eq!(view.own().unwrap().chains[0].stopped, Some(Stop::Removed));
+    assert_eq!(view.findings[0].level, Level::Problem);
+    assert_eq!(first_line(&view), "The validator is not voting");
 }
 
 #[test]

@@ -17,6 +17,9 @@ use crate::view::View;
 /// signer takes the next one within 3.3 s, or 5 s later if its backlog has a dead entry.
 const MAX_PROOF_AGE: Duration = Duration::from_secs(10);
 
+/// A node that is further behind another cannot vote in its place.
+const MAX_LAG_BLOCKS: i64 = 10;
+
 impl View {
     /// Whether the current reports show that this path works.
     pub fn works(&self, node: &ConnectionStatus) -> bool {
@@ -34,6 +37,17 @@ impl View {
         mut proofs: impl Iterator<Item = &'p ConnectionStatus>,
     ) -> bool {
         self.reaches(node) && (node.has_answered() || proofs.any(|proof| proof.has_same_end(node)))
+    }
+
+    /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
+    /// A relay gets its node only once the direct connections have gone.
+    fn keeps_up(&self, node: &ConnectionStatus, lost: &ConnectionStatus) -> bool {
+        let height = |end: &ConnectionStatus| {
+            let all = self.nodes(&end.chain_id).map(|(_, other)| other);
+            all.filter(|other| other.has_same_end(end)).filter_map(|other| other.height).max()
+        };
+        let min_height = height(lost).map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
+        node.is_relay == Some(true) || height(node) >= min_height
     }
 
     /// This cosigner's connections that are open, serve a chain that needs them, and are removed.
@@ -88,8 +102,9 @@ impl PathProofs {
             }
         };
         view.paths_at_risk(removal).find(|lost| {
+            let replaces = |node| works(node) && view.keeps_up(node, lost);
             let mut all = view.nodes(&lost.chain_id);
-            works(lost) && !all.any(|(status, node)| remains(status, node) && works(node))
+            works(lost) && !all.any(|(status, node)| remains(status, node) && replaces(node))
         })
     }
 }
@@ -147,6 +162,17 @@ mod tests {
         assert!(!can_drain(connected(RELAY), path(RELAY, "waiting", &refused)));
         let other_chain = json!({ "chain_id": "d" });
         assert!(!can_drain(connected(NODE), path(NODE, "connected", &other_chain)));
+    }
+
+    #[test]
+    fn node_that_requests_no_current_vote_cannot_replace_one_that_does() {
+        let voting = || path(NODE, "connected", &json!({ "height": 50 }));
+        let other = |height| path("tcp://other:1", "connected", &json!({ "height": height }));
+
+        assert!(can_drain(voting(), other(Some(40))));
+        assert!(can_drain(voting(), waiting(NODE)));
+        assert!(!can_drain(voting(), other(Some(39))));
+        assert!(!can_drain(voting(), other(None)));
     }
 
     #[test]

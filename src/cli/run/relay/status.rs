@@ -212,6 +212,7 @@ fn finding(file: &Path, settings: &Settings, connections: Option<Connections>) -
 
 impl Display for Report {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        writeln!(out, "This machine has no cosigner home, so only its relays are checked\n")?;
         for RelayStatus { chain_id, address, node, connections } in &self.relays {
             let state = if connections.is_some() { "running" } else { "no answer" };
             writeln!(out, "relay {chain_id}  {state}\n  address    {address}")?;

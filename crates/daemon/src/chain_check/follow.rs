@@ -28,14 +28,17 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After this long without a new block, another URL and another cosigner are tried. A node can
-/// freeze and still answer, and for an inactive key no signature shows that.
+/// freeze and still answer, and on a stopped chain no signature shows that.
 const NEW_BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the cosigner that follows the blocks needs to know about the cluster.
 #[derive(Clone, Copy)]
 pub(super) struct Turn {
-    /// The last height that the cluster has signed.
+    /// The last height that the cluster has signed. `None` if it has stopped, because the chain has
+    /// then moved on.
     last_signed_height: Option<i64>,
+    /// Whether the cluster has stopped signing for the chain.
+    is_stopped: bool,
     /// The highest turn number of any cosigner. After an RPC error, this cosigner queues behind it.
     last_turn: u64,
     /// Another cosigner counts the blocks, but does not check them.
@@ -50,7 +53,9 @@ impl WatchedChain {
         let counts_blocks = view.rpc_caller(id) == me;
         let turns = view.chain_statuses(id).filter_map(|(_, chain)| Some(chain.rpc.as_ref()?.turn));
         let last_turn = turns.max().unwrap_or(0);
-        let turn = Turn { last_signed_height, last_turn, only_checks: !counts_blocks };
+        let is_stopped = view.chain_statuses(id).any(|(_, chain)| chain.stopped.is_some());
+        let last_signed_height = last_signed_height.filter(|_| !is_stopped);
+        let turn = Turn { last_signed_height, is_stopped, last_turn, only_checks: !counts_blocks };
 
         let is_own_turn = counts_blocks || view.chain_checker(id) == me;
         // A cosigner that only checks starts at the counted height, and then keeps its own place.
@@ -119,7 +124,7 @@ impl<T: PeerTransport> ChainChecker<T> {
             };
             chain.record(&step, &authors, turn);
 
-            newest.take_if(|(height, _)| *height != step.latest);
+            newest.take_if(|(height, _)| *height != step.latest || !turn.is_stopped);
             let (_, since) = *newest.get_or_insert((step.latest, Instant::now()));
             if since.elapsed() >= NEW_BLOCK_TIMEOUT && step.backlog == 0 {
                 newest = None;

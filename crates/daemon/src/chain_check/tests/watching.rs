@@ -54,14 +54,30 @@ fn foreign_vote_that_suspends_no_key_is_reported_for_ten_minutes() {
     assert_eq!(rig.status(1).chain_check.foreign_height, None);
 }
 
-#[test]
-fn peer_follows_the_blocks_if_the_rpc_of_the_first_cosigner_is_frozen() {
+/// Cosigner 1 reads a node that stops at the foreign vote in block 4.
+fn suspended_with_a_frozen_rpc() -> Rig {
     let mut rig = Rig::split();
-    rig.nodes.add("frozen", Chain { letters: "aa".into(), ..Chain::default() });
+    let mut frozen = Chain::default();
+    frozen.commit(foreign(4, 9));
+    rig.nodes.add("frozen", frozen);
     rig.set_rpc(1, &["frozen"]);
+    rig.chain().commit(foreign(4, 9));
     rig.start_all();
-    rig.chain().letters.push_str("aaaaa");
+    rig.wait_state("suspended");
+    rig
+}
 
+#[test]
+fn peer_follows_the_blocks_of_a_stopped_chain_if_the_first_rpc_is_frozen() {
+    let mut rig = suspended_with_a_frozen_rpc();
+    rig.chain().letters.push_str("aaaaa");
     rig.advance(40);
-    assert_eq!(rig.status(1).compared_height, Some(5));
+    assert_eq!(rig.status(1).compared_height, Some(9));
+}
+
+#[test]
+fn active_key_keeps_its_rpc_while_the_chain_is_halted() {
+    let mut rig = Rig::split().started();
+    rig.advance(100);
+    assert!(rig.statuses().iter().all(|chain| chain.rpc.as_ref().unwrap().turn == 0));
 }

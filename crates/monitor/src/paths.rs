@@ -40,14 +40,16 @@ impl View {
     }
 
     /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
-    /// A relay gets its node only once the direct connections have gone.
+    /// A relay, or a connection in a backlog, gets requests only once the others have gone.
     fn keeps_up(&self, node: &ConnectionStatus, lost: &ConnectionStatus) -> bool {
         let height = |end: &ConnectionStatus| {
             let all = self.nodes(&end.chain_id).map(|(_, other)| other);
             all.filter(|other| other.has_same_end(end)).filter_map(|other| other.height).max()
         };
         let min_height = height(lost).map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
-        node.is_relay == Some(true) || height(node) >= min_height
+        let mut all = self.nodes(&node.chain_id).map(|(_, other)| other);
+        let is_in_use = all.any(|other| other.connected && other.has_same_end(node));
+        node.is_relay == Some(true) || !is_in_use || height(node) >= min_height
     }
 
     /// This cosigner's connections that are open, serve a chain that needs them, and are removed.
@@ -171,6 +173,10 @@ mod tests {
 
         assert!(can_drain(voting(), other(Some(40))));
         assert!(can_drain(voting(), waiting(NODE)));
+        assert!(can_drain(
+            voting(),
+            path("tcp://other:1", "waiting", &json!({ "answered": true }))
+        ));
         assert!(!can_drain(voting(), other(Some(39))));
         assert!(!can_drain(voting(), other(None)));
     }

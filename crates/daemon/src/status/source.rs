@@ -19,9 +19,10 @@ use cosigner_engine::protocol::Misbehaviour;
 use cosigner_engine::signing::{Bottleneck, ChainSnapshot, RecoverySnapshot, SlowRoute, Snapshot};
 use cosigner_home::config::NodeSettings;
 use cosigner_monitor::{
-    BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MissingStatus,
-    PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample, SlowRouteStatus, Source,
-    Status, Timeline, View, WatermarkStatus, derive_findings, key_state_code, refusal_status,
+    BottleneckStatus, ChainStatus, Code, HandoverCause, KeyFaultStatus, MemberStatus,
+    MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
+    SlowRouteStatus, Source, Status, Timeline, View, WatermarkStatus, derive_findings,
+    key_state_code, refusal_status,
 };
 use cosigner_net::node::Control;
 use tokio::sync::mpsc::UnboundedSender;
@@ -371,7 +372,7 @@ impl StatusSource {
                 step: step.number(),
             }),
             pause_approved: record.as_ref().is_some_and(|it| it.is_pause_approved(threshold)),
-            is_left_out: record.as_ref().is_some_and(is_left_out),
+            handover_cause: record.as_ref().and_then(handover_cause),
             key_state: record.map(|record| shown_state(&record).into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
@@ -480,11 +481,13 @@ fn shown_state(record: &Record) -> &'static str {
     }
 }
 
-/// Whether the key is shown as handed over, although nobody has exported or removed it.
-fn is_left_out(record: &Record) -> bool {
-    shown_state(record) == KeyState::LeftOut.code()
-        && record.state() != KeyState::HandedOver
-        && !record.is_removed()
+/// Why a key is shown as handed over. `None` in any other state.
+fn handover_cause(record: &Record) -> Option<HandoverCause> {
+    (shown_state(record) == KeyState::LeftOut.code()).then(|| match record.state() {
+        _ if record.is_removed() => HandoverCause::Removed,
+        KeyState::HandedOver => HandoverCause::Exported,
+        _ => HandoverCause::LeftOut,
+    })
 }
 
 #[cfg(test)]
@@ -500,6 +503,6 @@ mod tests {
 
         let returned = staged.with_epochs(Epochs { handover: Epoch(5), ..Epochs::NONE });
         assert_eq!(shown_state(&returned), "handed_over");
-        assert!(is_left_out(&returned));
+        assert_eq!(handover_cause(&returned), Some(HandoverCause::LeftOut));
     }
 }

@@ -37,7 +37,7 @@ fn chain_status(chain: &str) -> ChainStatus {
         latest_blocks: None,
         outcome: Some(crate::VoteOutcome::Voting),
         serving: vec![],
-        is_left_out: false,
+        handover_cause: None,
         watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
         key_state: None,
         stopped: None,

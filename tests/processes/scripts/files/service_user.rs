@@ -221,6 +221,8 @@ fn forgotten_chown_is_named_by_the_service_and_by_roots_checks() {
     }
     machine.set_unit_user("root");
     assert_eq!(run(machine.as_root("config check")).0, 0);
+    fs::remove_file(machine.root.join("bin/systemctl")).unwrap();
+    assert_eq!(run(machine.as_root("config check")).0, 0, "without systemd, there is no service");
     machine.set_unit_user("cosigner");
 
     chown(&machine.home.join("cosigner.toml"));
@@ -229,4 +231,9 @@ fn forgotten_chown_is_named_by_the_service_and_by_roots_checks() {
 
     follow(&remedy);
     machine.assert_checks_pass();
+
+    fs::set_permissions(machine.home.join("state/watermarks"), Permissions::from_mode(0o500))
+        .unwrap();
+    let (code, text) = run(machine.as_service("config check"));
+    assert!(code == 3 && text.contains("cannot write it"), "{text}");
 }

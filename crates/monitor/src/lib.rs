@@ -59,10 +59,10 @@ pub use server::{STOPPED_PREFIX, serve, serve_stopped};
 pub use source::Source;
 pub use status::{
     BlockVote, BottleneckStatus, ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, CheckMode,
-    Code, ConnectionStatus, Counts, DenialCode, Finding, HandoverCause, KeyFaultStatus,
-    KeyStateCode, LastDenied, LastFailed, LastSignState, LastSigned, LatestBlocks, Level,
-    MemberStatus, MisplacedStatus, MissingStatus, NO_KEY_REMEDY, NodeState, PendingAction,
-    RawCounts, RawRefusal, ReadinessLine, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
-    ServiceKeyStatus, ServiceStatus, SlowRouteStatus, Status, Stop, VoteOutcome, WatermarkStatus,
+    Code, ConnectionStatus, Counts, DenialCode, Finding, KeyFaultStatus, KeyStateCode, LastDenied,
+    LastFailed, LastSignState, LastSigned, LatestBlocks, Level, MemberStatus, MisplacedStatus,
+    MissingStatus, NO_KEY_REMEDY, NodeState, PendingAction, RawCounts, RawRefusal, ReadinessLine,
+    RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus,
+    SlowRouteStatus, Status, Stop, VoteOutcome, WatermarkStatus,
 };
 pub use view::View;

@@ -13,8 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::Inventory;
 pub use codes::{
-    BlockVote, CheckMode, Code, DenialCode, HandoverCause, KeyStateCode, NodeState, Stop,
-    VoteOutcome,
+    BlockVote, CheckMode, Code, DenialCode, KeyStateCode, NodeState, Stop, VoteOutcome,
 };
 pub use connection::{ConnectionStatus, MisplacedStatus};
 
@@ -375,9 +374,9 @@ pub struct ChainStatus {
     /// Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<KeyStateCode>,
-    /// Absent unless the key is handed over. Older releases do not report it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub handover_cause: Option<HandoverCause>,
+    /// Whether the key counts as handed over without having been exported.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_left_out: bool,
     /// The stop that keeps the cluster from signing for this chain. Absent if it should be signing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Stop>,

@@ -9,8 +9,7 @@ use std::path::PathBuf;
 
 use support::cli::{output_of, run, run_ok};
 use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
-use support::findings::command_in;
-use support::findings::wait_finding;
+use support::findings::{command_in, get, wait_finding};
 use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use support::script::changes_all;
 use support::second_chain::SecondChain;
@@ -205,6 +204,13 @@ fn cosigner_restored_from_before_a_removal_is_ready_and_one_command_removes_the_
     for id in cluster.ids() {
         assert_eq!(command_in(&wait_finding(&cluster, id, "settings_differ"), "chain"), command);
     }
+    // The same state follows if the others have dropped the chain by accident, so it must page.
+    let unseen = "cosigner_vote_outcome{chain_id=\"retired-1\",outcome=\"unseen\"} 1";
+    wait::until(
+        TIMEOUT,
+        || get(&cluster, 2, "/metrics"),
+        || get(&cluster, 2, "/metrics").contains(unseen),
+    );
     run_ok(cluster.home(2), &command.iter().map(String::as_str).collect::<Vec<_>>(), "");
     cluster.ids().into_iter().for_each(|id| wait_removed(&cluster, id));
     let removed = "cosigner_chain_state{chain_id=\"retired-1\",state=\"removed\"} 1";

@@ -19,10 +19,9 @@ use cosigner_engine::protocol::Misbehaviour;
 use cosigner_engine::signing::{Bottleneck, ChainSnapshot, RecoverySnapshot, SlowRoute, Snapshot};
 use cosigner_home::config::NodeSettings;
 use cosigner_monitor::{
-    BottleneckStatus, ChainStatus, Code, HandoverCause, KeyFaultStatus, MemberStatus,
-    MissingStatus, PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample,
-    SlowRouteStatus, Source, Status, Timeline, View, WatermarkStatus, derive_findings,
-    key_state_code, refusal_status,
+    BottleneckStatus, ChainStatus, Code, KeyFaultStatus, MemberStatus, MissingStatus,
+    PendingAction, RecoveryStatus, RefusalStatus, RequestSummary, Sample, SlowRouteStatus, Source,
+    Status, Timeline, View, WatermarkStatus, derive_findings, key_state_code, refusal_status,
 };
 use cosigner_net::node::Control;
 use tokio::sync::mpsc::UnboundedSender;
@@ -372,7 +371,7 @@ impl StatusSource {
                 step: step.number(),
             }),
             pause_approved: record.as_ref().is_some_and(|it| it.is_pause_approved(threshold)),
-            handover_cause: record.as_ref().and_then(handover_cause),
+            is_left_out: record.as_ref().is_some_and(is_left_out),
             key_state: record.map(|record| shown_state(&record).into()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
@@ -481,13 +480,10 @@ fn shown_state(record: &Record) -> &'static str {
     }
 }
 
-/// Why a key is shown as handed over. `None` in any other state.
-fn handover_cause(record: &Record) -> Option<HandoverCause> {
-    (shown_state(record) == KeyState::LeftOut.code()).then(|| match record.state() {
-        _ if record.is_removed() => HandoverCause::Removed,
-        KeyState::HandedOver => HandoverCause::Exported,
-        _ => HandoverCause::LeftOut,
-    })
+/// Whether the key is shown as handed over, although nobody has exported it. That includes a
+/// removal, which the ledger cannot tell from a chain that most cosigners have left out by accident.
+fn is_left_out(record: &Record) -> bool {
+    shown_state(record) == KeyState::LeftOut.code() && record.state() != KeyState::HandedOver
 }
 
 #[cfg(test)]
@@ -503,6 +499,6 @@ mod tests {
 
         let returned = staged.with_epochs(Epochs { handover: Epoch(5), ..Epochs::NONE });
         assert_eq!(shown_state(&returned), "handed_over");
-        assert_eq!(handover_cause(&returned), Some(HandoverCause::LeftOut));
+        assert!(is_left_out(&returned));
     }
 }

@@ -7,7 +7,7 @@ use cosigner_engine::history::{Vote, VoteVerdict};
 
 use super::votes::MIN_MISSED_VOTES;
 use super::{Code, Finding, Stop};
-use crate::status::{BlockVote, ChainStatus, HandoverCause, LatestBlocks, VoteOutcome};
+use crate::status::{BlockVote, ChainStatus, LatestBlocks, VoteOutcome};
 use crate::view::View;
 
 /// An older block or signature no longer shows that the validator is voting.
@@ -28,12 +28,6 @@ pub(super) fn derive_outcomes(view: &mut View) {
 }
 
 fn judge(view: &View, chain: &ChainStatus) -> VoteOutcome {
-    // The peers no longer watch a removed chain, so a cosigner that missed the removal need not.
-    if chain.stopped == Some(Stop::Removed) && chain.handover_cause == Some(HandoverCause::Removed)
-    {
-        return VoteOutcome::Unknown;
-    }
-
     let has_unsigned_request = has_unsigned_request(view, &chain.id);
     let max_age = if has_unsigned_request { RETRY_TIMEOUT_SECS } else { MAX_VOTE_AGE_SECS };
     let blocks = chain.latest_blocks.as_ref();
@@ -52,7 +46,7 @@ fn judge(view: &View, chain: &ChainStatus) -> VoteOutcome {
         Some((VoteOutcome::NotVoting, _)) => VoteOutcome::NotVoting,
         // The RPC is often the validator's own node, which stops with its signer.
         Some((VoteOutcome::Voting, MAX_VOTE_AGE_SECS..)) => VoteOutcome::Unseen,
-        _ if chain.handover_cause == Some(HandoverCause::LeftOut) => VoteOutcome::Unseen,
+        _ if chain.is_left_out => VoteOutcome::Unseen,
         _ => VoteOutcome::Unknown,
     }
 }

@@ -12,7 +12,7 @@ use cosigner_core::watermark::KeyState;
 
 use super::{Code, Finding, Stop};
 use crate::status::finding::name_chains;
-use crate::status::{ChainStatus, DenialCode, HandoverCause, Status, VoteOutcome};
+use crate::status::{ChainStatus, DenialCode, Status, VoteOutcome};
 use crate::view::View;
 use crate::{RECOVERED_KEY, recovery_advice};
 
@@ -208,13 +208,9 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
                 ("--state-height H", ", where H is a height that the chain has not reached yet")
             };
             let quoted = shell_quote(&id);
-            let needs_signer = |chain: &ChainStatus| {
-                chain.outcome == Some(VoteOutcome::NotVoting)
-                    && chain.handover_cause != Some(HandoverCause::Removed)
-            };
-            let remedy = if all().any(needs_signer) {
+            let remedy = if all().any(|chain| chain.outcome == Some(VoteOutcome::NotVoting)) {
                 format!(
-                    "start the next signer, and connect the node to it. To sign here again \
+                    "connect the node to the next signer, or remove the chain if it has ended. To sign here again \
                      instead, permanently stop any other signer, then run `cosigner begin \
                      --chain-id {quoted} {state}`{place}{note}"
                 )

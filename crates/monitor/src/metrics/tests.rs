@@ -37,7 +37,7 @@ fn chain_status(chain: &str) -> ChainStatus {
         latest_blocks: None,
         outcome: Some(crate::VoteOutcome::Voting),
         serving: vec![],
-        handover_cause: None,
+        is_left_out: false,
         watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
         key_state: None,
         stopped: None,

@@ -365,17 +365,6 @@ code_enum! {
 }
 
 code_enum! {
-    /// Why a key counts as handed over.
-    pub enum HandoverCause {
-        Exported,
-        /// A threshold of operators have removed its chain.
-        Removed,
-        /// Its chain was missing from the settings, which may have been an accident.
-        LeftOut,
-    }
-}
-
-code_enum! {
     /// The state of a key on one cosigner.
     pub enum KeyStateCode {
         Staged,

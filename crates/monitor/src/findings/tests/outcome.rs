@@ -72,7 +72,7 @@ fn stopped_key_is_unseen_once_the_blocks_with_its_votes_end() {
 fn key_that_was_not_exported_has_no_next_signer() {
     let mut all = cluster("handed_over", Value::Null);
     assert_eq!(outcome(all.clone()), Unknown);
-    all[0].chains[0].handover_cause = Some("left_out".into());
+    all[0].chains[0].is_left_out = true;
     assert_eq!(outcome(all), Unseen);
 }
 
@@ -80,11 +80,8 @@ fn key_that_was_not_exported_has_no_next_signer() {
 fn chain_that_the_other_cosigners_have_dropped_is_a_problem_if_nobody_votes() {
     let mut all = cluster("handed_over", blocks("absent", 9, 0));
     all[1..].iter_mut().for_each(|peer| (peer.chains, peer.validators) = (vec![], vec![]));
-    let mut removed = all.clone();
-    removed[0].chains[0].handover_cause = Some("removed".into());
-    assert_eq!(outcome(removed), Unknown, "operators have approved that");
-
     let view = view(all, vec![]);
+
     assert_eq!(view.own().unwrap().chains[0].stopped, Some(Stop::Removed));
     assert_eq!(view.findings[0].level, Level::Problem);
     assert_eq!(first_line(&view), "The validator is not voting");

@@ -49,7 +49,8 @@ impl View {
         let min_height = height(lost).map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
         let mut all = self.nodes(&node.chain_id).map(|(_, other)| other);
         let is_in_use = all.any(|other| other.connected && other.has_same_end(node));
-        node.is_relay == Some(true) || !is_in_use || height(node) >= min_height
+        let is_untried = !is_in_use && height(node).is_none();
+        node.is_relay == Some(true) || is_untried || height(node) >= min_height
     }
 
     /// This cosigner's connections that are open, serve a chain that needs them, and are removed.

@@ -210,9 +210,9 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             let quoted = shell_quote(&id);
             let remedy = if all().any(|chain| chain.outcome == Some(VoteOutcome::NotVoting)) {
                 format!(
-                    "connect the node to the next signer, or remove the chain if it has ended. To sign here again \
-                     instead, permanently stop any other signer, then run `cosigner begin \
-                     --chain-id {quoted} {state}`{place}{note}"
+                    "connect the node to the next signer, or remove the chain if it has ended. To \
+                     sign here again instead, permanently stop any other signer, then run \
+                     `cosigner begin --chain-id {quoted} {state}`{place}{note}"
                 )
             } else {
                 format!(

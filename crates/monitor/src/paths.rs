@@ -39,20 +39,6 @@ impl View {
         self.reaches(node) && (node.has_answered() || proofs.any(|proof| proof.has_same_end(node)))
     }
 
-    /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
-    /// A relay, or a connection in a backlog, gets requests only once the others have gone.
-    fn keeps_up(&self, node: &ConnectionStatus, lost: &ConnectionStatus) -> bool {
-        let height = |end: &ConnectionStatus| {
-            let all = self.nodes(&end.chain_id).map(|(_, other)| other);
-            all.filter(|other| other.has_same_end(end)).filter_map(|other| other.height).max()
-        };
-        let min_height = height(lost).map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
-        let mut all = self.nodes(&node.chain_id).map(|(_, other)| other);
-        let is_in_use = all.any(|other| other.connected && other.has_same_end(node));
-        let is_untried = !is_in_use && height(node).is_none();
-        node.is_relay == Some(true) || is_untried || height(node) >= min_height
-    }
-
     /// This cosigner's connections that are open, serve a chain that needs them, and are removed.
     pub fn paths_at_risk<'v>(
         &'v self,
@@ -80,9 +66,27 @@ impl PathProofs {
 
         let all = view.statuses().flat_map(|status| &status.validators);
         for node in all.filter(|node| view.is_proof(node)) {
-            self.0.retain(|(earlier, _)| !earlier.has_same_end(node));
+            // A connection that only waits says nothing about the node's height.
+            self.0.retain(|(old, _)| !old.has_same_end(node) || old.connected != node.connected);
             self.0.push((node.clone(), view.now));
         }
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &ConnectionStatus> {
+        self.0.iter().map(|(proof, _)| proof)
+    }
+
+    /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
+    /// A relay, or a node that has had no signer recently, cannot show its height.
+    fn keeps_up(&self, view: &View, node: &ConnectionStatus, lost: &ConnectionStatus) -> bool {
+        // `None` if the node has had no signer, and `Some(None)` if it has requested no vote.
+        let height = |end: &ConnectionStatus| {
+            let all = view.nodes(&end.chain_id).map(|(_, other)| other).chain(self.iter());
+            let used = all.filter(|other| other.connected && other.has_same_end(end));
+            used.map(|other| other.height).max()
+        };
+        let min_height = height(lost).flatten().map(|it| it.saturating_sub(MAX_LAG_BLOCKS));
+        node.is_relay == Some(true) || height(node).is_none_or(|height| height >= min_height)
     }
 
     /// Finds a working path that `removal` takes from this cosigner, and without which its chain
@@ -93,7 +97,7 @@ impl PathProofs {
         removal: &'v impl Fn(&ConnectionStatus) -> bool,
     ) -> Option<&'v ConnectionStatus> {
         self.observe(view);
-        let works = |node| view.works_given(node, self.0.iter().map(|(proof, _)| proof));
+        let works = |node| view.works_given(node, self.iter());
 
         let own = view.own()?;
         let remains = |status: &Status, node: &ConnectionStatus| {
@@ -105,7 +109,7 @@ impl PathProofs {
             }
         };
         view.paths_at_risk(removal).find(|lost| {
-            let replaces = |node| works(node) && view.keeps_up(node, lost);
+            let replaces = |node| works(node) && self.keeps_up(view, node, lost);
             let mut all = view.nodes(&lost.chain_id);
             works(lost) && !all.any(|(status, node)| remains(status, node) && replaces(node))
         })
@@ -180,6 +184,19 @@ mod tests {
         ));
         assert!(!can_drain(voting(), other(Some(39))));
         assert!(!can_drain(voting(), other(None)));
+    }
+
+    #[test]
+    fn node_that_was_behind_is_still_behind_while_it_changes_its_signer() {
+        let is_last = |height: Option<i64>| {
+            let own = [path(NODE, "connected", &json!({ "height": 50 }))];
+            let other = |state, fields| cluster(&own, &[path("tcp://other:1", state, &fields)]);
+            let mut proofs = PathProofs::default();
+            proofs.observe(&other("connected", json!({ "height": height })));
+            proofs.last_path(&other("waiting", json!({ "answered": true })), &|_| true).is_some()
+        };
+
+        assert_eq!([None, Some(39), Some(40)].map(is_last), [true, true, false]);
     }
 
     #[test]

@@ -33,8 +33,8 @@ pub(super) fn check_start(home: &Home, overrides: &Overrides) -> Result<Checked,
     };
     check_disk_of(&loaded)?;
 
-    // A start finds this only when it writes.
-    for directory in [home.state(), home.watermarks()] {
+    // A start finds this only when it writes. A home without a chain has no watermarks.
+    for directory in [home.state(), home.watermarks()].into_iter().filter(|it| it.exists()) {
         rustix::fs::access(&directory, rustix::fs::Access::WRITE_OK).map_err(|error| {
             Failure::refused(format!("{}: cannot write it: {error}", directory.display()))
         })?;

@@ -71,7 +71,8 @@ fn node_waiting_for_a_signature_gets_it_after_its_blocks_are_checked() {
     rig.chain().is_busy = true;
     rig.start_all();
     rig.sign(2);
-    assert!(rig.cluster.log(1).contains("cannot see votes at the current height"));
+    let log = || rig.cluster.log(1);
+    wait::until(TIMEOUT, log, || log().contains("cannot see votes at the current height"));
 
     let mut rig = Rig::new(ClusterSpec::file(1).chain_setting("chain_check", "required"));
     rig.chain().is_busy = true;

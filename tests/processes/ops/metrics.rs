@@ -20,7 +20,7 @@ use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::mock_node::{KINDS, Kind, MockNode, NodeRequest, SignOutcome};
 use support::wait::{self, TIMEOUT};
 
-/// Counters are updated before the reply, but connections to nodes and peers may take a moment.
+/// Requests are counted before the reply, but writes and connections may take a moment.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(20);
 
 type Labels = BTreeMap<String, String>;
@@ -163,6 +163,11 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
     let lower = mock_node.ask(&NodeRequest::new(Kind::Prevote, 1, [4; 32]), TIMEOUT);
     assert!(matches!(lower, SignOutcome::Refused(_)), "{lower:?}");
 
+    // A write is counted after its signature is released.
+    let chain = [("chain_id", CHAIN)];
+    let writes = || scrape(&cluster, 1).get("cosigner_floor_persist_seconds_count", &chain);
+    wait::until(TIMEOUT, || format!("{:?} writes", writes()), || writes() >= Some(7.0));
+
     let scrape = scrape(&cluster, 1);
     let labels = |kind, result| [("chain_id", CHAIN), ("kind", kind), ("result", result)];
     let requests = "cosigner_sign_requests_total";
@@ -185,7 +190,6 @@ fn standalone_signer_counters_match_the_requests_of_its_node() {
     scrape.assert_value("cosigner_sign_duration_seconds_bucket", &slowest, 3.0);
     assert!(scrape.get("cosigner_sign_duration_seconds_sum", &took("precommit")).unwrap() > 0.0);
 
-    let chain = [("chain_id", CHAIN)];
     // There is one write for each new step, and none for repeats and denials.
     scrape.assert_value("cosigner_floor_persist_seconds_count", &chain, 7.0);
     scrape.assert_value("cosigner_floor_height", &chain, 3.0);

@@ -433,9 +433,18 @@ fn height_jump_and_handover_findings_suggest_a_command_with_the_chain_id() {
     scenario.assert_healthy_except(&["votes_missed"]);
 
     scenario.run_on_all_stopped("`cosigner state export`", "state export", scenario.height);
-    let finding = wait_finding(&scenario.cluster, 1, "ceiling_reached");
     scenario.height += 1;
     scenario.cluster.ids().into_iter().for_each(|id| wait_recovered(&scenario.cluster, id));
+    let finding = wait_finding(&scenario.cluster, 1, "ceiling_reached");
+    assert!(finding.contains("`cosigner chain remove --chain-id"), "{finding}");
+
+    // The remedy takes the key back only if the node still needs it.
+    let request = NodeRequest::new(Kind::Precommit, scenario.height, [7; 32]);
+    let ending = scenario.mock_node.ask(&request, TIMEOUT);
+    assert!(matches!(ending, SignOutcome::Refused(_)), "{ending:?}");
+    let finding = || wait_finding(&scenario.cluster, 1, "ceiling_reached");
+    wait::until(TIMEOUT, finding, || finding().contains("`cosigner begin"));
+    let finding = finding();
     for id in scenario.cluster.ids() {
         scenario.run(id, &finding, "begin --chain-id", scenario.height);
     }

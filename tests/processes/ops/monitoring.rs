@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::privval::{Fields, VoteKind};
+use cosigner_monitor::descriptions;
 use serde_json::Value;
 use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
@@ -89,6 +90,22 @@ fn selectors(expression: &str) -> Vec<&str> {
         .collect()
 }
 
+/// A chain has a series only for its current state and outcome. This selects that one instead,
+/// after checking that the metric's description lists the selector's values.
+fn with_any_value(selector: &str) -> String {
+    let metrics = [("cosigner_chain_state", "state"), ("cosigner_vote_outcome", "outcome")];
+    let found = metrics.into_iter().find(|(name, label)| {
+        selector.starts_with(&format!("{name}{{{label}")) && !selector.contains(',')
+    });
+    let Some((name, label)) = found else { return selector.to_owned() };
+
+    let help = descriptions().find(|metric| metric.name == name).unwrap().help;
+    for value in selector.split('"').nth(1).unwrap().split('|') {
+        assert!(help.split([' ', ',']).any(|word| word == value), "{selector}: {help}");
+    }
+    format!(r#"{name}{{{label}=~".+"}}"#)
+}
+
 /// The labels that an expression groups by, and those that its legend shows.
 fn labels(expression: &Expression) -> BTreeSet<&str> {
     let mut labels = BTreeSet::new();
@@ -147,8 +164,7 @@ fn dashboard_and_alert_expressions_use_only_scraped_series_and_labels() {
 
         let mut known = BTreeSet::from(["job".to_owned(), "instance".to_owned()]);
         for selector in selectors(text) {
-            // A chain has a series only for its current state.
-            let current = selector.replace(r#"state="paused""#, r#"state="active""#);
+            let current = with_any_value(selector);
             let series = prometheus.series(&current).unwrap();
             assert!(!series.is_empty(), "{place}: no series is {selector}");
             let names =

@@ -113,6 +113,10 @@ impl Fault {
                     let approve = || run(cluster.home(1), &["approve", "--chain-id", chain], "y\n");
                     wait::until(TIMEOUT, || approve().1, || approve().0 == 0);
                 });
+                // It is a fault once the node's requests have gone unsigned for some time.
+                let unsigned = format!("{{chain_id=\"{chain}\",outcome=\"not_voting\"}} 1");
+                let metrics = || get(cluster, 1, "/metrics");
+                wait::until(TIMEOUT, metrics, || metrics().contains(&unsigned));
             }
             Self::NodeDown => site.stop_node(chain),
             Self::StaleShare => {
@@ -154,8 +158,8 @@ impl Fault {
         let says = |advice: &str| assert!(remedy.contains(advice), "{self:?}: {remedy}");
         match self {
             Self::Paused => {
-                site.run(1, remedy, "resume");
-                site.run(2, remedy, "approve");
+                says("on each cosigner");
+                changes_all(&site.cluster, &command_in(remedy, "resume").join(" "));
             }
             Self::HandedOver => {
                 let line = command_in(remedy, "begin").join(" ");

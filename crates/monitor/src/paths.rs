@@ -61,8 +61,7 @@ pub struct PathProofs(Vec<(ConnectionStatus, UnixMillis)>);
 
 impl PathProofs {
     pub fn observe(&mut self, view: &View) {
-        let age = |at: &UnixMillis| Duration::from_millis(view.now.0.abs_diff(at.0));
-        self.0.retain(|(_, at)| age(at) < MAX_PROOF_AGE);
+        self.0.retain(|(_, at)| is_recent(view, *at));
 
         let all = view.statuses().flat_map(|status| &status.validators);
         for node in all.filter(|node| view.is_proof(node)) {
@@ -74,6 +73,14 @@ impl PathProofs {
 
     fn iter(&self) -> impl Iterator<Item = &ConnectionStatus> {
         self.0.iter().map(|(proof, _)| proof)
+    }
+
+    /// Whether a node has just requested a vote on a path that no report has shown in use. Reports
+    /// are a second apart, so they can miss a short connection.
+    fn has_missed_a_path(&self, view: &View, chain: &str) -> bool {
+        let mut times = view.votes.get(chain).into_iter().flatten().filter_map(|vote| vote.at);
+        times.any(|at| is_recent(view, UnixMillis(at)))
+            && self.iter().all(|proof| proof.chain_id != chain)
     }
 
     /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
@@ -97,7 +104,6 @@ impl PathProofs {
         removal: &'v impl Fn(&ConnectionStatus) -> bool,
     ) -> Option<&'v ConnectionStatus> {
         self.observe(view);
-        let works = |node| view.works_given(node, self.iter());
 
         let own = view.own()?;
         let remains = |status: &Status, node: &ConnectionStatus| {
@@ -109,19 +115,31 @@ impl PathProofs {
             }
         };
         view.paths_at_risk(removal).find(|lost| {
-            let replaces = |node| works(node) && self.keeps_up(view, node, lost);
+            let may_work =
+                view.works_given(lost, self.iter()) || self.has_missed_a_path(view, &lost.chain_id);
+            // A backlog at the same address works whenever `lost` does.
+            let replaces = |node| {
+                view.works_given(node, self.iter().chain([*lost]))
+                    && self.keeps_up(view, node, lost)
+            };
             let mut all = view.nodes(&lost.chain_id);
-            works(lost) && !all.any(|(status, node)| remains(status, node) && replaces(node))
+            may_work && !all.any(|(status, node)| remains(status, node) && replaces(node))
         })
     }
 }
 
+fn is_recent(view: &View, at: UnixMillis) -> bool {
+    Duration::from_millis(view.now.0.abs_diff(at.0)) < MAX_PROOF_AGE
+}
+
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::view::tests::{status, view};
+    use crate::view::tests::{status, view, vote};
 
     const NODE: &str = "tcp://n:1";
     const RELAY: &str = "noise://id@n:2";
@@ -243,6 +261,22 @@ mod tests {
         assert!(can_drain(waiting(NODE), waiting(NODE)));
         assert!(can_drain(waiting(NODE), waiting("tcp://other:1")));
         assert!(!is_last(&cluster(&[path(NODE, "dialling", &json!({}))], &[])));
+    }
+
+    #[test]
+    fn backlog_is_kept_while_a_recent_vote_came_by_an_unknown_path() {
+        let is_last = |peer: Value, seconds: u64| {
+            let mut view = cluster(&[waiting(NODE)], &[peer]);
+            view.votes = BTreeMap::from([("c".to_owned(), vec![vote(1, "signed")])]).into();
+            view.now.0 += seconds * 1000;
+            is_last(&view)
+        };
+        let dialling = || path("tcp://typo:1", "dialling", &json!({}));
+
+        assert!(is_last(dialling(), 0));
+        assert!(!is_last(dialling(), MAX_PROOF_AGE.as_secs()));
+        assert!(!is_last(waiting(NODE), 0));
+        assert!(!is_last(connected("tcp://other:1"), 0));
     }
 
     #[test]

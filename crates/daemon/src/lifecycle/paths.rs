@@ -1,5 +1,8 @@
 //! The check that `drain` and `reload` make before they take away a path to a node.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use cosigner_core::types::MemberId;
 use cosigner_monitor::{ConnectionStatus, PathProofs, Source as _, View};
 use futures_util::future::join_all;
@@ -7,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::status::explainer::Explainer;
 use crate::status::peer_status::parse_status;
+use crate::status::responder::combine_recent_votes;
 use crate::status::source::StatusSource;
 
 #[derive(Clone, Default)]
@@ -33,18 +37,23 @@ impl PathCheck {
     }
 }
 
-/// Replaces the peers' reports, which may predate a reload that has removed their own paths.
+/// Replaces the peers' reports and the votes, which may predate a reload that has removed their
+/// own paths.
 async fn refresh_peers(source: &StatusSource, view: &mut View) {
     let (Some(channels), Some(own)) = (&source.explainer.others, view.own()) else { return };
     let is_connected =
         |id: &MemberId| own.members.iter().any(|peer| peer.id == id.get() && peer.connected);
     let ask = |member| async move {
         let report = Explainer::fetch_report(channels, member, true).await;
-        let report = report.map_err(|error| error.to_string());
-        (member, report.and_then(|report| parse_status(member, &report.status)))
+        (member, report.map_err(|error| error.to_string()))
     };
     let reports = join_all(channels.others().into_iter().filter(is_connected).map(ask)).await;
+    let reports = BTreeMap::from_iter(reports);
 
+    let history = source.explainer.memory.history();
+    view.votes = Arc::new(combine_recent_votes(source.me, history, &reports));
     view.members.retain(|member, _| *member == source.me);
-    view.members.extend(reports);
+    view.members.extend(reports.into_iter().map(|(member, report)| {
+        (member, report.and_then(|report| parse_status(member, &report.status)))
+    }));
 }

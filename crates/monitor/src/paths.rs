@@ -65,8 +65,9 @@ impl PathProofs {
 
         let all = view.statuses().flat_map(|status| &status.validators);
         for node in all.filter(|node| view.is_proof(node)) {
-            // A connection that only waits says nothing about the node's height.
-            self.0.retain(|(old, _)| !old.has_same_end(node) || old.connected != node.connected);
+            // A report replaces only one that says as much about the node's height.
+            let kind = |proof: &ConnectionStatus| (proof.connected, proof.height.is_some());
+            self.0.retain(|(old, _)| !old.has_same_end(node) || kind(old) != kind(node));
             self.0.push((node.clone(), view.now));
         }
     }
@@ -75,12 +76,12 @@ impl PathProofs {
         self.0.iter().map(|(proof, _)| proof)
     }
 
-    /// Whether a node has just requested a vote on a path that no report has shown in use. Reports
-    /// are a second apart, so they can miss a short connection.
+    /// Whether a node has just requested a vote on a path that no report has shown to carry one.
+    /// Reports are a second apart, and a restart forgets them.
     fn has_missed_a_path(&self, view: &View, chain: &str) -> bool {
         let mut times = view.votes.get(chain).into_iter().flatten().filter_map(|vote| vote.at);
         times.any(|at| is_recent(view, UnixMillis(at)))
-            && self.iter().all(|proof| proof.chain_id != chain)
+            && !self.iter().any(|proof| proof.chain_id == chain && proof.height.is_some())
     }
 
     /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
@@ -92,8 +93,15 @@ impl PathProofs {
             let used = all.filter(|other| other.connected && other.has_same_end(end));
             used.map(|other| other.height).max()
         };
-        let min_height = height(lost).flatten().map(|it| it.saturating_sub(MAX_LAG_BLOCKS));
-        node.is_relay == Some(true) || height(node).is_none_or(|height| height >= min_height)
+        // A voting node also shows no height from its change of signer until its next vote.
+        let marks = view.chain_statuses(&lost.chain_id).filter_map(|(_, chain)| chain.watermark);
+        let signed = marks.filter(|mark| !mark.is_raised()).map(|mark| mark.height).max();
+        let min_height = height(lost).flatten().or(signed);
+        let min_height = min_height.map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
+
+        node.has_same_end(lost)
+            || node.is_relay == Some(true)
+            || height(node).is_none_or(|height| height >= min_height)
     }
 
     /// Finds a working path that `removal` takes from this cosigner, and without which its chain
@@ -167,6 +175,15 @@ mod tests {
         view([(1, own), (2, peer)].map(member).into(), vec![])
     }
 
+    /// The cluster has signed height 50 a second ago.
+    fn after_a_vote(mut view: View) -> View {
+        let mark = json!({ "height": 50, "round": 0, "step": 3 });
+        let own = view.members.get_mut(&view.me).unwrap().as_mut().unwrap();
+        own.chains[0].watermark = serde_json::from_value(mark).unwrap();
+        view.votes = BTreeMap::from([("c".to_owned(), vec![vote(50, "signed")])]).into();
+        view
+    }
+
     fn is_last(view: &View) -> bool {
         PathProofs::default().last_path(view, &|_| true).is_some()
     }
@@ -218,6 +235,23 @@ mod tests {
     }
 
     #[test]
+    fn node_between_two_votes_is_not_replaced_by_one_that_is_syncing() {
+        let other = |height| path("tcp://other:1", "connected", &json!({ "height": height }));
+        let is_last = |proofs: &PathProofs, peer: Value| {
+            let view = after_a_vote(cluster(&[connected(NODE)], &[peer]));
+            proofs.clone().last_path(&view, &|_| true).is_some()
+        };
+
+        let mut proofs = PathProofs::default();
+        assert!(is_last(&proofs, other(None)));
+        assert!(!is_last(&proofs, other(Some(50))));
+        assert!(!is_last(&proofs, waiting(NODE)));
+
+        proofs.observe(&cluster(&[], &[other(Some(50))]));
+        assert!(!is_last(&proofs, other(None)), "that node has just changed its signer too");
+    }
+
+    #[test]
     fn finished_handshake_counts_unless_the_relay_has_no_node() {
         let relay = |state, fields| can_drain(connected(NODE), path(RELAY, state, &fields));
 
@@ -266,8 +300,7 @@ mod tests {
     #[test]
     fn backlog_is_kept_while_a_recent_vote_came_by_an_unknown_path() {
         let is_last = |peer: Value, seconds: u64| {
-            let mut view = cluster(&[waiting(NODE)], &[peer]);
-            view.votes = BTreeMap::from([("c".to_owned(), vec![vote(1, "signed")])]).into();
+            let mut view = after_a_vote(cluster(&[waiting(NODE)], &[peer]));
             view.now.0 += seconds * 1000;
             is_last(&view)
         };
@@ -276,7 +309,8 @@ mod tests {
         assert!(is_last(dialling(), 0));
         assert!(!is_last(dialling(), MAX_PROOF_AGE.as_secs()));
         assert!(!is_last(waiting(NODE), 0));
-        assert!(!is_last(connected("tcp://other:1"), 0));
+        assert!(is_last(connected("tcp://syncing:1"), 0));
+        assert!(!is_last(path("tcp://other:1", "connected", &json!({ "height": 50 })), 0));
     }
 
     #[test]

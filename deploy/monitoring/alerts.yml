@@ -13,10 +13,18 @@ groups:
           max by (job, chain_id) (cosigner_chain_state{state="paused"} and on (job, instance) cosigner_ready == 1)
             unless on (job, chain_id) cosigner_chain_state{state!~"paused|removed"}
 
-      # A cosigner's own reasons to expect no signature. One that reports no outcome cannot watch the next signer.
+      # A cosigner's own reasons to expect no signature. One that reports no outcome cannot watch the next signer. A
+      # removal does not count while the chain has just vanished from another cosigner, because it may be an old one.
       - record: cosigner:key_inactive
         expr: |
-          cosigner_chain_state{state=~"paused|staged|removed"}
+          cosigner_chain_state{state=~"paused|staged"}
+          or (
+            cosigner_chain_state{state="removed"} unless on (job, chain_id) (
+              max_over_time(cosigner_validators_connected[30m])
+                and on (job, instance) cosigner_ready
+                unless on (job, instance, chain_id) cosigner_chain_state
+            )
+          )
           or (cosigner_chain_state{state="handed_over"} and on (job, instance, chain_id) cosigner_vote_outcome)
           or (cosigner_chain_state{state!="active"} and on (job, instance, chain_id) cosigner_vote_outcome{outcome="voting"})
 

@@ -332,6 +332,7 @@ impl RunningCosigner {
         keepers: Keepers,
         requests: StatusRequests,
     ) -> Result<(Option<ControlSocket>, DrainCalls, ControlHandler), DaemonError> {
+        let removed_chains = home.retain_removed_chains(|chain| self.chains.contains_key(chain));
         let observed = watch::Sender::new(Observed::default());
         let source = StatusSource {
             me: self.me,
@@ -348,6 +349,7 @@ impl RunningCosigner {
             nodes: Arc::clone(&self.nodes),
             observed: observed.subscribe(),
             backup: watch_backup(home),
+            removed_chains: Arc::new(removed_chains.map_err(DaemonError::System)?),
             standings: Standings::start(&self.chains),
             keepers: keepers.clone(),
         };

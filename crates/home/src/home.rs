@@ -22,6 +22,7 @@ mod noise_identity;
 mod owner;
 pub mod provision;
 mod recovery_file;
+mod removed_chains;
 pub mod rotation;
 mod seen_votes;
 mod service_identity;

@@ -31,7 +31,7 @@ pub struct Sample {
     pub request_stats: RequestStats,
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
     pub started: UnixMillis,
-    /// The chains whose tables `cosigner chain remove` has commented out.
+    /// The chains that `cosigner chain remove` has removed.
     pub removed_chains: Vec<ChainId>,
     pub writes: BTreeMap<ChainId, Durations>,
     /// For each chain with `rpc`, how many blocks this cosigner has compared, by outcome.

@@ -2,8 +2,11 @@
 
 use std::{fs, thread};
 
+use cosigner_home::config::without_chain;
 use support::cli::run_ok;
-use support::cluster::{CHAIN, Cluster, ClusterSpec};
+use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
+use support::findings::get;
+use support::holders::reload;
 use support::rig::Rig;
 use support::script::{changes_all, script};
 use support::second_chain::{SECOND, SecondChain, add_chains};
@@ -49,6 +52,29 @@ fn restore_reshare_and_resume_do_not_bring_back_a_suspended_chain() {
     assert_eq!(rig.status(3)["key_state"], "suspended");
     rig.run_with_blocks(3, &["resume", "--height", &(height + 50).to_string()]);
     assert_ne!(rig.status(3)["key_state"], "active");
+}
+
+/// `removed` silences the alerts, so only the command may cause it.
+#[test]
+fn chain_that_is_commented_out_by_hand_is_not_reported_as_removed() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    cluster.start_all();
+    let served = fs::read_to_string(cluster.home(1).join("cosigner.toml")).unwrap();
+    let commented = without_chain(&served, &cosigner::types::ChainId::new(CHAIN).unwrap()).unwrap();
+    let is_removed_with = |settings: &str, chains| {
+        edit(&cluster, 1, |_| settings.to_owned());
+        reload(&cluster, 1);
+        wait_serving(&cluster, 1, chains);
+        get(&cluster, 1, "/metrics").contains("state=\"removed\"} 1")
+    };
+
+    changes_all(&cluster, "chain remove");
+    cluster.ids().into_iter().for_each(|id| wait_serving(&cluster, id, 0));
+    let without_comments = commented.parse::<toml::Table>().unwrap().to_string();
+    assert!(is_removed_with(&without_comments, 0));
+
+    is_removed_with(&served, 1);
+    assert!(!is_removed_with(&commented, 0));
 }
 
 #[test]

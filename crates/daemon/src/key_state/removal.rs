@@ -25,7 +25,11 @@ impl RunningHost {
         let node_tables = self.settings().await.and_then(|own| self.nodes_for_new_id(&own, chain));
         let removed = chain.clone();
         let edit = move |home: &Home, current: &str| {
-            settings_without(home, current, &removed, node_tables).map(Some)
+            let next = settings_without(home, current, &removed, node_tables)?;
+            home.note_removed_chain(&removed).map_err(|error| {
+                CallError::failed(format!("cannot record the removal: {error}"))
+            })?;
+            Ok(Some(next))
         };
         self.reloader.edit_settings(edit).await?;
         info!(%chain, "removed the chain from cosigner.toml");

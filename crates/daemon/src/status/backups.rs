@@ -10,7 +10,7 @@ use std::time::Duration;
 use cosigner_core::fs::{read_text, replace_private};
 use cosigner_core::types::{ChainId, ClusterKey, MemberId, Refusal};
 use cosigner_engine::protocol::Identity;
-use cosigner_home::config::{ChainSettings, Overrides, commented_out_chains};
+use cosigner_home::config::{ChainSettings, Overrides};
 use cosigner_home::{Home, KnownMembers, LoadError, known_members};
 use cosigner_monitor::{Inventory, InventoryChanges, KeyVersion, Status};
 use futures_util::future::join_all;
@@ -91,8 +91,6 @@ pub(crate) struct HomeFacts {
     pub(crate) inventory: Option<Inventory>,
     pub(crate) obsolete: Option<String>,
     pub(crate) has_backup: Option<bool>,
-    /// The chains that were removed from `cosigner.toml` on purpose.
-    pub(crate) removed_chains: Vec<ChainId>,
 }
 
 /// Rereads the home directory whenever one of its files changes. A hung disk stalls only this task.
@@ -113,10 +111,6 @@ pub(crate) fn watch_backup(home: &Home) -> watch::Receiver<HomeFacts> {
                         inventory: inventory_of(&home).ok(),
                         obsolete,
                         has_backup: Some(BackupRecord::read(&home).is_some()),
-                        removed_chains: (home
-                            .settings_text()
-                            .map(|text| commented_out_chains(&text)))
-                        .unwrap_or_default(),
                     });
                 }
                 stamps

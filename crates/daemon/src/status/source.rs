@@ -3,7 +3,7 @@
 //! The statuses of all cosigners are combined in a [view](cosigner_monitor::View), from which the
 //! findings are derived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -59,6 +59,8 @@ pub(crate) struct StatusSource {
     /// The disk space that is available to this user in the home directory, in bytes.
     pub(crate) disk_free: watch::Receiver<Option<u64>>,
     pub(crate) backup: watch::Receiver<HomeFacts>,
+    /// The chains that `chain remove` had removed when this process started.
+    pub(crate) removed_chains: Arc<BTreeSet<ChainId>>,
     /// The validator's bonding and slashing status on each chain.
     pub(crate) standings: Standings,
     pub(crate) keepers: Keepers,
@@ -86,7 +88,7 @@ impl Source for StatusSource {
             faults: engine.snapshot.faults.clone(),
             request_stats: engine.request_stats,
             started: self.started,
-            removed_chains: self.backup.borrow().removed_chains.clone(),
+            removed_chains: self.removed_chains.iter().cloned().collect(),
             writes: self.chains.iter().map(writes).collect(),
         })
     }
@@ -142,7 +144,7 @@ impl StatusSource {
 
         let chains: Vec<ChainStatus> =
             self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
-        let HomeFacts { inventory, obsolete, has_backup, .. } = self.backup.borrow().clone();
+        let HomeFacts { inventory, obsolete, has_backup } = self.backup.borrow().clone();
 
         Status {
             version: VERSION.to_owned(),

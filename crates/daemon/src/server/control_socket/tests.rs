@@ -61,6 +61,7 @@ fn open(home: &Home) -> ControlSocket {
         Keepers { certificates: Some(certificates), ..Keepers::standalone(keys, reloader) };
 
     let status = StatusSource {
+        removed_chains: Arc::default(),
         nodes: Arc::default(),
         me,
         cluster: Some(watch::Sender::new(cluster).subscribe()),

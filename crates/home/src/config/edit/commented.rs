@@ -81,8 +81,7 @@ fn has_toml(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 
-/// The chains whose table is commented out, as [`without_chain`] leaves it. This tells a chain that
-/// was removed on purpose from one that an outdated file lacks altogether.
+/// The chains whose table is commented out, as [`without_chain`] leaves it.
 pub fn commented_out_chains(text: &str) -> Vec<ChainId> {
     let mut chains = Vec::new();
     let mut is_in_chain = false;

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use cosigner_core::types::UnixMillis;
+use cosigner_engine::history::Vote;
 
 use crate::status::{ConnectionStatus, Status};
 use crate::view::View;
@@ -16,6 +17,9 @@ use crate::view::View;
 /// How long an answer still vouches for the connections in the backlog. A node that has lost its
 /// signer takes the next one within 3.3 s, or 5 s later if its backlog has a dead entry.
 const MAX_PROOF_AGE: Duration = Duration::from_secs(10);
+
+/// After this long without a request, no node is voting.
+const MAX_BLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A node that is further behind another cannot vote in its place.
 const MAX_LAG_BLOCKS: i64 = 10;
@@ -61,7 +65,7 @@ pub struct PathProofs(Vec<(ConnectionStatus, UnixMillis)>);
 
 impl PathProofs {
     pub fn observe(&mut self, view: &View) {
-        self.0.retain(|(_, at)| is_recent(view, *at));
+        self.0.retain(|(_, at)| age(view, *at) < MAX_PROOF_AGE);
 
         let all = view.statuses().flat_map(|status| &status.validators);
         for node in all.filter(|node| view.is_proof(node)) {
@@ -79,9 +83,9 @@ impl PathProofs {
     /// Whether a node has just requested a vote on a path that no report has shown to carry one.
     /// Reports are a second apart, and a restart forgets them.
     fn has_missed_a_path(&self, view: &View, chain: &str) -> bool {
-        let mut times = view.votes.get(chain).into_iter().flatten().filter_map(|vote| vote.at);
-        times.any(|at| is_recent(view, UnixMillis(at)))
-            && !self.iter().any(|proof| proof.chain_id == chain && proof.height.is_some())
+        let shown = self.iter().filter(|proof| proof.chain_id == chain);
+        let shown = shown.filter_map(|proof| proof.height).max();
+        is_behind(shown, requested_height(view, chain, MAX_PROOF_AGE))
     }
 
     /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
@@ -94,14 +98,12 @@ impl PathProofs {
             used.map(|other| other.height).max()
         };
         // A voting node also shows no height from its change of signer until its next vote.
-        let marks = view.chain_statuses(&lost.chain_id).filter_map(|(_, chain)| chain.watermark);
-        let signed = marks.filter(|mark| !mark.is_raised()).map(|mark| mark.height).max();
-        let min_height = height(lost).flatten().or(signed);
-        let min_height = min_height.map(|height| height.saturating_sub(MAX_LAG_BLOCKS));
+        let requested = || requested_height(view, &lost.chain_id, MAX_BLOCK_INTERVAL);
+        let lost_height = height(lost).flatten().or_else(requested);
 
         node.has_same_end(lost)
             || node.is_relay == Some(true)
-            || height(node).is_none_or(|height| height >= min_height)
+            || height(node).is_none_or(|height| !is_behind(height, lost_height))
     }
 
     /// Finds a working path that `removal` takes from this cosigner, and without which its chain
@@ -136,8 +138,19 @@ impl PathProofs {
     }
 }
 
-fn is_recent(view: &View, at: UnixMillis) -> bool {
-    Duration::from_millis(view.now.0.abs_diff(at.0)) < MAX_PROOF_AGE
+const fn age(view: &View, at: UnixMillis) -> Duration {
+    Duration::from_millis(view.now.0.abs_diff(at.0))
+}
+
+/// The highest height at which any node has requested a vote within `period`.
+fn requested_height(view: &View, chain: &str, period: Duration) -> Option<i64> {
+    let is_recent = |vote: &&Vote| vote.at.is_some_and(|at| age(view, UnixMillis(at)) < period);
+    view.votes.get(chain)?.iter().filter(is_recent).map(|vote| vote.height).max()
+}
+
+/// `None` stands for a node that has requested no vote.
+fn is_behind(height: Option<i64>, other: Option<i64>) -> bool {
+    height < other.map(|other| other.saturating_sub(MAX_LAG_BLOCKS))
 }
 
 #[cfg(test)]
@@ -175,11 +188,8 @@ mod tests {
         view([(1, own), (2, peer)].map(member).into(), vec![])
     }
 
-    /// The cluster has signed height 50 a second ago.
+    /// A node requested a vote at height 50 a second ago.
     fn after_a_vote(mut view: View) -> View {
-        let mark = json!({ "height": 50, "round": 0, "step": 3 });
-        let own = view.members.get_mut(&view.me).unwrap().as_mut().unwrap();
-        own.chains[0].watermark = serde_json::from_value(mark).unwrap();
         view.votes = BTreeMap::from([("c".to_owned(), vec![vote(50, "signed")])]).into();
         view
     }
@@ -252,6 +262,13 @@ mod tests {
     }
 
     #[test]
+    fn nodes_of_a_halted_chain_replace_each_other() {
+        let mut view = after_a_vote(cluster(&[connected(NODE)], &[connected("tcp://other:1")]));
+        view.now.0 += MAX_BLOCK_INTERVAL.as_secs() * 1000;
+        assert!(!is_last(&view));
+    }
+
+    #[test]
     fn finished_handshake_counts_unless_the_relay_has_no_node() {
         let relay = |state, fields| can_drain(connected(NODE), path(RELAY, state, &fields));
 
@@ -309,8 +326,10 @@ mod tests {
         assert!(is_last(dialling(), 0));
         assert!(!is_last(dialling(), MAX_PROOF_AGE.as_secs()));
         assert!(!is_last(waiting(NODE), 0));
-        assert!(is_last(connected("tcp://syncing:1"), 0));
-        assert!(!is_last(path("tcp://other:1", "connected", &json!({ "height": 50 })), 0));
+
+        let other = |height| path("tcp://other:1", "connected", &json!({ "height": height }));
+        let with_other_node = [None, Some(39), Some(40)].map(|height| is_last(other(height), 0));
+        assert_eq!(with_other_node, [true, true, false]);
     }
 
     #[test]

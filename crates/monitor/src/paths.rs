@@ -18,6 +18,9 @@ use crate::view::View;
 /// signer takes the next one within 3.3 s, or 5 s later if its backlog has a dead entry.
 const MAX_PROOF_AGE: Duration = Duration::from_secs(10);
 
+/// A node that needs a signer accepts a new connection within this time.
+const MAX_ACCEPT_SECS: u64 = 4;
+
 /// After this long without a request, no node is voting.
 const MAX_BLOCK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -80,12 +83,15 @@ impl PathProofs {
         self.0.iter().map(|(proof, _)| proof)
     }
 
-    /// Whether a node has just requested a vote on a path that no report has shown to carry one.
-    /// Reports are a second apart, and a restart forgets them.
-    fn has_missed_a_path(&self, view: &View, chain: &str) -> bool {
-        let shown = self.iter().filter(|proof| proof.chain_id == chain);
+    /// Whether `node` may be the path of a recent request that no report accounts for. Reports are
+    /// a second apart, and a restart forgets them.
+    fn may_be_missed_path(&self, view: &View, node: &ConnectionStatus) -> bool {
+        let is_new = node.state_seconds < MAX_ACCEPT_SECS;
+        let period = if is_new { MAX_BLOCK_INTERVAL } else { MAX_PROOF_AGE };
+
+        let shown = self.iter().filter(|proof| proof.chain_id == node.chain_id);
         let shown = shown.filter_map(|proof| proof.height).max();
-        is_behind(shown, requested_height(view, chain, MAX_PROOF_AGE))
+        is_behind(shown, requested_height(view, &node.chain_id, period))
     }
 
     /// Whether `node` is voting if `lost` is. A node that is syncing answers, but requests no vote.
@@ -98,8 +104,8 @@ impl PathProofs {
             used.map(|other| other.height).max()
         };
         // A voting node also shows no height from its change of signer until its next vote.
-        let requested = || requested_height(view, &lost.chain_id, MAX_BLOCK_INTERVAL);
-        let lost_height = height(lost).flatten().or_else(requested);
+        let requested = requested_height(view, &lost.chain_id, MAX_BLOCK_INTERVAL);
+        let lost_height = requested.map(|requested| height(lost).flatten().unwrap_or(requested));
 
         node.has_same_end(lost)
             || node.is_relay == Some(true)
@@ -126,7 +132,7 @@ impl PathProofs {
         };
         view.paths_at_risk(removal).find(|lost| {
             let may_work =
-                view.works_given(lost, self.iter()) || self.has_missed_a_path(view, &lost.chain_id);
+                view.works_given(lost, self.iter()) || self.may_be_missed_path(view, lost);
             // A backlog at the same address works whenever `lost` does.
             let replaces = |node| {
                 view.works_given(node, self.iter().chain([*lost]))
@@ -220,6 +226,7 @@ mod tests {
     fn node_that_requests_no_current_vote_cannot_replace_one_that_does() {
         let voting = || path(NODE, "connected", &json!({ "height": 50 }));
         let other = |height| path("tcp://other:1", "connected", &json!({ "height": height }));
+        let can_drain = |own, peer| !is_last(&after_a_vote(cluster(&[own], &[peer])));
 
         assert!(can_drain(voting(), other(Some(40))));
         assert!(can_drain(voting(), waiting(NODE)));
@@ -235,7 +242,9 @@ mod tests {
     fn node_that_was_behind_is_still_behind_while_it_changes_its_signer() {
         let is_last = |height: Option<i64>| {
             let own = [path(NODE, "connected", &json!({ "height": 50 }))];
-            let other = |state, fields| cluster(&own, &[path("tcp://other:1", state, &fields)]);
+            let other = |state, fields| {
+                after_a_vote(cluster(&own, &[path("tcp://other:1", state, &fields)]))
+            };
             let mut proofs = PathProofs::default();
             proofs.observe(&other("connected", json!({ "height": height })));
             proofs.last_path(&other("waiting", json!({ "answered": true })), &|_| true).is_some()
@@ -263,7 +272,8 @@ mod tests {
 
     #[test]
     fn nodes_of_a_halted_chain_replace_each_other() {
-        let mut view = after_a_vote(cluster(&[connected(NODE)], &[connected("tcp://other:1")]));
+        let own = path(NODE, "connected", &json!({ "height": 50 }));
+        let mut view = after_a_vote(cluster(&[own], &[connected("tcp://other:1")]));
         view.now.0 += MAX_BLOCK_INTERVAL.as_secs() * 1000;
         assert!(!is_last(&view));
     }
@@ -317,19 +327,32 @@ mod tests {
     #[test]
     fn backlog_is_kept_while_a_recent_vote_came_by_an_unknown_path() {
         let is_last = |peer: Value, seconds: u64| {
-            let mut view = after_a_vote(cluster(&[waiting(NODE)], &[peer]));
+            let own = path(NODE, "waiting", &json!({ "state_seconds": seconds }));
+            let mut view = after_a_vote(cluster(&[own], &[peer]));
             view.now.0 += seconds * 1000;
             is_last(&view)
         };
         let dialling = || path("tcp://typo:1", "dialling", &json!({}));
 
-        assert!(is_last(dialling(), 0));
+        assert!(is_last(dialling(), MAX_ACCEPT_SECS));
         assert!(!is_last(dialling(), MAX_PROOF_AGE.as_secs()));
         assert!(!is_last(waiting(NODE), 0));
 
         let other = |height| path("tcp://other:1", "connected", &json!({ "height": height }));
         let with_other_node = [None, Some(39), Some(40)].map(|height| is_last(other(height), 0));
         assert_eq!(with_other_node, [true, true, false]);
+    }
+
+    #[test]
+    fn new_connection_is_kept_between_slow_blocks_until_the_node_could_accept_it() {
+        let is_last = |seconds: u64| {
+            let own = path(NODE, "waiting", &json!({ "state_seconds": seconds }));
+            let mut view = after_a_vote(cluster(&[own], &[]));
+            view.now.0 += 30_000;
+            is_last(&view)
+        };
+
+        assert_eq!([MAX_ACCEPT_SECS - 1, MAX_ACCEPT_SECS].map(is_last), [true, false]);
     }
 
     #[test]

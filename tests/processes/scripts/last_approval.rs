@@ -67,8 +67,13 @@ fn last_approval_succeeds_after_each_kind_of_action() {
 #[test]
 fn last_approval_succeeds_with_a_cosigner_that_was_offline_throughout() {
     let (mut cluster, _node) = started(ClusterSpec::new(3, 5));
+    // Each command makes cosigner 4 note who is online. Just after its start, a peer that it has
+    // never seen would count as a possible proposer.
+    cluster.wait_peers_connected();
+    assert_nothing_to_approve(&approve(&cluster, 4));
     cluster.kill(5);
     (1..=4).for_each(|id| cluster.wait_offline(id, &[5]));
+    assert_nothing_to_approve(&approve(&cluster, 4));
 
     assert_eq!(script(cluster.home(1), "chain pause --at-height 9").state, "pending");
     assert_eq!(approve(&cluster, 2).state, "pending");

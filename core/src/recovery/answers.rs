@@ -93,10 +93,10 @@ pub enum IgnoreReason {
     /// The machine that answered has been replaced, and this cosigner has not accepted the new one.
     #[error(
         "the other cosigners report that its machine was replaced, so the old machine must not run \
-         again. The new machine's fingerprint is {certificate}. Compare it with \
-         `cosigner certificate show --former` on another cosigner, then run \
+         again. The new machine's fingerprint is {certificate}. Check that another cosigner \
+         shows it as a current or --former certificate, then run \
          `cosigner certificate accept ID CERTIFICATE` here. If the address has changed, update \
-         cluster.toml"
+         cluster.toml. See docs/operation.md#rotate-a-certificate"
     )]
     Replaced {
         /// The certificate of the new machine.

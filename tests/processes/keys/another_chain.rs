@@ -275,7 +275,7 @@ fn join_on_a_standalone_signer_explains_how_to_add_a_chain() {
             "standalone signer",
             "add a [[chain]] table",
             "cosigner state init --home",
-            "`cosigner init`",
+            "docs/chains.md#add-a-whole-key",
         ],
     );
 

@@ -59,8 +59,8 @@ pub enum Selection<'c> {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChoiceError {
     #[error(
-        "nothing to approve: no reachable cosigner has a pending proposal. Start one with `cosigner \
-         propose` or `cosigner begin`"
+        "nothing to approve: no reachable cosigner has a pending proposal. Propose the change or \
+         begin the cutover first. See docs/membership.md#approve-a-change"
     )]
     Nothing,
     #[error("nothing to approve for chain {0}: no reachable cosigner has a pending proposal")]

@@ -31,8 +31,8 @@ pub fn dropped_chain_warnings(
             _ if record.is_removed() => return None,
             KeyState::Suspended(_) if is_served(&chain) => {
                 "stops serving it. Its key stays suspended, so restore the file before you run \
-                 `cosigner resume`. Once several cosigners have dropped it, it takes `cosigner \
-                 begin` instead"
+                 `cosigner resume`. Once several cosigners have dropped it, it must be added \
+                 again. See docs/chains.md#re-add-a-chain"
             }
             KeyState::Staged if is_served(&chain) => {
                 "stops serving it. Its key stays staged, so restore the file before you run \

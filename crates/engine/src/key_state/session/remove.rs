@@ -75,8 +75,8 @@ impl Session<'_> {
             return Ok(PartlyRemoved(format!(
                 "chain {chain} cannot sign, and was removed from all online cosigners. Each \
                  reloads as soon as the others can sign without it: see `cosigner status`\n\
-                 {} offline. If `cosigner chain list` still shows the chain on a cosigner that is \
-                 back, run `cosigner chain remove --chain-id {}` there\n",
+                 {} offline. If a cosigner still lists the chain once it is back, \
+                 run `cosigner chain remove --chain-id {}` there\n",
                 members_and_verb(&offline, "is", "are"),
                 shell_quote(chain)
             )));
@@ -87,9 +87,8 @@ impl Session<'_> {
             .map(|(member, error)| format!("\n  cosigner {member}: {error}"))
             .collect();
         Err(Failed(format!(
-            "some cosigners may still be serving chain {chain}:{lines}\nOn each cosigner where \
-             `cosigner chain list` still shows the chain, run this command again, or \
-             {MANUAL_REMOVAL}"
+            "some cosigners may still be serving chain {chain}:{lines}\nOn each cosigner that \
+             still lists the chain, run this command again, or {MANUAL_REMOVAL}"
         )))
     }
 }

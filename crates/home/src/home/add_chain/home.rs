@@ -267,11 +267,10 @@ fn standalone_failure(home: &Home) -> Failure {
     let home = home.root().display();
     Failure::usage(format!(
         "{home} belongs to a standalone signer, not to a cluster. To add a chain, stop the signer \
-         and add a [[chain]] table with the key and a [[validator]] table to {}. Then run:\n  \
-         cosigner state init --home {home} --chain-id CHAIN --height H\n  \
-         cosigner config check --home {home}\n\
-         If the key has never signed, use --never-signed instead of --height. Alternatively, \
-         create a separate home directory with `cosigner init`",
+         and add a [[chain]] table with the key and a [[validator]] table to {}. Then run \
+         `cosigner state init --home {home} --chain-id CHAIN --height H` with a height that the \
+         chain has not reached, or with --never-signed instead of --height for an unused key. See \
+         docs/chains.md#add-a-whole-key",
         settings.display()
     ))
 }

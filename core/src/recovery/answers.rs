@@ -94,7 +94,7 @@ pub enum IgnoreReason {
     #[error(
         "the other cosigners report that its machine was replaced, so the old machine must not run \
          again. The new machine's fingerprint is {certificate}. Check that another cosigner \
-         shows it as a current or --former certificate, then run \
+         lists it as a current or former certificate, then run \
          `cosigner certificate accept ID CERTIFICATE` here. If the address has changed, update \
          cluster.toml. See docs/operation.md#rotate-a-certificate"
     )]

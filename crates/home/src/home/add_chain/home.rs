@@ -269,8 +269,8 @@ fn standalone_failure(home: &Home) -> Failure {
         "{home} belongs to a standalone signer, not to a cluster. To add a chain, stop the signer \
          and add a [[chain]] table with the key and a [[validator]] table to {}. Then run \
          `cosigner state init --home {home} --chain-id CHAIN --height H` with a height that the \
-         chain has not reached, or with --never-signed instead of --height for an unused key. See \
-         docs/chains.md#add-a-whole-key",
+         chain has not reached. If the key has never signed, use --never-signed instead of \
+         --height. To use a second home directory instead, see docs/chains.md#add-a-whole-key",
         settings.display()
     ))
 }

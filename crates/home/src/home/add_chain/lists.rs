@@ -22,8 +22,8 @@ pub(crate) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluster, Failu
         let have = members_and_verb(without_share, "has", "have");
         return Err(Failure::refused(format!(
             "{have} no share of the existing keys, but all keys must be held by the same \
-             cosigners. First finish the membership change with `cosigner reshare --add`, or \
-             remove the new members again. See docs/reference/commands.md"
+             cosigners. First finish the membership change with `cosigner reshare --add`. To undo \
+             it instead, see `member remove` in docs/reference/commands.md"
         )));
     }
 

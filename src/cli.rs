@@ -50,7 +50,7 @@ pub use {
 Where to start:
   cosigner localnet                  try a cluster on this machine
   cosigner split-key --help          set up a cluster for an existing validator key
-  cosigner begin --help              cut over from the old signer
+  cosigner cutover --help            cut over from the old signer
   cosigner propose --help            add, remove or replace a cosigner
   cosigner chain export --help       move a chain to another signer
   cosigner doctor                    find out what is wrong
@@ -83,6 +83,7 @@ enum Command {
     Join(membership::change::join::Args),
     Propose(membership::change::propose::Args),
     Approve(membership::change::approve::Args),
+    Cutover(chains::cutover::Args),
     Begin(chains::begin::Args),
     Resume(chains::resume::Args),
     Reshare(membership::reshare::Args),
@@ -241,6 +242,7 @@ fn run(cli: Cli, name: &str, matches: &ArgMatches) -> Result<Outcome, Failure> {
         Command::Join(args) => membership::change::join::run(&home()?, &args),
         Command::Propose(args) => membership::change::propose::run(&home()?, &args),
         Command::Approve(args) => membership::change::approve::run(&home()?, &args),
+        Command::Cutover(args) => chains::cutover::run(args, matches),
         Command::Begin(args) => chains::begin::run(&home()?, &args),
         Command::Resume(args) => chains::resume::run(&home()?, &args),
         Command::Backup(args) => keys::backup::run(&home()?, &args),

@@ -13,8 +13,9 @@
 //! The smaller crate `cosigner-core` has the same four modules without tokio, openraft, sled and
 //! AWS. It lacks only the node transports, and the import and export of other signers' state files.
 //!
-//! The rest of this crate is the command line, with `doctor`, the relay and the demo cluster. It may
-//! use the terminal, and calls the crates in `crates/` for keys and for decisions about signing.
+//! The rest of this crate is the command line, with `doctor`, the cutover, the relay and the demo
+//! cluster. It may use the terminal, and calls the crates in `crates/` for keys and for decisions about
+//! signing.
 
 // `println!` panics on a closed pipe and blocks on a full one. clippy.toml explains the others.
 #![cfg_attr(
@@ -38,6 +39,7 @@ pub use cosigner_core::{access, bls, fs, key_share};
 pub mod cli;
 #[doc(hidden)]
 pub mod conformance;
+mod cutover;
 #[doc(hidden)]
 pub mod doctor;
 #[doc(hidden)]

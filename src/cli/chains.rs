@@ -2,5 +2,6 @@
 
 pub(super) mod begin;
 pub(super) mod chain;
+pub(super) mod cutover;
 pub(super) mod request;
 pub(super) mod resume;

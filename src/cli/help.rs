@@ -29,7 +29,7 @@ const TASKS: &[(&str, &[&str])] = &[
     ("Try it", &["localnet"]),
     (
         "Set up and migrate",
-        &["split-key", "init", "keygen", "begin", "config", "address", "peer-id"],
+        &["split-key", "init", "keygen", "cutover", "begin", "config", "address", "peer-id"],
     ),
     ("Run", &["start", "reload", "drain", "relay"]),
     ("Monitor", &["status", "doctor", "explain"]),

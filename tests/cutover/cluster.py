@@ -10,7 +10,9 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -43,6 +45,18 @@ class Cluster(ExitStack):
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         reserved.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{reserved.getsockname()[1]}"
+
+    def serve_file(self, file: Path) -> str:
+        """Starts an HTTP server that answers with the file's current content, and returns its address."""
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + file.read_bytes())
+
+        server = self.enter_context(HTTPServer(("127.0.0.1", 0), Handler))
+        Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        self.callback(server.shutdown)
+        return f"127.0.0.1:{server.server_port}"
 
     def run(self, *words: str | Path, check: bool = True) -> str:
         result = subprocess.run(

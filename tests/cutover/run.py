@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from cluster import BINARY, Cluster, wait_until
-from world import CONFIG, KEY, NODE, STATE, World, is_change
+from world import CHANGES, CONFIG, KEY, NODE, Step, World, label
 
 DOCTOR = "10.0.0.13/doctor.reply"
 LAST_COSIGNER = "--cosigner root@10.0.0.13"
@@ -42,29 +42,30 @@ def interruptions(kind: str) -> None:
                 world.arguments += " --signer root@10.0.0.6 tmkms 'standby state.json'"
             yield world
 
-    def drop(world: World, step: int) -> None:
-        assert len(world.run(1, "command again", after=f"((STEP != {step})) || exit 255")) == step
+    def drop(world: World, step: Step) -> None:
+        assert label(world.run(1, "command again", after=f"! {step.condition()} || exit 255"))[-1] == step
 
     with new_world() as world:
-        commands = world.finish()
-    changes = [step for step, command in enumerate(commands, 1) if is_change(command)]
-    approval = next(step for step in changes if " begin " in commands[step - 1])
+        steps = label(world.finish())
+    approval = next(step for step in steps if step.function == "begin")
 
-    # Up to the first approval, each run is also the rerun of the previous one. Once the marker
-    # exists, a run reads each state one time fewer.
+    # Up to the first approval, each run is also the rerun of the previous one. A third call is a poll,
+    # which another run may not make.
     with new_world() as world:
-        for step in range(1, approval):
-            drop(world, step if step <= changes[0] else step - len(world.units))
+        for step in steps[: steps.index(approval)]:
+            if step.times <= 2:
+                drop(world, step)
         world.finish()
 
-    for step in range(approval, len(commands) + 1):
+    for step in steps[steps.index(approval) :]:
         with new_world() as world:
             drop(world, step)
             world.finish()
-    for step in changes:
-        with new_world() as world:
-            world.run(-9, before=f"((STEP != {step})) || {{ kill -9 $SCRIPT_PID; exit 255; }}")
-            world.finish()
+    for step in steps:
+        if step.function in CHANGES:
+            with new_world() as world:
+                world.run(-9, before=f"! {step.condition()} || {{ kill -9 $SCRIPT_PID; exit 255; }}")
+                world.finish()
 
 
 def report(world: World, not_ready: str = "no_validator", **chain: object) -> None:
@@ -106,7 +107,7 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "not verified", lambda w: w.edit(DOCTOR, "other-1", "test-1")),
     ("node", "not verified", lambda w: w.edit(DOCTOR, '"test-1"', '"test-2"')),
     ("node", "not verified", lambda w: w.edit(DOCTOR, '"address": "tcp', '"address": "noise')),
-    ("node", "not verified", lambda w: w.write("10.0.0.13/config.reply", "")),
+    ("node", "not verified", lambda w: report(w, nodes=[])),
     ("node", "different addresses", lambda w: w.edit(DOCTOR, '"node": "tcp', '"node": "unix')),
     ("node", "not a valid", lambda w: w.retype("gaiad", "gaiad --no-relay 127.0.0.1:1")),
     ("node", "is in use", take_the_port),
@@ -121,15 +122,15 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "add priv_validator_laddr", lambda w: w.edit(CONFIG, "priv_validator_laddr", "#")),
     ("node", "has a remote signer", lambda w: w.edit(CONFIG, '""', '"unix://kms.sock"')),
     ("node", "already exists", lambda w: w.write(f"{NODE}/.gaia/old-signer/key", "")),
-    ("node", "of chain test-1", lambda w: w.edit(STATE, "}", ', "signbytes": "0102"}')),
+    ("node", "of chain test-1", lambda w: w.edit(f"{w.units[0]}/sign", "}", ', "signbytes": "0102"}')),
     ("node", "has not signed", lambda w: w.write(f"{w.units[0]}/sign", "")),
     ("tmkms", "10.0.0.55: failed", lambda w: w.retype("10.0.0.5", "10.0.0.55")),
     ("tmkms", "not a state file", lambda w: w.retype("state.json", "stat.json")),
     ("tmkms", "not a kms state", lambda w: w.retype("--from tmkms", "--from kms")),
-    ("tmkms", "must serve only", lambda w: w.edit("10.0.0.5/tmkms.toml", "]]", ']]\nchain_id = "juno-1"')),
+    ("tmkms", "must serve only", lambda w: w.edit("10.0.0.5/tmkms.toml", "[[v", '[[validator]]\nchain_id = "juno-1"\n[[v')),
     ("tmkms", "new signer dials", lambda w: w.edit(CONFIG, w.cluster.laddr, "")),
     ("tmkms", "cosigners' key", lambda w: w.edit(f"{NODE}/rpc.reply", w.address, "00")),
-    ("kms", "other chains", lambda w: w.write("10.0.0.5/.kms/state/juno-1.json", "")),
+    ("kms", "must serve only", lambda w: w.edit("10.0.0.5/.kms/kms.yaml", "chains:", "chains:\n  - id: juno-1")),
     ("horcrux", "has 3 machines", lambda w: w.retype("--signer root@10.0.0.13", "--signer root@10.0.0.12")),
 ]
 
@@ -163,7 +164,6 @@ def test_doctor_runs_as_the_owner_of_the_home_directory() -> None:
             foreign.symlink_to("/")
         for number, home in enumerate(world.cluster.homes, 11):
             world.write(f"10.0.0.{number}/status.reply", json.dumps(world.cluster.status(home)))
-            world.write(f"10.0.0.{number}/config.reply", world.cluster.run("config", "show", "--home", home))
         world.arguments += f" --check --home {foreign}"
         world.run()
         assert world.read("10.0.0.11/user") == foreign.owner()
@@ -172,15 +172,16 @@ def test_doctor_runs_as_the_owner_of_the_home_directory() -> None:
 def test_surviving_signer_prevents_activation() -> None:
     with staged("kms") as world:
         for survive in ("echo deactivating >units/kms/ActiveState", "echo enabled >units/kms/UnitFileState"):
-            commands = world.run(1, "not stopped and disabled", after=at("systemctl", survive))
-            assert "systemctl" in commands[-2], "a state was read before the stop was verified"
+            commands = world.run(1, "not stopped and disabled", after=at("disable_unit", survive))
+            assert "disable_unit" in commands[-2], "a state was read before the stop was verified"
         world.run(1, "not stopped and disabled", after=at("read_state", "echo activating >units/kms/ActiveState"))
 
         world = World(world.cluster, world.chain, "kms")
         world.add_unit("10.0.0.5/units/other")
+        world.write("10.0.0.5/units/other/WorkingDirectory", f"{world.dir}/10.0.0.5/.kms")
         world.retype("5 kms", "5 other")
         world.run(1, "STILL SIGNING")
-        world.arguments += " --watch 1"
+        world.retype("--watch 1", "--watch 2")
         world.changes_nothing(1, "other arguments")
         assert world.cluster.record(world.chain)["key_state"] == "staged"
 
@@ -195,7 +196,7 @@ def test_node_stays_stopped_until_activation() -> None:
 
         # The key is suspended while the script is running.
         report(world)
-        commands = world.run(1, "suspended", after=at("systemctl", "sed -i s/staged/suspended/g ../*/status.reply"))
+        commands = world.run(1, "suspended", after=at("disable_unit", "sed -i s/staged/suspended/g ../*/status.reply"))
         assert "begin" not in commands[-1]
 
 
@@ -213,7 +214,7 @@ def later_stop(command: str) -> None:
     """An unfinished cutover is repeated after a stop, with a state that `begin` would accept."""
     with staged("kms") as world, ThreadPoolExecutor() as pool:
         cluster = world.cluster
-        world.run(1, before=at("rm", "exit 255"))
+        world.run(1, before=at("remove_marker", "exit 255"))
         wait_until(lambda: cluster.record(world.chain, 2)["key_state"] == "active", "the third cosigner")
         cluster.wait_ready()
         words = [*command.split(), "--chain-id", world.chain, "--wait", "60", "--home"]

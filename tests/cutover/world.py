@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import tempfile
 from pathlib import Path
+from typing import NamedTuple
 
 from cluster import BINARY, ROOT, TIMEOUT, Cluster
 
@@ -26,11 +27,34 @@ PRECOMMITS = {
     "tmkms": '{"height": "%s", "round": "0", "step": 2, "block_id": null}',
     "horcrux": '{"height": "%s", "round": "0", "step": 3}',
 }
+CHANGES = ("write_marker", "disable_unit", "set_laddr", "begin", "move_key", "enable_unit", "remove_marker")
 COMETBFT_PRECOMMIT = '{"height": "%s", "round": 0, "step": 3}'
 
 
 def is_change(command: str) -> bool:
-    return command.split()[1] in ("write_marker", "systemctl", "set_laddr", "begin", "move_key", "rm")
+    return command.split()[1] in CHANGES
+
+
+class Step(NamedTuple):
+    """Identifies a remote command, however often a run has polled before it."""
+
+    changes_before: int
+    host: str
+    function: str
+    times: int
+
+    def condition(self) -> str:
+        return "is_step " + " ".join(map(str, self))
+
+
+def label(commands: list[str]) -> list[Step]:
+    steps: list[Step] = []
+    changes = 0
+    for command in commands:
+        host, function = command.split()[:2]
+        steps.append(Step(changes, host, function, 1 + sum(step[:3] == (changes, host, function) for step in steps)))
+        changes += is_change(command)
+    return steps
 
 
 def documented_arguments(kind: str) -> str:
@@ -50,10 +74,10 @@ class World:
         self.dir = Path(tempfile.mkdtemp(dir=cluster.dir))
         self.address = cluster.record(chain)["address"]
         self.units: list[str] = []
-        self.arguments = documented_arguments(kind).replace("cosmoshub-4", chain)
+        self.arguments = documented_arguments(kind).replace("cosmoshub-4", chain) + " --watch 1"
 
         (self.dir / "bin").mkdir()
-        for name in ("ssh", "systemctl", "cosigner", "sleep", "curl", "sudo", "runuser"):
+        for name in ("ssh", "systemctl", "cosigner", "sudo", "runuser"):
             (self.dir / "bin" / name).symlink_to(ROOT / "tests/cutover/stand-in")
         self.write("height", "100")
         self.add_cosigners()
@@ -78,7 +102,7 @@ class World:
         self.write(
             CONFIG,
             f'priv_validator_key_file = "config/priv_validator_key.json"\npriv_validator_laddr = "{laddr}"\n'
-            '[rpc]\nladdr = "tcp://127.0.0.1:26657"\n[p2p]\nladdr = "tcp://127.0.0.1:26656"\n',
+            f'[rpc]\nladdr = "tcp://{self.cluster.serve_file(self.dir / NODE / "rpc.reply")}"\n[p2p]\nladdr = "tcp://127.0.0.1:26656"\n',
         )
         self.write(f"{NODE}/rpc.reply", json.dumps({"result": {"validator_info": {"address": self.address}}}))
         if self.kind == "node":
@@ -100,10 +124,17 @@ class World:
             # Only the second file advances, so a script that ignores it activates too low.
             state = state.replace("priv_validator", "share_sign")
             self.write(f"{host}/{state}", precommit % 100)
-            self.write(f"{host}/.horcrux/config.yaml", "    p2pAddr: tcp://horcrux:2222\n" * 3)
+            cosigners = "  - p2pAddr: tcp://horcrux:2222\n" * 3
+            self.write(f"{host}/.horcrux/config.yaml", f"thresholdMode:\n  cosigners:\n{cosigners}")
+        if self.kind == "kms":
+            self.write(f"{unit}/WorkingDirectory", f"{self.dir}/{host}/.kms")
+            self.write(f"{host}/.kms/kms.yaml", f"chains:\n  - id: {self.chain}\n")
+        if self.kind == "cometkms":
+            self.write(f"{unit}/ExecStart", f"{{ argv[]=cmkms start --home {self.dir}/{host}/.cmkms ; pid=1 }}")
         if self.kind == "tmkms":
             self.write(f"{unit}/ExecStart", f"{{ argv[]=tmkms start -c {self.dir}/{host}/tmkms.toml ; pid=1 }}")
-            self.write(f"{host}/tmkms.toml", f'[[validator]]\nchain_id = "{self.chain}"\n')
+            chain = f'[[chain]]\nid = "{self.chain}"\nstate_file = "{self.dir}/{host}/{state}"\n'
+            self.write(f"{host}/tmkms.toml", f'{chain}[[validator]]\nchain_id = "{self.chain}"\n')
         self.write(f"{unit}/sign", f"printf '{precommit}' $height >\"$WORLD/{host}/{state}\"")
 
     def read(self, path: str) -> str:
@@ -125,11 +156,12 @@ class World:
         """Runs the script, and returns its remote commands. ssh evaluates `before` and `after` around each."""
         self.write("commands", "")
         env = self.cluster.env | {"WORLD": str(self.dir), "BINARY": str(BINARY), "BEFORE": before, "AFTER": after}
+        env["CHANGES"] = " ".join(CHANGES)
         env["PATH"] = f"{self.dir}/bin:{env['PATH']}"
         command = ["sh", "-c", 'SCRIPT_PID=$$ exec "$@"', "sh", SCRIPT, *shlex.split(self.arguments)]
         result = subprocess.run(command, env=env, input="", capture_output=True, text=True, timeout=TIMEOUT)
         output = result.stdout + result.stderr
-        assert result.returncode == code and says in output, f"exit code {result.returncode}:\n{output}"
+        assert result.returncode == code and says in output, f"expected {says!r}, got {result.returncode}:\n{output}"
         return self.read("commands").splitlines()
 
     def changes_nothing(self, code: int, says: str) -> None:

@@ -41,12 +41,13 @@ const HOME_WRITERS: [&str; 27] = [
 ];
 
 /// The other commands that change something. They create files, or ask the running cosigner.
-const OTHER_CHANGERS: [&str; 20] = [
+const OTHER_CHANGERS: [&str; 21] = [
     "approve",
     "chain export",
     "chain pause",
     "chain remove",
     "chain rename",
+    "cutover",
     "drain",
     "init",
     "join",

@@ -66,6 +66,12 @@ pub(super) fn status(Answer { result, date }: Answer) -> Result<NodeStatus, RpcE
     })
 }
 
+pub(super) fn validator_address(Answer { result, .. }: Answer) -> Result<Vec<u8>, RpcError> {
+    const PATH: &str = "/validator_info/address";
+    let address = hex::decode(text(&result, PATH)).ok().filter(|address| !address.is_empty());
+    address.ok_or_else(|| missing_field_error(PATH))
+}
+
 /// Refuses a commit that names another chain or height. A cache that ignores the query would serve
 /// one commit for all heights.
 pub(super) fn check_requested(result: &Value, chain: &str, height: i64) -> Result<(), RpcError> {

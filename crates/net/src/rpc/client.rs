@@ -116,6 +116,13 @@ impl RpcClient {
         self.call(&call, answers::status).await
     }
 
+    /// The address of the key that the node's signer has shown it.
+    pub async fn validator_address(&self) -> Result<Vec<u8>, RpcError> {
+        let route = &route::OWN_VALIDATOR;
+        let call = Call { route, parameters: Vec::new(), address: "", is_cacheable: false };
+        self.call(&call, answers::validator_address).await
+    }
+
     /// Like [`Self::call_once`], but retries after transient errors.
     pub(super) async fn call<T>(
         &self,

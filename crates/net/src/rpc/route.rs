@@ -74,6 +74,12 @@ pub(super) const STATUS: Route = Route {
     limits: Limits::DEFAULT,
 };
 
+pub(super) const OWN_VALIDATOR: Route = Route {
+    path: "/status",
+    result: Shape::object(&[("validator_info", Shape::object(&[("address", SCALAR)]))]),
+    limits: Limits::DEFAULT,
+};
+
 const HEADER: Shape = Shape::object(&[
     ("chain_id", SCALAR),
     ("time", SCALAR),

@@ -123,7 +123,7 @@ enum ConfigCommand {
 }
 
 /// The home directory that the package's systemd unit uses.
-const PACKAGED_HOME: &str = "/var/lib/cosigner";
+pub(crate) const PACKAGED_HOME: &str = "/var/lib/cosigner";
 /// The home directory in `deploy/kubernetes`, whose volume is mounted at [`PACKAGED_HOME`].
 const KUBERNETES_HOME: &str = "/var/lib/cosigner/home";
 

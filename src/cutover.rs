@@ -1,29 +1,47 @@
 //! Moves a validator from its old signer to cosigners that have its key staged.
 //!
-//! Safety depends on the order of the steps in [`plan`]. A unit's name proves nothing about what it
-//! runs, so the state files must also change before the stop, and must not change after it.
+//! [`checks`] changes nothing. [`plan`] then orders the steps, and [`steps`] carries them out through
+//! [`ssh`]. A unit's name proves nothing about what it runs, so the state files must change before
+//! the stop, and must not change after it ([`watch`]). A run succeeds only when it has seen a
+//! [`vote`].
+//!
+//! It cannot find a signer that the operator has not named, and that is not signing.
 
+mod abort;
+mod advice;
 mod checks;
 mod cluster;
+mod evidence;
+#[cfg(test)]
+mod fixtures;
+mod horcrux;
 mod interrupt;
 mod machine;
 mod marker;
 mod node;
+mod old_signer;
 mod plan;
 mod relays;
 mod remote;
 mod reply;
 mod request;
+mod restarted_node;
 mod settings;
 mod ssh;
 mod states;
 mod steps;
 mod unit;
+mod vote;
+mod watch;
 
 use std::fmt::Arguments;
 
+pub(crate) use abort::MAY_ABORT;
+use advice::Advice;
 use checks::Checks;
-use plan::{Progress, Step, plan};
+use cluster::Cluster;
+use marker::Marker;
+use plan::{Progress, plan};
 use remote::Remote;
 pub(crate) use request::{Node, Program, Request, Signer};
 use ssh::Connections;
@@ -35,6 +53,7 @@ type Result<T> = std::result::Result<T, String>;
 pub(crate) enum Goal {
     Check,
     CutOver,
+    Abort,
 }
 
 pub(crate) struct Report {
@@ -42,74 +61,129 @@ pub(crate) struct Report {
     pub(crate) text: String,
 }
 
-const UNCHANGED: &str = "This run has changed nothing. Fix the error and run the command again.";
-const UNFINISHED: &str = "The cutover is unfinished, and the validator may be missing blocks. DO \
-    NOT START the old signer.\nFix the error and run the same command again, or see \"Abort the \
-    cutover\" in docs/migrate.md.";
-const ACTIVE: &str = "The key is ACTIVE on the cosigners. If an old signer is running, stop it NOW, \
-    and never start it again.\nFix the error and run the same command again.";
-
 /// An error ends with what the operator should do next.
 pub(crate) fn run(request: &Request, goal: Goal, note: fn(Arguments<'_>)) -> Result<Report> {
-    let mut remote = Remote { request, ssh: Connections::new(request.uses_sudo)? };
-    let mut advice = UNCHANGED;
-    attempt(&mut remote, goal, note, &mut advice).map_err(|error| format!("{error}\n{advice}"))
+    let remote = Remote { request, ssh: Connections::new(request.uses_sudo)?, note };
+    let mut run = Run { remote, advice: Advice::Unchanged };
+    run.attempt(goal).map_err(|error| {
+        let link = if error.ends_with("over by hand") { BY_HAND } else { "" };
+        format!("{error}{link}\n{}", run.advice.text(request))
+    })
 }
 
-fn attempt(
-    remote: &mut Remote<'_>,
-    goal: Goal,
-    note: fn(Arguments<'_>),
-    advice: &mut &str,
-) -> Result<Report> {
-    let request = remote.request;
-    let mut is_rerun = false;
-    for node in &request.nodes {
-        remote.ssh.open(&node.host)?;
-        let Some(started) = remote.marker(node)? else { continue };
-        (is_rerun, *advice) = (true, UNFINISHED);
-        if started != marker::content(request) {
-            return Err(format!("the unfinished cutover had other arguments: {started}"));
+const BY_HAND: &str = ". See docs/migrate.md#the-cutover-by-hand";
+
+struct Run<'r> {
+    remote: Remote<'r>,
+    advice: Advice,
+}
+
+impl Run<'_> {
+    fn attempt(&mut self, goal: Goal) -> Result<Report> {
+        let request = self.remote.request;
+        let markers = self.read_markers()?;
+        request.cosigners.iter().try_for_each(|host| self.remote.ssh.open(host))?;
+        let cluster = self.read_cluster()?;
+        let key = cluster.key()?;
+        markers.iter().try_for_each(|marker| self.check_marker(marker, &cluster, goal))?;
+        request.signers.iter().try_for_each(|signer| self.remote.ssh.open(&signer.host))?;
+
+        let is_rerun = !markers.is_empty();
+        let progress = match (cluster.is_staged(), is_rerun) {
+            (true, _) => Progress::Staged,
+            (false, false) => Progress::Finished,
+            (false, true) if cluster.is_active() => Progress::Active,
+            (false, true) => Progress::PartlyActive,
+        };
+        if goal == Goal::Abort {
+            return self.abort(progress, is_rerun);
         }
-    }
-    let signers = request.signers.iter().map(|signer| &signer.host);
-    request.cosigners.iter().chain(signers).try_for_each(|host| remote.ssh.open(host))?;
 
-    let cluster = remote.cluster()?;
-    let key = &cluster.key()?;
-    let mut checks = Checks { remote, key, note };
-    let (progress, laddr) = if cluster.is_staged() {
-        (Progress::Staged, Some(checks.staged(&cluster, is_rerun)?))
-    } else {
-        *advice = ACTIVE;
-        checks.active()?;
-        let rerun = if cluster.is_active() { Progress::Active } else { Progress::PartlyActive };
-        (if is_rerun { rerun } else { Progress::Finished }, None)
-    };
+        self.remote.note(format_args!("Checking the setup."));
+        let checks = Checks { remote: &mut self.remote, key, is_rerun };
+        let setup = if progress == Progress::Staged {
+            checks.staged(cluster)
+        } else {
+            checks.active(cluster)
+        }?;
+        let mut text = match progress {
+            Progress::Finished => "The key was already active. Nothing was changed.\n".to_owned(),
+            _ if goal == Goal::Check => format!(
+                "The checks have passed for validator {}. Nothing was changed.\n",
+                cluster::address(&setup.key)
+            ),
+            _ => String::new(),
+        };
 
-    let chain = &request.chain;
-    if progress == Progress::Finished {
-        let text = format!("The key of chain {chain} is already active. Nothing was changed.\n");
-        return Ok(Report { is_changed: false, text });
-    }
-    if goal == Goal::Check {
-        let address = cluster::address(key);
-        let text =
-            format!("The checks have passed for validator {address}. Nothing was changed.\n");
-        return Ok(Report { is_changed: false, text });
-    }
-
-    let mut steps = Steps { remote, key, note, laddr, final_states: None };
-    for step in plan(request.program, progress) {
-        steps.run(step)?;
-        if step == Step::WriteMarker {
-            *advice = UNFINISHED;
+        if goal == Goal::CutOver {
+            let mut steps = Steps::new(&mut self.remote, &setup, &mut self.advice);
+            plan(request.program, progress).into_iter().try_for_each(|step| steps.run(step))?;
+            text += &steps.report;
         }
+        Ok(Report { is_changed: goal == Goal::CutOver && progress != Progress::Finished, text })
     }
-    let text = format!(
-        "The key of chain {chain} is active. Never start the old signer again.\nCheck that \
-         `cosigner status` shows signed votes. Then see \"Destroy the old signer's key\" in \
-         docs/setup.md.\n"
-    );
-    Ok(Report { is_changed: true, text })
+
+    fn read_markers(&mut self) -> Result<Vec<Marker>> {
+        let mut markers = Vec::new();
+        for node in &self.remote.request.nodes {
+            self.remote.ssh.open(&node.host)?;
+            if let Some(marker) = self.remote.marker(node)? {
+                self.advice = Advice::Unfinished;
+                markers.push(marker);
+            }
+        }
+        Ok(markers)
+    }
+
+    fn read_cluster(&mut self) -> Result<Cluster> {
+        let mut cosigners = Vec::new();
+        for host in &self.remote.request.cosigners {
+            let cosigner = self.remote.cosigner(host)?;
+            if cosigner.has_activated() {
+                self.advice = Advice::Active;
+            }
+            cosigner.check_staged_or_active()?;
+            cosigners.push(cosigner);
+        }
+        Ok(Cluster(cosigners))
+    }
+
+    /// Other signers or state files are refused, because a rerun cannot see them signing.
+    fn check_marker(&mut self, marker: &Marker, cluster: &Cluster, goal: Goal) -> Result<()> {
+        let request = self.remote.request;
+        let is_same = marker.matches(request);
+        if is_same && !(marker.is_aborting && cluster.is_staged() && goal != Goal::Abort) {
+            return Ok(());
+        }
+
+        let original = if is_same { Some(request.clone()) } else { marker.original(request) };
+        let error = match &original {
+            _ if is_same => "an abort is unfinished".to_owned(),
+            Some(original) => {
+                format!("the unfinished cutover had other arguments:\n  {}", original.command())
+            }
+            None => format!("the unfinished cutover had other arguments: {}", marker.arguments()),
+        };
+        if let Some(original) = original.filter(|_| cluster.is_staged()) {
+            self.advice = Advice::Abort(original.into());
+        }
+        Err(error)
+    }
+
+    fn abort(&mut self, progress: Progress, has_marker: bool) -> Result<Report> {
+        if progress != Progress::Staged {
+            return Err(
+                "it is too late to abort. Finish the cutover without --abort, and then see \
+                        docs/migrate/out.md"
+                    .into(),
+            );
+        }
+        if !has_marker {
+            let text = "No cutover is unfinished. Nothing was changed.\n".into();
+            return Ok(Report { is_changed: false, text });
+        }
+
+        self.advice = Advice::Abort(self.remote.request.clone().into());
+        abort::abort(&mut self.remote).map(|text| Report { is_changed: true, text })
+    }
 }

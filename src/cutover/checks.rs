@@ -1,74 +1,106 @@
 //! Everything that is checked before the first change.
 
-use std::collections::BTreeSet;
-use std::fmt::Arguments;
-use std::time::Instant;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
+use cosigner_home::config::Network;
 use cosigner_net::node::Address;
 
 use super::Result;
 use super::cluster::{Cluster, address};
-use super::node::{local_socket, parse_laddr};
-use super::relays;
+use super::evidence::Evidence;
+use super::horcrux::{self, Rolling};
+use super::node::{NodeFacts, local_socket, parse_laddr};
+use super::old_signer::OldSigner;
+use super::relays::{self, Relay};
 use super::remote::{Remote, on};
 use super::request::{Node, Program, Signer};
 use super::settings::SignerSettings;
-use crate::types::PublicKey;
+use super::states::States;
+use crate::types::{PublicKey, Step};
+
+/// How long cosigners that have just started may need to read a block, besides the watch.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What the checks have found.
+pub(super) struct Setup {
+    pub(super) cluster: Cluster,
+    pub(super) key: PublicKey,
+    pub(super) nodes: Vec<NodeFacts>,
+    pub(super) old_signer: OldSigner,
+    /// The address for a node with its own key file, unless an earlier run has set it.
+    pub(super) laddr: Option<Address>,
+}
 
 pub(super) struct Checks<'c, 'r> {
     pub(super) remote: &'c mut Remote<'r>,
-    pub(super) key: &'c PublicKey,
-    pub(super) note: fn(Arguments<'_>),
+    pub(super) key: PublicKey,
+    /// Whether the marker exists. The old signer and its node may then be stopped.
+    pub(super) is_rerun: bool,
 }
 
 impl Checks<'_, '_> {
-    /// Returns the address that the new signer dials.
-    pub(super) fn staged(&mut self, cluster: &Cluster, is_rerun: bool) -> Result<Address> {
+    pub(super) fn staged(mut self, cluster: Cluster) -> Result<Setup> {
         let request = self.remote.request;
         cluster.check_ready()?;
-        let laddr = self.path(cluster)?;
+        let relays = self.relays(&cluster)?;
+        let mut nodes = self.nodes()?;
 
-        match request.signing_node() {
-            Some((node, signer)) => self.signing_node(node, signer, &laddr)?,
-            None => request.nodes.iter().try_for_each(|node| self.remote_node(node, &laddr))?,
-        }
-        for signer in &request.signers {
-            self.remote.describe_unit(signer)?.check_can_disable().map_err(on(&signer.host))?;
-        }
-        let before = self.remote.states(self.key)?;
-        request.signers.iter().try_for_each(|signer| self.signer_settings(signer))?;
+        let mut laddr = None;
+        let old_signer =
+            if let Some(((_, signer), node)) = request.signing_node().zip(nodes.first()) {
+                let address = relays::common_laddr(request.direct_laddr.as_deref(), &relays)?;
+                self.signing_node(node, signer, &address)?;
+                relays.iter().try_for_each(|relay| relay.check_runs_beside(node))?;
+                laddr = Some(address);
+                OldSigner::Node
+            } else {
+                match &request.direct_laddr {
+                    Some(laddr) => nodes
+                        .iter()
+                        .try_for_each(|node| node.check_listens_at(&parse_laddr(laddr)?))?,
+                    None => relays::assign(&relays, &mut nodes)?,
+                }
+                self.remote_signers(&cluster, &nodes)?
+            };
 
-        let deadline = Instant::now() + request.watch();
-        while !is_rerun && self.remote.states(self.key)? == before {
-            if Instant::now() >= deadline {
-                return Err(format!(
-                    "the old signer has not signed for {} s. Check the paths, raise --watch, or \
-                     cut over by hand",
-                    request.watch().as_secs()
-                ));
+        let states = self.remote.states(&self.key)?;
+        self.confirm_key(&cluster, &nodes, &states)?;
+        if !self.is_rerun {
+            if let Some(horcrux) = old_signer.shared() {
+                Rolling::new(self.remote, horcrux).wait_for_votes()?;
             }
-            self.remote.ssh.pause()?;
+            self.wait_for_signature()?;
         }
-        Ok(laddr)
+        Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr })
     }
 
-    pub(super) fn active(&mut self) -> Result<()> {
+    pub(super) fn active(mut self, cluster: Cluster) -> Result<Setup> {
         let request = self.remote.request;
-        for node in &request.nodes {
-            if self.remote.node_settings(node)?.laddr().is_empty() {
-                return Err(
-                    "the node has no priv_validator_laddr, so it signs with its own key file"
-                        .into(),
-                );
-            }
+        let nodes = self.nodes()?;
+        let old_signer = match request.program {
+            Program::Cometbft => OldSigner::Node,
+            Program::Horcrux => OldSigner::Horcrux(horcrux::read(self.remote)?),
+            // The operator may have deleted the settings by now.
+            _ => self
+                .dedicated(&request.signers)
+                .unwrap_or(OldSigner::Dedicated { key_files: Vec::new() }),
+        };
+
+        // The steps deal with a node that this cutover has restarted.
+        let is_restarted = self.is_rerun && request.signing_node().is_some();
+        if !is_restarted && nodes.iter().any(|node| node.settings.laddr().is_empty()) {
+            return Err(
+                "the node has no priv_validator_laddr, so it signs with its own key file".into()
+            );
         }
-        for signer in request.signers.iter().filter(|_| request.signing_node().is_none()) {
-            self.remote.unit_state(signer)?.check_stopped().map_err(on(&signer.host))?;
+        if request.signing_node().is_none() {
+            old_signer.check_retired(self.remote)?;
         }
-        Ok(())
+        Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr: None })
     }
 
-    fn path(&mut self, cluster: &Cluster) -> Result<Address> {
+    fn relays(&mut self, cluster: &Cluster) -> Result<Vec<Relay>> {
         let request = self.remote.request;
         let mut found = Vec::new();
         for cosigner in &cluster.0 {
@@ -77,30 +109,55 @@ impl Checks<'_, '_> {
             let is_direct = request.direct_laddr.is_some();
             found.extend(relays::verified(cosigner, &json, &request.chain, is_direct)?);
         }
-        parse_laddr(
-            request.direct_laddr.as_deref().map_or_else(|| relays::common_laddr(&found), Ok)?,
-        )
+        found.sort();
+        found.dedup();
+        Ok(found.into_iter().filter(|_| request.direct_laddr.is_none()).collect())
     }
 
-    fn signing_node(&mut self, node: &Node, signer: &Signer, laddr: &Address) -> Result<()> {
-        let Node { host, directory } = node;
-        self.remote.node_settings(node)?.check_can_switch(laddr).map_err(on(host))?;
-        self.remote.ssh.run(host, &["check_node_files", directory, &address(self.key)])?;
+    fn nodes(&mut self) -> Result<Vec<NodeFacts>> {
+        let nodes = self.remote.request.nodes.iter();
+        nodes.map(|node| self.remote.node_facts(node)).collect()
+    }
 
-        let machine = self.remote.machine(host)?;
-        let user = self.remote.ssh.run(host, &["data_user", &signer.unit, directory])?;
-        if self.remote.unit_state(signer)?.main_pid().is_some()
-            && !machine.has_network_namespace(user.trim())
+    fn signing_node(&mut self, facts: &NodeFacts, signer: &Signer, laddr: &Address) -> Result<()> {
+        let request = self.remote.request;
+        let NodeFacts { node: Node { host, directory }, settings, machine, .. } = facts;
+        if let Some(Network { name, laddr_setting: Some(setting), .. }) =
+            Network::find(&request.chain)
         {
             return Err(format!(
-                "unit {} has no file open in {directory}/data, so it is not this node",
+                "a {name} node takes priv_validator_laddr from {setting}. Cut over by hand"
+            ));
+        }
+        settings.check_can_switch(laddr).map_err(on(host))?;
+        self.remote.ssh.run(host, &["check_node_files", directory, &address(&self.key)])?;
+        if request.moves_key() {
+            self.remote.ssh.run(host, &["check_key_can_move", directory])?;
+        }
+
+        let unit = self.remote.describe_unit(signer)?;
+        unit.check_can_restart().map_err(on(host))?;
+        let user = self.remote.ssh.run(host, &["data_user", &signer.unit, directory])?;
+        if !self.is_rerun && !machine.has_network_namespace(user.trim()) {
+            return Err(format!(
+                "{host}: unit {} is not this node, or runs it in a container: none of its \
+                 processes has a file open in {directory}/data, and uses this machine's network. \
+                 Check the names, or cut over by hand",
                 signer.unit
             ));
         }
+        if let Some(dependents) = unit.dependents() {
+            self.remote.note(format_args!(
+                "WARNING: systemd stops {dependents} with the node. Start that again afterwards."
+            ));
+        }
 
+        if self.is_rerun && !settings.laddr().is_empty() {
+            return Ok(());
+        }
         if let Address::Unix(path) = laddr {
             self.remote.ssh.run(host, &["check_socket_is_free", &path.to_string_lossy()])?;
-        } else if machine.is_in_use(local_socket(laddr, &machine)?) {
+        } else if machine.is_in_use(local_socket(laddr, machine)?) {
             return Err(format!(
                 "{laddr} is in use, possibly by another node. See `relay init --node`"
             ));
@@ -108,54 +165,159 @@ impl Checks<'_, '_> {
         Ok(())
     }
 
-    fn remote_node(&mut self, node: &Node, laddr: &Address) -> Result<()> {
-        let settings = self.remote.node_settings(node)?;
-        settings.check_listens_at(laddr, &self.remote.machine(&node.host)?)?;
-        let address = address(self.key);
-        match self.remote.node_report(node, &settings)? {
-            None => (self.note)(format_args!(
-                "WARNING: the node's RPC did not reply, so its key was not compared with {address}."
-            )),
-            Some(report) if report.validator == self.key.address() => {}
-            Some(_) => {
+    fn remote_signers(&mut self, cluster: &Cluster, nodes: &[NodeFacts]) -> Result<OldSigner> {
+        let request = self.remote.request;
+        let mut unmasked = Vec::new();
+        let mut is_any_running = false;
+        for signer @ Signer { host, unit: name, .. } in &request.signers {
+            let unit = self.remote.describe_unit(signer)?;
+            unit.check_can_block().map_err(on(host))?;
+            is_any_running |= unit.is_running();
+            unmasked.extend((unit.is_running() || !unit.is_masked()).then(|| signer.clone()));
+
+            let mut words = vec!["data_user", name];
+            words.extend(request.nodes.iter().map(|node| node.directory.as_str()));
+            if !self.remote.ssh.run(host, &words)?.is_empty() {
                 return Err(format!(
-                    "the node's validator does not have the cosigners' key, {address}"
+                    "{host}: unit {name} runs the node. Name the signer's own unit"
                 ));
             }
+        }
+        if !self.is_rerun && !is_any_running {
+            return Err("none of the old signer's units is running. Check their names".into());
+        }
+
+        let old_signer = match request.program {
+            Program::Horcrux => self.horcrux(cluster, nodes)?,
+            _ => self.dedicated(&unmasked)?,
+        };
+        if old_signer.shared().is_none() {
+            for signer in &request.signers {
+                self.remote.ssh.run(&signer.host, &["check_can_block"])?;
+            }
+        }
+        if nodes.len() < cluster.paths() {
+            self.remote
+                .note(format_args!("WARNING: the cosigners dial more nodes than --node names."));
+        }
+        Ok(old_signer)
+    }
+
+    fn horcrux(&mut self, cluster: &Cluster, nodes: &[NodeFacts]) -> Result<OldSigner> {
+        let horcrux = horcrux::read(self.remote)?;
+        horcrux.check(nodes, cluster.paths(), self.is_rerun)?;
+
+        for member in &horcrux.0 {
+            let (host, chain) = (&member.signer.host, self.remote.request.chain.as_str());
+            self.remote.ssh.run(host, &["check_shard_can_move", &member.keys(), chain])?;
+            if horcrux.serves_other_chains() {
+                let config = format!("{}/config.yaml", member.home());
+                self.remote.ssh.run(host, &["check_replaceable", &config])?;
+            }
+        }
+        Ok(OldSigner::Horcrux(horcrux))
+    }
+
+    /// Checks that each unit serves only this chain, and keeps its state in the named file.
+    fn dedicated(&mut self, signers: &[Signer]) -> Result<OldSigner> {
+        let mut key_files = Vec::new();
+        for signer @ Signer { host, unit, file } in signers {
+            let settings = self.signer_settings(signer)?;
+            settings.check_serves_only(&self.remote.request.chain, unit).map_err(on(host))?;
+
+            let named = self.remote.resolve(host, Path::new(file))?;
+            for own in &settings.state_files {
+                let own = self.remote.resolve(host, own)?;
+                if own != named {
+                    return Err(format!(
+                        "{host}: unit {unit} keeps its state in {own}, not in {named}"
+                    ));
+                }
+            }
+            key_files.extend(settings.key_files.into_iter().map(|file| (host.clone(), file)));
+        }
+        Ok(OldSigner::Dedicated { key_files })
+    }
+
+    fn signer_settings(&mut self, Signer { host, unit, .. }: &Signer) -> Result<SignerSettings> {
+        let request = self.remote.request;
+        let function = format!("{}_settings", request.program.name());
+        let fields = self.remote.fields(host, &[&function, unit])?;
+        match request.program {
+            Program::Tmkms => {
+                SignerSettings::from_tmkms(&fields.0, &request.chain).map_err(on(host))
+            }
+            Program::Kms => Ok(SignerSettings::from_kms(&fields, &request.chain)),
+            _ => Ok(SignerSettings::from_cometkms(&fields, &request.chain)),
+        }
+    }
+
+    fn confirm_key(
+        &mut self,
+        cluster: &Cluster,
+        nodes: &[NodeFacts],
+        states: &States,
+    ) -> Result<()> {
+        let request = self.remote.request;
+        let mut reports = Vec::new();
+        for node in nodes {
+            let Some(report) = self.remote.node_report(node)? else { continue };
+            report.check(&request.chain, &self.key).map_err(on(&node.node.host))?;
+            reports.push(report);
+        }
+        // The first run has done the rest, while the validator was voting.
+        if self.is_rerun {
+            return Ok(());
+        }
+
+        let mut evidence = Evidence {
+            has_rpc: cluster.shows_blocks(),
+            blocks: None,
+            node_height: reports.iter().filter_map(|report| report.height).max(),
+            is_confirmed_by_node: request.signing_node().is_some() || !reports.is_empty(),
+            state_height: states.height(),
+        };
+        let deadline = Instant::now() + request.watch() + BLOCK_TIMEOUT;
+        loop {
+            evidence.blocks = self.remote.cluster()?.latest_blocks().cloned();
+            match evidence.check(&address(&self.key), request.watch()) {
+                Err(error) if !evidence.has_rpc || Instant::now() >= deadline => return Err(error),
+                Err(_) => self.remote.ssh.pause()?,
+                Ok(()) => break,
+            }
+        }
+
+        if !evidence.has_rpc {
+            let height =
+                if evidence.node_height.is_none() { "the state's height, or " } else { "" };
+            self.remote.note(format_args!(
+                "WARNING: the cosigners have no `rpc` or are too old, so {height}the blocks cannot \
+                 be checked."
+            ));
         }
         Ok(())
     }
 
-    fn signer_settings(&mut self, Signer { host, unit, file }: &Signer) -> Result<()> {
-        let request = self.remote.request;
-        let chain = &request.chain;
-        let settings = match request.program {
-            Program::Cometbft => return Ok(()),
-            Program::Horcrux => {
-                let home = format!("{}/..", file.rsplit_once('/').map_or(".", |(state, _)| state));
-                let fields = self.remote.fields(host, &["horcrux_settings", unit, &home])?;
-                let listed = fields.all("thresholdMode.p2pAddr").count();
-                let named: BTreeSet<_> =
-                    request.signers.iter().map(|it| it.host.rsplit('@').next()).collect();
-                if listed != named.len() {
+    /// This is the last check, so that the stop comes directly after a vote.
+    fn wait_for_signature(&mut self) -> Result<()> {
+        let watch = self.remote.request.watch();
+        let before = self.remote.states(&self.key)?.last();
+        let deadline = Instant::now() + watch;
+        loop {
+            self.remote.ssh.pause()?;
+            let is_late = Instant::now() >= deadline;
+            let last = self.remote.states(&self.key)?.last().filter(|last| Some(*last) > before);
+            match last {
+                Some(last) if is_late || last.step == Step::Precommit => return Ok(()),
+                None if is_late => {
                     return Err(format!(
-                        "Horcrux has {listed} machines. Pass --signer for each of them"
+                        "the old signer has not signed for {} s. Check the paths, raise --watch, \
+                         or cut over by hand",
+                        watch.as_secs()
                     ));
                 }
-                return Ok(());
+                _ => {}
             }
-            Program::Tmkms => SignerSettings::from_tmkms(
-                &self.remote.ssh.run(host, &["tmkms_settings", unit])?,
-                chain,
-            )?,
-            Program::Kms => {
-                SignerSettings::from_kms(&self.remote.fields(host, &["kms_settings", unit])?, chain)
-            }
-            Program::Cometkms => SignerSettings::from_cometkms(
-                &self.remote.fields(host, &["cometkms_settings", unit])?,
-                chain,
-            ),
-        };
-        settings.check_serves_only(chain, unit).map_err(on(host))
+        }
     }
 }

@@ -1,13 +1,23 @@
-//! Interprets the statuses of the cosigners.
+//! Interprets what the cosigners report.
 
 use std::collections::BTreeSet;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use cosigner_monitor::{ChainStatus, Code, KeyStateCode, Status, Stop};
+use cosigner_home::failure::Exit;
+use cosigner_monitor::{
+    ChainStatus, Code, KeyStateCode, LatestBlocks, Level, Status, Stop, group_for_chain,
+};
+use serde::Deserialize;
 
 use super::Result;
-use crate::types::{Algorithm, ChainId, PublicKey};
+use super::reply::Reply;
+use crate::types::{Algorithm, ChainId, Hrs, PublicKey, Step};
+
+/// A height, round and step.
+pub(super) type Position = (i64, i32, u8);
+
+const MAX_SHOWN_FINDINGS: usize = 3;
 
 /// What one cosigner says about the chain.
 pub(super) struct Cosigner {
@@ -42,6 +52,11 @@ impl Cosigner {
         self.chain.key_state == Some(KeyStateCode::Staged)
     }
 
+    /// Also true for a key that was stopped afterwards.
+    pub(super) fn has_activated(&self) -> bool {
+        self.is_active() || self.chain.key_state == Some(KeyStateCode::Suspended)
+    }
+
     fn is_active(&self) -> bool {
         self.chain.key_state == Some(KeyStateCode::Active)
     }
@@ -55,6 +70,14 @@ impl Cosigner {
         self.chain.nodes.as_deref().unwrap_or_default()
     }
 
+    /// Whether the watermark is at least at this state. A key that is still staged will get the
+    /// watermark of its peers.
+    pub(super) fn covers(&self, state: Hrs) -> bool {
+        let watermark = self.chain.watermark.map(|mark| (mark.height, mark.round, mark.step));
+        self.is_staged()
+            || watermark >= Some((state.height.get(), state.round.get(), state.step.number()))
+    }
+
     fn key(&self) -> Option<PublicKey> {
         let bytes = STANDARD.decode(&self.chain.public_key).ok()?;
         let keys = Algorithm::ALL.map(|algorithm| PublicKey::new(algorithm, bytes.as_slice()));
@@ -65,6 +88,33 @@ impl Cosigner {
 /// The validator's address, as nodes and key files show it.
 pub(super) fn address(key: &PublicKey) -> String {
     hex::encode_upper(key.address())
+}
+
+/// The result of `begin --json`.
+#[derive(Default, Deserialize)]
+pub(super) struct BeginResult {
+    state: String,
+    message: String,
+    /// Whether the state is at fault, so that no other cosigner should be asked.
+    #[serde(skip)]
+    pub(super) is_refused: bool,
+}
+
+impl BeginResult {
+    pub(super) fn parse(Reply { code, output, errors }: Reply) -> Self {
+        let parsed =
+            serde_json::from_str(&output).unwrap_or(Self { message: errors, ..Self::default() });
+        Self { is_refused: code > Exit::Failed as u8, ..parsed }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.state == "done"
+    }
+
+    pub(super) fn failure(&self, host: &str) -> Option<String> {
+        let is_approved = self.is_done() || self.state == "pending";
+        (!is_approved).then(|| format!("{host}: begin failed: {}", self.message.trim_end()))
+    }
 }
 
 pub(super) struct Cluster(pub(super) Vec<Cosigner>);
@@ -90,6 +140,43 @@ impl Cluster {
     pub(super) fn is_active(&self) -> bool {
         let active = self.0.iter().filter(|cosigner| cosigner.is_active()).count();
         self.0.first().is_some_and(|first| active >= first.chain.threshold.into())
+    }
+
+    /// How many nodes a cosigner dials.
+    pub(super) fn paths(&self) -> usize {
+        self.0.iter().map(|cosigner| cosigner.dialled().len()).max().unwrap_or_default()
+    }
+
+    /// Whether a cosigner has an `rpc`, and is new enough to report its blocks.
+    pub(super) fn shows_blocks(&self) -> bool {
+        self.0.iter().any(|Cosigner { chain, .. }| chain.rpc.is_some() && chain.outcome.is_some())
+    }
+
+    pub(super) fn latest_blocks(&self) -> Option<&LatestBlocks> {
+        let all = self.0.iter().filter_map(|cosigner| cosigner.chain.latest_blocks.as_ref());
+        all.max_by_key(|blocks| (blocks.height, !blocks.is_from_history))
+    }
+
+    /// The last vote that a node has received from the cosigners.
+    pub(super) fn last_vote(&self) -> Option<Position> {
+        let signed = self.0.iter().filter_map(|cosigner| cosigner.chain.last_signed.as_ref());
+        let votes = signed.filter(|last| last.step != Step::Propose.number());
+        votes.map(|last| (last.height, last.round, last.step)).max()
+    }
+
+    /// The most severe findings about the chain, each after a newline.
+    pub(super) fn findings(&self) -> String {
+        let Some(Cosigner { status, chain, .. }) = self.0.first() else {
+            return "\n  No cosigner is running.".into();
+        };
+        let mut groups = group_for_chain(&status.findings, &chain.id);
+        groups
+            .retain(|group| group.cause.chain_id.is_some() || group.cause.level == Level::Problem);
+
+        let causes = groups.iter().map(ToString::to_string);
+        let not_ready = status.not_ready_lines.iter().filter(|_| groups.is_empty());
+        let lines = causes.chain(not_ready.map(|line| line.text.clone())).take(MAX_SHOWN_FINDINGS);
+        lines.map(|line| format!("\n  {line}")).collect()
     }
 
     pub(super) fn check_ready(&self) -> Result<()> {

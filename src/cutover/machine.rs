@@ -24,6 +24,10 @@ impl Machine {
         }
     }
 
+    pub(super) fn is(&self, other: &Self) -> bool {
+        self.id == other.id
+    }
+
     pub(super) fn has_network_namespace(&self, namespace: &str) -> bool {
         self.id.split_once(' ').is_some_and(|(_, own)| own == namespace)
     }

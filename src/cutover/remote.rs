@@ -1,10 +1,13 @@
-//! Reads the machines of one cutover, and returns parsed results.
+//! Calls the machines of one cutover, and returns parsed results.
+
+use std::fmt::Arguments;
+use std::path::Path;
 
 use super::Result;
-use super::cluster::{Cluster, Cosigner};
+use super::cluster::{BeginResult, Cluster, Cosigner};
 use super::machine::Machine;
-use super::marker;
-use super::node::{NodeReport, NodeSettings};
+use super::marker::{self, Marker};
+use super::node::{NodeFacts, NodeReport, NodeSettings};
 use super::reply::Fields;
 use super::request::{Node, Request, Signer};
 use super::ssh::Connections;
@@ -15,6 +18,7 @@ use crate::types::PublicKey;
 pub(super) struct Remote<'r> {
     pub(super) request: &'r Request,
     pub(super) ssh: Connections,
+    pub(super) note: fn(Arguments<'_>),
 }
 
 /// Returns a `map_err` adapter that names the machine.
@@ -23,6 +27,11 @@ pub(super) fn on(host: &str) -> impl Fn(String) -> String {
 }
 
 impl Remote<'_> {
+    /// Prints progress or a warning.
+    pub(super) fn note(&self, line: Arguments<'_>) {
+        (self.note)(line);
+    }
+
     pub(super) fn fields(&mut self, host: &str, words: &[&str]) -> Result<Fields> {
         self.ssh.run(host, words).map(Fields)
     }
@@ -31,9 +40,48 @@ impl Remote<'_> {
         Ok(Machine::parse(&self.fields(host, &["describe_machine"])?))
     }
 
-    pub(super) fn marker(&mut self, node: &Node) -> Result<Option<String>> {
-        let text = self.ssh.run(&node.host, &["read_marker", &marker::path(node)])?;
-        Ok(Some(text.trim_end_matches('\n').to_owned()).filter(|text| !text.is_empty()))
+    /// The canonical form of a path.
+    pub(super) fn resolve(&mut self, host: &str, path: &Path) -> Result<String> {
+        let resolved = self.ssh.run(host, &["resolve", ".", &path.to_string_lossy()])?;
+        Ok(resolved.trim_end_matches('\n').to_owned())
+    }
+
+    pub(super) fn marker(&mut self, node: &Node) -> Result<Option<Marker>> {
+        Ok(Marker::parse(&self.ssh.run(&node.host, &["read_marker", &marker::path(node)])?))
+    }
+
+    /// Fails if another run has changed the marker.
+    pub(super) fn check_marker(&mut self, expected: &Marker) -> Result<()> {
+        for node in &self.request.nodes {
+            if self.marker(node)?.as_ref() != Some(expected) {
+                return Err(
+                    "another run of this command has finished or aborted the cutover".into()
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_marker(&mut self, marker: &Marker) -> Result<()> {
+        for node in &self.request.nodes {
+            self.ssh.run(&node.host, &["write_marker", &marker::path(node), &marker.content()])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove_marker(&mut self) -> Result<()> {
+        for node in &self.request.nodes {
+            self.ssh.run(&node.host, &["remove_marker", &marker::path(node)])?;
+        }
+        Ok(())
+    }
+
+    /// Fails only if there is no reply.
+    pub(super) fn begin(&mut self, host: &str, states: &States) -> Result<BeginResult> {
+        let Request { home, chain, program, .. } = self.request;
+        let mut words = vec!["begin", home, chain.as_str(), program.name()];
+        words.extend(states.0.iter().flat_map(|file| [file.name, &file.content]));
+        self.ssh.call(host, &words).map(BeginResult::parse)
     }
 
     pub(super) fn cosigner(&mut self, host: &str) -> Result<Cosigner> {
@@ -56,16 +104,22 @@ impl Remote<'_> {
         NodeSettings::parse(&text).map_err(on(&node.host))
     }
 
+    pub(super) fn node_facts(&mut self, node: &Node) -> Result<NodeFacts> {
+        Ok(NodeFacts::new(node.clone(), self.node_settings(node)?, self.machine(&node.host)?))
+    }
+
     /// Returns `None` if the node's RPC is off, or does not answer.
-    pub(super) fn node_report(
-        &mut self,
-        node: &Node,
-        settings: &NodeSettings,
-    ) -> Result<Option<NodeReport>> {
-        let Some(at) = settings.rpc_address() else { return Ok(None) };
-        let response =
-            self.ssh.run(&node.host, &["node_status", at.host(), &at.port().to_string()]);
-        Ok(NodeReport::parse(&response?))
+    pub(super) fn node_report(&mut self, facts: &NodeFacts) -> Result<Option<NodeReport>> {
+        let Some(at) = facts.settings.rpc_address() else { return Ok(None) };
+        let words = ["node_status", at.host(), &at.port().to_string()];
+        Ok(NodeReport::parse(&self.ssh.run(&facts.node.host, &words)?))
+    }
+
+    /// The state of a restarted node. It is empty unless the file is that of the validator's key.
+    pub(super) fn node_states(&mut self, signer: &Signer, key: &PublicKey) -> Result<States> {
+        let content = self.ssh.call(&signer.host, &["read_state", &signer.file])?.output;
+        let file = StateFile::parse(states::STATE_NAME, content, self.request, key);
+        Ok(States(file.into_iter().collect()))
     }
 
     pub(super) fn unit_state(&mut self, signer: &Signer) -> Result<Unit> {

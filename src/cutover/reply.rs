@@ -65,6 +65,10 @@ impl Fields {
         self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix(' '))
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.all(name).next().is_some()
+    }
+
     /// The first value, or an empty one.
     pub(super) fn get<'f>(&'f self, name: &'f str) -> &'f str {
         self.all(name).next().unwrap_or_default()

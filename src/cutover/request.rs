@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use cosigner_home::config::Network;
+
+use crate::cli::PACKAGED_HOME;
+use crate::fs::shell_quote;
 use crate::types::ChainId;
 use crate::watermark::Dialect;
 
@@ -23,6 +27,8 @@ pub(crate) struct Request {
     /// The cosigners' home directory.
     pub(crate) home: String,
     pub(crate) uses_sudo: bool,
+    /// How long to wait for the cosigners' vote, instead of the default.
+    pub(crate) vote_timeout: Option<Duration>,
 }
 
 #[derive(Clone, Debug)]
@@ -61,11 +67,59 @@ impl Request {
     pub(super) fn signing_node(&self) -> Option<(&Node, &Signer)> {
         self.nodes.first().zip(self.signers.first()).filter(|_| self.program == Program::Cometbft)
     }
+
+    pub(super) fn moves_key(&self) -> bool {
+        !self.keeps_key && Network::find(&self.chain).is_none_or(|it| !it.node_needs_key_file)
+    }
+
+    /// The command line that makes this request.
+    pub(super) fn command(&self) -> String {
+        let watch = self.watch_seconds.map(|seconds| seconds.to_string());
+        let mut words = vec!["cosigner", "cutover", "--chain-id", self.chain.as_str()];
+        words.extend(self.nodes.iter().flat_map(|it| ["--node", &it.host, &it.directory]));
+        if let Some((_, signer)) = self.signing_node() {
+            words.extend(["--node-unit", &signer.unit]);
+        } else {
+            words.extend(["--from", self.program.name()]);
+            words.extend(
+                self.signers.iter().flat_map(|it| ["--signer", &it.host, &it.unit, &it.file]),
+            );
+        }
+        words.extend(self.cosigners.iter().flat_map(|host| ["--cosigner", host]));
+
+        let home = Some(&self.home).filter(|home| *home != PACKAGED_HOME);
+        for (flag, value) in [
+            ("--watch", watch.as_ref()),
+            ("--no-relay", self.direct_laddr.as_ref()),
+            ("--home", home),
+        ] {
+            words.extend(value.into_iter().flat_map(|value| [flag, value]));
+        }
+        words.extend(self.keeps_key.then_some("--keep-key"));
+        words.extend(self.uses_sudo.then_some("--sudo"));
+        words.into_iter().map(quote).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Like [`shell_quote`], but leaves `user@host` and `unit@instance` as they are.
+pub(super) fn quote(word: &str) -> String {
+    if word.split('@').all(|part| shell_quote(part) == part) {
+        word.to_owned()
+    } else {
+        shell_quote(word)
+    }
 }
 
 impl Node {
+    const STATE_FILE: &str = "/data/priv_validator_state.json";
+
+    pub(super) fn from_signer(signer: &Signer) -> Option<Self> {
+        let directory = signer.file.strip_suffix(Self::STATE_FILE)?.to_owned();
+        Some(Self { host: signer.host.clone(), directory })
+    }
+
     pub(crate) fn as_signer(&self, unit: String) -> Signer {
-        let file = format!("{}/data/priv_validator_state.json", self.directory);
+        let file = self.directory.clone() + Self::STATE_FILE;
         Signer { host: self.host.clone(), unit, file }
     }
 }

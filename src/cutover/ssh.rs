@@ -58,6 +58,10 @@ impl Connections {
         })
     }
 
+    pub(super) fn is_open(&self, host: &str) -> bool {
+        self.sessions.contains_key(host)
+    }
+
     /// Runs a function. Fails only if there is no reply.
     pub(super) fn call(&mut self, host: &str, words: &[&str]) -> Result<Reply> {
         self.interrupt.check()?;
@@ -66,9 +70,9 @@ impl Connections {
 
         reply.ok_or_else(|| {
             self.sessions.remove(host);
-            let function = words.first().copied().unwrap_or_default();
-            let lost = format!("{host}: the connection was lost at `{function}`");
-            self.interrupt.check().err().unwrap_or(lost)
+            let lost = format!("{host}: the connection was lost");
+            // Ctrl-C can end ssh before this process has noticed it.
+            self.pause().err().unwrap_or(lost)
         })
     }
 

@@ -6,7 +6,7 @@ use super::Result;
 use super::request::{Program, Request, Signer};
 use crate::types::{Hrs, PublicKey, Signature, Verifier};
 
-const STATE_NAME: &str = "priv_validator_state.json";
+pub(super) const STATE_NAME: &str = "priv_validator_state.json";
 const SHARE_STATE_NAME: &str = "share_sign_state.json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,3 +52,13 @@ impl StateFile {
 /// The state files of all old signers at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct States(pub(super) Vec<StateFile>);
+
+impl States {
+    pub(super) fn last(&self) -> Option<Hrs> {
+        self.0.iter().filter_map(|file| file.last).max()
+    }
+
+    pub(super) fn height(&self) -> i64 {
+        self.last().map_or(0, |last| last.height.get())
+    }
+}

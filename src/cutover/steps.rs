@@ -1,135 +1,191 @@
 //! Carries out the steps of a plan.
 
-use std::fmt::Arguments;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use cosigner_home::config::Network;
-use cosigner_net::node::Address;
-use serde::Deserialize;
-
-use super::cluster::address;
+use super::Result;
+use super::advice::Advice;
+use super::checks::Setup;
+use super::cluster::{Cluster, Cosigner, address};
+use super::marker::Marker;
 use super::plan::Step;
-use super::remote::{Remote, on};
-use super::request::{Node, Signer};
-use super::states::States;
-use super::{Result, marker};
-use crate::types::PublicKey;
+use super::remote::Remote;
+use super::request::Program;
+use super::restarted_node::RestartedNode;
+use super::vote::VoteWait;
+use super::watch::{FinalStates, Verdict, Watch};
+
+/// How long a running node may take to vote, besides two watches for the blocks.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same for a node that has to start and catch up.
+const NODE_START_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the wait for a vote prints what is missing.
+const REPORT_INTERVAL: Duration = Duration::from_secs(20);
 
 pub(super) struct Steps<'s, 'r> {
-    pub(super) remote: &'s mut Remote<'r>,
-    pub(super) key: &'s PublicKey,
-    pub(super) note: fn(Arguments<'_>),
-    /// The address for the node, unless an earlier run has set it.
-    pub(super) laddr: Option<Address>,
-    /// Only the watch provides this.
-    pub(super) final_states: Option<States>,
+    remote: &'s mut Remote<'r>,
+    setup: &'s Setup,
+    advice: &'s mut Advice,
+    final_states: Option<FinalStates>,
+    node: Option<RestartedNode<'s>>,
+    /// The result for the operator.
+    pub(super) report: String,
 }
 
-#[derive(Default, Deserialize)]
-struct BeginResult {
-    state: String,
-    message: String,
-}
+impl<'s, 'r> Steps<'s, 'r> {
+    pub(super) fn new(
+        remote: &'s mut Remote<'r>,
+        setup: &'s Setup,
+        advice: &'s mut Advice,
+    ) -> Self {
+        Self { remote, setup, advice, final_states: None, node: None, report: String::new() }
+    }
 
-impl Steps<'_, '_> {
     pub(super) fn run(&mut self, step: Step) -> Result<()> {
         let request = self.remote.request;
-        match step {
-            Step::WriteMarker => self.on_nodes(|node| {
-                vec!["write_marker".into(), marker::path(node), marker::content(request)]
-            }),
-            Step::StopSigners => {
-                (self.note)(format_args!("Stopping and disabling the old signer."));
-                self.on_signers("disable_unit")
-            }
-            Step::Watch => self.watch(),
-            Step::SetLaddr => self.laddr.take().map_or(Ok(()), |laddr| {
-                self.on_nodes(|node| {
-                    vec!["set_laddr".into(), node.directory.clone(), laddr.to_string()]
-                })
-            }),
-            Step::Activate => self.activate(),
-            Step::MoveKey => {
-                let network = Network::find(&request.chain);
-                if request.keeps_key || network.is_some_and(|it| it.node_needs_key_file) {
-                    return Ok(());
-                }
-                let address = address(self.key);
-                self.on_nodes(|node| {
-                    vec!["move_key".into(), node.directory.clone(), address.clone()]
-                })
-            }
-            Step::StartNode => {
-                (self.note)(format_args!("Starting the node."));
-                self.on_signers("enable_unit")
-            }
-            Step::RemoveMarker => {
-                self.on_nodes(|node| vec!["remove_marker".into(), marker::path(node)])
-            }
-        }
-    }
+        let Setup { key, nodes, old_signer, laddr, .. } = self.setup;
 
-    fn on_nodes(&mut self, words: impl Fn(&Node) -> Vec<String>) -> Result<()> {
-        for node in &self.remote.request.nodes {
-            let words = words(node);
-            self.remote
-                .ssh
-                .run(&node.host, &words.iter().map(String::as_str).collect::<Vec<_>>())?;
+        match (step, request.signing_node()) {
+            (Step::WriteMarker, _) => {
+                *self.advice = Advice::Unfinished;
+                self.remote.write_marker(&Marker::new(request, false))?;
+            }
+            (Step::RetireSigners, _) => old_signer.retire(self.remote, nodes)?,
+            (Step::Watch, _) => self.final_states = Some(self.watch()?),
+            (Step::SetLaddr, Some((node, _))) if let Some(laddr) = laddr => {
+                let words = ["set_laddr", &node.directory, &laddr.to_string()];
+                self.remote.ssh.run(&node.host, &words)?;
+            }
+            (Step::Activate, _) => self.activate()?,
+            (Step::MoveKey, Some((node, _))) if request.moves_key() => {
+                self.remote.ssh.run(&node.host, &["move_key", &node.directory, &address(key)])?;
+            }
+            (Step::StartNode, Some(node)) => {
+                self.node = Some(RestartedNode::start(self.remote, node, key)?);
+            }
+            (Step::SetLaddr | Step::MoveKey | Step::StartNode, _) => {}
+            (Step::AwaitVote, _) => self.await_vote()?,
+            (Step::RemoveMarker, _) => self.remote.remove_marker()?,
         }
         Ok(())
     }
 
-    fn on_signers(&mut self, function: &str) -> Result<()> {
-        for Signer { host, unit, .. } in &self.remote.request.signers {
-            self.remote.ssh.run(host, &[function, unit])?;
-        }
-        Ok(())
-    }
+    fn watch(&mut self) -> Result<FinalStates> {
+        let request = self.remote.request;
+        let Setup { key, old_signer, .. } = self.setup;
+        old_signer.check_retired(self.remote)?;
+        let mut watch = Watch::new(request, self.remote.states(key)?);
+        self.remote.note(format_args!("Checking that the old signer's state is final."));
 
-    fn check_stopped(&mut self) -> Result<()> {
-        for signer in &self.remote.request.signers {
-            self.remote.unit_state(signer)?.check_stopped().map_err(on(&signer.host))?;
-        }
-        Ok(())
-    }
-
-    fn watch(&mut self) -> Result<()> {
-        self.check_stopped()?;
-        let states = self.remote.states(self.key)?;
-        let deadline = Instant::now() + self.remote.request.watch();
-        while Instant::now() < deadline {
+        let started = Instant::now();
+        loop {
             self.remote.ssh.pause()?;
+            let elapsed = started.elapsed();
+            let cluster = self.remote.cluster()?;
+            // Once the key is active, a vote in a block may be the cosigners' own.
+            let blocks = cluster.latest_blocks().filter(|_| cluster.is_staged());
+
+            match watch.observe(elapsed, blocks, self.remote.states(key)?) {
+                Verdict::Undecided => {}
+                Verdict::Stopped(states) => {
+                    return old_signer.check_retired(self.remote).map(|()| states);
+                }
+                Verdict::StillSigning(reason) => {
+                    *self.advice = if cluster.is_staged() {
+                        Advice::Abort(request.clone().into())
+                    } else {
+                        Advice::Active
+                    };
+                    return Err(format!(
+                        "the old signer is STILL SIGNING: {reason}. The stopped units may belong to \
+                         something else, or a signer was not named"
+                    ));
+                }
+            }
         }
-        if self.remote.states(self.key)? != states {
-            return Err(
-                "the old signer is STILL SIGNING. The stopped units may belong to something else"
-                    .into(),
-            );
-        }
-        self.check_stopped()?;
-        self.final_states = Some(states);
-        Ok(())
     }
 
     fn activate(&mut self) -> Result<()> {
         let request = self.remote.request;
         let states = self.final_states.take().ok_or("the old signer's state was not watched")?;
-        let mut begin =
-            vec!["begin", &request.home, request.chain.as_str(), request.program.name()];
-        begin.extend(states.0.iter().flat_map(|file| [file.name, &file.content]));
 
+        let mut failures = Vec::new();
         for host in &request.cosigners {
             self.remote.cosigner(host)?.check_staged_or_active()?;
-            let reply = self.remote.ssh.call(host, &begin)?;
-            let result: BeginResult = serde_json::from_str(&reply.output).unwrap_or_default();
-            if reply.code != 0 {
-                return Err(format!("{host}: begin failed. {}", result.message));
+            if !matches!(self.advice, Advice::Active) {
+                self.remote.check_marker(&Marker::new(request, false))?;
             }
-            (self.note)(format_args!("{host} has approved."));
-            if result.state == "done" {
+
+            let result = self.remote.begin(host, states.get())?;
+            match result.failure(host) {
+                // The other cosigners may have a working RPC.
+                Some(failure) if !result.is_refused => failures.push(failure),
+                Some(failure) => return Err(failure),
+                None => self.remote.note(format_args!("{host} has approved.")),
+            }
+            if result.is_done() {
+                *self.advice = Advice::Active;
                 return Ok(());
             }
         }
-        Err("the key is not active yet. See `cosigner status`".into())
+
+        failures.push("the key is not active yet. See `cosigner status`".into());
+        Err(failures.join("\n"))
+    }
+
+    fn await_vote(&mut self) -> Result<()> {
+        let request = self.remote.request;
+        let Setup { key, old_signer, cluster: before, .. } = self.setup;
+        let mut wait = VoteWait::new(before.last_vote(), before.shows_blocks());
+        let base = if self.node.is_some() { NODE_START_TIMEOUT } else { VOTE_TIMEOUT };
+        let timeout = request.vote_timeout.unwrap_or(base + request.watch() * 2);
+        self.remote.note(format_args!("Waiting for the cosigners to vote."));
+
+        let started = Instant::now();
+        let mut next_report = REPORT_INTERVAL;
+        let evidence = loop {
+            // A vote in a block could be the node's own, so the node is checked afterwards.
+            let cluster = self.reachable_cosigners();
+            self.node.as_mut().map_or(Ok(()), |node| node.check(self.remote))?;
+            let cluster = cluster?;
+            if let Some(evidence) = wait.observe(cluster.last_vote(), cluster.latest_blocks()) {
+                break evidence;
+            }
+
+            let finding = || format!("{}.{}", wait.describe_failure(), cluster.findings());
+            if started.elapsed() >= timeout {
+                return Err(format!("THE VALIDATOR IS NOT VOTING: {}", finding()));
+            }
+            if started.elapsed() >= next_report {
+                self.remote.note(format_args!("Still waiting: {}", finding()));
+                next_report += REPORT_INTERVAL;
+            }
+            self.remote.ssh.pause()?;
+        };
+
+        self.report = format!("The key of chain {} is active. {evidence}\n", request.chain);
+        let keys = old_signer.describe_keys(self.remote, key)?;
+        if !keys.is_empty() {
+            self.report +=
+                &format!("Any copy of the old signer's key can still double-sign:\n{keys}");
+        }
+        self.report += match request.program {
+            Program::Horcrux => "See docs/migrate/horcrux.md#5-destroy-the-shards\n",
+            _ => "See docs/setup.md#8-destroy-the-old-signers-key\n",
+        };
+        Ok(())
+    }
+
+    /// A cosigner that restarts must not end the wait, because the node would be left unwatched.
+    fn reachable_cosigners(&mut self) -> Result<Cluster> {
+        let mut cosigners = Vec::new();
+        for host in &self.remote.request.cosigners {
+            match self.remote.cosigner(host) {
+                Ok(cosigner) => cosigners.push(cosigner),
+                Err(error) if !self.remote.ssh.is_open(host) => return Err(error),
+                Err(_) => {}
+            }
+        }
+        cosigners.iter().try_for_each(Cosigner::check_staged_or_active)?;
+        Ok(Cluster(cosigners))
     }
 }

@@ -1,5 +1,7 @@
 //! Interprets what systemd says about a unit.
 
+use std::collections::BTreeSet;
+
 use super::Result;
 use super::reply::Fields;
 
@@ -23,21 +25,59 @@ impl Unit {
         self.properties.get("MainPID").parse().ok().filter(|pid| *pid != 0)
     }
 
-    pub(super) fn check_can_disable(&self) -> Result<()> {
-        let name = &self.name;
-        if !matches!(self.file_state(), "enabled" | "disabled") {
-            return Err(format!("unit {name} does not exist, or cannot be disabled"));
-        }
-        if !self.properties.get("link").is_empty() {
-            return Err(format!(
-                "unit {name} is a link, which disabling it would delete. Copy the file"
-            ));
-        }
-        Ok(())
+    pub(super) fn is_masked(&self) -> bool {
+        self.file_state() == "masked"
+    }
+
+    /// The services that systemd stops together with this one.
+    pub(super) fn dependents(&self) -> Option<String> {
+        let lists = ["RequiredBy", "BoundBy", "ConsistsOf"].map(|name| self.properties.get(name));
+        let names = lists.into_iter().flat_map(str::split_whitespace);
+        let services: BTreeSet<&str> = names.filter(|name| name.ends_with(".service")).collect();
+        (!services.is_empty()).then(|| Vec::from_iter(services).join(", "))
+    }
+
+    /// For the unit of a node, which must stay stopped through a reboot.
+    pub(super) fn check_can_restart(&self) -> Result<()> {
+        self.check_can_control(&["enabled", "disabled"])
+    }
+
+    /// For the unit of a remote signer.
+    pub(super) fn check_can_block(&self) -> Result<()> {
+        self.check_can_control(&["enabled", "disabled", "static", "masked"])?;
+        self.dependents().map_or(Ok(()), |dependents| {
+            Err(format!(
+                "stopping {} would also stop {dependents}. Replace that dependency with Wants=, and \
+                 run `systemctl daemon-reload`",
+                self.name
+            ))
+        })
+    }
+
+    fn check_can_control(&self, file_states: &[&str]) -> Result<()> {
+        let id = self.properties.get("Id");
+        let is_active = self.properties.get("ActiveState") == "active";
+        let problem = match self.file_state() {
+            "" => "does not exist".into(),
+            state if !file_states.contains(&state) => {
+                format!("is {state}, and cannot be disabled. Cut over by hand")
+            }
+            _ if !id.is_empty() && !id.ends_with(".service") => "is not a service".into(),
+            _ if self.properties.has("link") && !self.is_masked() => {
+                "is a link, which disabling it would delete. Copy the file".into()
+            }
+            _ if is_active && self.properties.get("MainPID") == "0" => {
+                "has no main process, so it may only start a container. Cut over by hand".into()
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("unit {} {problem}", self.name))
     }
 
     pub(super) fn check_stopped(&self) -> Result<()> {
-        if !self.is_running() && matches!(self.file_state(), "disabled" | "masked") {
+        // The operator may have deleted the unit after the cutover.
+        if !self.is_running() && matches!(self.file_state(), "disabled" | "static" | "masked" | "")
+        {
             return Ok(());
         }
         Err(format!(

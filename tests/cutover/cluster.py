@@ -15,6 +15,8 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
+from voter import Voter
+
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = Path(os.environ.get("COSIGNER_TEST_BINARY", ROOT / "target/debug/cosigner")).resolve()
 TIMEOUT = 180
@@ -37,7 +39,9 @@ class Cluster(ExitStack):
         (self.dir / "dev/shm").mkdir(parents=True)
         self.env = {name: str(self.dir) for name in ("HOME", "TMPDIR", "XDG_RUNTIME_DIR", "BOOT_RECORD_TEST_ROOT")}
         self.env["PATH"] = os.environ["PATH"]
+        # The nodes' settings name `laddr`, but only the socket has a node behind it.
         self.laddr = f"tcp://{self.reserve_address()}"
+        self.socket = self.dir / "node.sock"
 
     def reserve_address(self) -> str:
         """The socket stays bound without listening, so the kernel assigns its port to nobody else."""
@@ -46,12 +50,12 @@ class Cluster(ExitStack):
         reserved.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{reserved.getsockname()[1]}"
 
-    def serve_file(self, file: Path) -> str:
-        """Starts an HTTP server that answers with the file's current content, and returns its address."""
+    def serve(self, body: Callable[[], str]) -> str:
+        """Starts an HTTP server, and returns its address."""
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                self.wfile.write(b"HTTP/1.0 200 OK\r\n\r\n" + file.read_bytes())
+                self.wfile.write(f"HTTP/1.0 200 OK\r\n\r\n{body()}".encode())
 
         server = self.enter_context(HTTPServer(("127.0.0.1", 0), Handler))
         Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
@@ -75,7 +79,7 @@ class Cluster(ExitStack):
         return process.pid
 
     def start(self, chain: str, validator: str | None = None) -> None:
-        self.validator = validator or self.laddr
+        self.validator = validator or f"unix://{self.socket}"
         key = self.dir / "validator.key"
         if not key.exists():
             key.touch(0o600)
@@ -94,6 +98,12 @@ class Cluster(ExitStack):
             config.write_text(text)
             self.spawn(BINARY, "start", "--home", home, log=home.with_suffix(".log"))
         self.wait_ready()
+        self.voter = Voter(self.socket, chain, lambda: self.active_watermark(chain))
+        self.callback(self.voter.end)
+
+    def active_watermark(self, chain: str) -> Any:
+        records = (self.record(chain, member) for member in range(len(self.homes)))
+        return next(record["watermark"] for record in records if record["key_state"] == "active")
 
     def wait_ready(self) -> None:
         try:

@@ -1,4 +1,4 @@
-"""Tests of deploy/cosigner-cutover. Arguments select the tests whose names contain one of them."""
+"""Tests of `cosigner cutover` with stand-ins. Arguments select the tests whose names contain one of them."""
 
 import json
 import os
@@ -14,17 +14,22 @@ from contextlib import contextmanager
 from functools import partial
 
 from cluster import BINARY, Cluster, wait_until
-from world import CHANGES, CONFIG, KEY, NODE, Step, World, label
+from world import CHANGES, CONFIG, KEY, NODE, SECRET, STATE, SharedHorcrux, Step, World, is_change, label
 
 DOCTOR = "10.0.0.13/doctor.reply"
+HORCRUX_CONFIG = "10.0.0.12/.horcrux/config.yaml"
 LAST_COSIGNER = "--cosigner root@10.0.0.13"
+
+
+def new_world(cluster: Cluster, chain: str, kind: str) -> World:
+    return SharedHorcrux(cluster, chain) if kind == "shared" else World(cluster, chain, kind)
 
 
 @contextmanager
 def staged(kind: str, chain: str = "test-1") -> Iterator[World]:
     with Cluster() as cluster:
         cluster.start(chain)
-        yield World(cluster, chain, kind)
+        yield new_world(cluster, chain, kind)
 
 
 def at(command: str, action: str) -> str:
@@ -32,10 +37,10 @@ def at(command: str, action: str) -> str:
 
 
 def interruptions(kind: str) -> None:
-    """The connection drops after each remote command. The script is also killed before each that changes something."""
+    """The connection drops after each remote command. The command is also killed before each that changes something."""
 
     @contextmanager
-    def new_world() -> Iterator[World]:
+    def fresh_world() -> Iterator[World]:
         with staged(kind) as world:
             if kind == "tmkms":
                 world.add_signer("10.0.0.6", "tmkms", "standby state.json")
@@ -45,25 +50,26 @@ def interruptions(kind: str) -> None:
     def drop(world: World, step: Step) -> None:
         assert label(world.run(1, "command again", after=f"! {step.condition()} || exit 255"))[-1] == step
 
-    with new_world() as world:
+    with fresh_world() as world:
         steps = label(world.finish())
     approval = next(step for step in steps if step.function == "begin")
 
     # Up to the first approval, each run is also the rerun of the previous one. A third call is a poll,
     # which another run may not make.
-    with new_world() as world:
+    with fresh_world() as world:
         for step in steps[: steps.index(approval)]:
             if step.times <= 2:
                 drop(world, step)
         world.finish()
 
     for step in steps[steps.index(approval) :]:
-        with new_world() as world:
-            drop(world, step)
-            world.finish()
+        if step.times == 1:
+            with fresh_world() as world:
+                drop(world, step)
+                world.finish()
     for step in steps:
         if step.function in CHANGES:
-            with new_world() as world:
+            with fresh_world() as world:
                 world.run(-9, before=f"! {step.condition()} || {{ kill -9 $SCRIPT_PID; exit 255; }}")
                 world.finish()
 
@@ -92,6 +98,27 @@ def take_the_port(world: World) -> None:
     world.arguments += f" --no-relay tcp://127.0.0.1:{other_node.getsockname()[1]}"
 
 
+def link(world: World, path: str, target: str) -> None:
+    (world.dir / path).parent.mkdir(parents=True, exist_ok=True)
+    (world.dir / path).symlink_to(os.path.relpath(world.dir / target, (world.dir / path).parent))
+
+
+def name_as_state(world: World, content: str) -> None:
+    world.write(f"{world.units[0]}/sign", "")
+    world.write("10.0.0.5/tmkms/state.json", content)
+
+
+def run_the_node_in_the_unit(world: World) -> None:
+    world.write("10.0.0.5/.gaia/data/LOG", "")
+    pid = world.cluster.spawn("sleep", "600", log=world.dir / "10.0.0.5/.gaia/data/LOG", as_service=True)
+    world.write(f"{world.units[0]}/MainPID", str(pid))
+
+
+def use_a_proxy(world: World) -> None:
+    for number in 11, 12, 13:
+        world.edit(f"10.0.0.{number}/.horcrux/config.yaml", f'{world.cluster.laddr}\ngrpcAddr: ""', "tcp://127.0.0.1:9\ngrpcAddr: :5555")
+
+
 # The old signer, the expected error, and the mistake.
 MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "every cosigner", lambda w: w.retype(LAST_COSIGNER, "")),
@@ -106,7 +133,7 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "not verified", lambda w: w.edit(DOCTOR, '"ok"', '"warning"')),
     ("node", "not verified", lambda w: w.edit(DOCTOR, "other-1", "test-1")),
     ("node", "not verified", lambda w: w.edit(DOCTOR, '"test-1"', '"test-2"')),
-    ("node", "not verified", lambda w: w.edit(DOCTOR, '"address": "tcp', '"address": "noise')),
+    ("node", "not verified", lambda w: w.edit(DOCTOR, '"address": "unix', '"address": "noise')),
     ("node", "not verified", lambda w: report(w, nodes=[])),
     ("node", "different addresses", lambda w: w.edit(DOCTOR, '"node": "tcp', '"node": "unix')),
     ("node", "not a valid", lambda w: w.retype("gaiad", "gaiad --no-relay 127.0.0.1:1")),
@@ -116,6 +143,11 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("tmkms", "not an IP address of", dial_another_machine),
     ("node", "does not exist", lambda w: w.retype("gaiad", "gaia")),
     ("node", "not this node", name_another_node),
+    ("node", "may only start a container", lambda w: w.write(f"{w.units[0]}/MainPID", "0")),
+    ("node", "above all tables", lambda w: w.edit(CONFIG, 'priv_validator_laddr = ""\n[rpc]', '[rpc]\npriv_validator_laddr = ""')),
+    ("node", "[priv-validator]", lambda w: w.edit(CONFIG, "[p2p]", "[priv-validator]")),
+    ("node", "default priv_validator_state_file", lambda w: w.edit(CONFIG, "[rpc]", 'priv_validator_state_file = "s"\n[rpc]')),
+    ("node", "Replace the link", lambda w: link(w, KEY.replace(".gaia", ".consumer"), KEY)),
     ("node", "is a link", lambda w: w.write(f"{w.units[0]}/FragmentPath", f"{w.dir}/bin/ssh")),
     ("node", "not the cosigners' key", lambda w: w.edit(KEY, w.address, "00")),
     ("node", "default priv_validator_key_file", lambda w: w.edit(CONFIG, "config/priv", "keys/priv")),
@@ -125,20 +157,39 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "of chain test-1", lambda w: w.edit(f"{w.units[0]}/sign", "}", ', "signbytes": "0102"}')),
     ("node", "has not signed", lambda w: w.write(f"{w.units[0]}/sign", "")),
     ("tmkms", "10.0.0.55: failed", lambda w: w.retype("10.0.0.5", "10.0.0.55")),
-    ("tmkms", "not a state file", lambda w: w.retype("state.json", "stat.json")),
-    ("tmkms", "not a kms state", lambda w: w.retype("--from tmkms", "--from kms")),
+    ("tmkms", "keeps its state in", lambda w: w.retype("state.json", "stat.json")),
+    ("tmkms", "not a state file", lambda w: name_as_state(w, json.dumps({"height": "1", "priv_key": SECRET}))),
+    ("tmkms", "not a state file", lambda w: name_as_state(w, f'{{"height": "1"}}\n{SECRET}')),
+    ("tmkms", "but the chain is at 9000", lambda w: w.edit(f"{NODE}/rpc.reply", "HEIGHT", "9000")),
+    ("tmkms", "is on chain juno-1", lambda w: w.edit(f"{NODE}/rpc.reply", "test-1", "juno-1")),
+    ("tmkms", "nothing confirms", lambda w: w.write(f"{NODE}/rpc.reply", "")),
+    ("tmkms", "would also stop gaiad.service", lambda w: w.write(f"{w.units[0]}/RequiredBy", "gaiad.service")),
+    ("tmkms", "runs the node", run_the_node_in_the_unit),
+    ("tmkms", "none of the old signer's units", lambda w: w.write(f"{w.units[0]}/ActiveState", "failed")),
+    ("tmkms", "is read-only", lambda w: (w.dir / "10.0.0.5/system").rmdir()),
+    ("cometkms", "keeps its state in", lambda w: w.edit(f"{w.units[1]}/ExecStart", ".cmkms", ".other")),
+    ("tmkms", "does not run cosmos/kms", lambda w: w.retype("--from tmkms", "--from kms")),
     ("tmkms", "must serve only", lambda w: w.edit("10.0.0.5/tmkms.toml", "[[v", '[[validator]]\nchain_id = "juno-1"\n[[v')),
     ("tmkms", "new signer dials", lambda w: w.edit(CONFIG, w.cluster.laddr, "")),
     ("tmkms", "cosigners' key", lambda w: w.edit(f"{NODE}/rpc.reply", w.address, "00")),
     ("kms", "must serve only", lambda w: w.edit("10.0.0.5/.kms/kms.yaml", "chains:", "chains:\n  - id: juno-1")),
     ("horcrux", "has 3 machines", lambda w: w.retype("--signer root@10.0.0.13", "--signer root@10.0.0.12")),
+    ("horcrux", "is not Horcrux's", lambda w: w.retype("state/test-1_priv_validator_state", "test-1_shard")),
+    ("horcrux", "does not run the Horcrux", lambda w: w.write(f"{w.units[1]}/MainPID", str(os.getpid()))),
+    ("horcrux", "shard is not in /nowhere", lambda w: w.edit(HORCRUX_CONFIG, "grpcAddr", "keyDir: /nowhere\ngrpcAddr")),
+    ("horcrux", "behind a proxy", use_a_proxy),
+    ("shared", "keep a quorum", lambda w: w.write(f"{w.units[2]}/ActiveState", "failed")),
+    ("shared", "on one line", lambda w: w.edit(HORCRUX_CONFIG, ":9\n", ":9\n  connPubKey: x\n")),
+    ("shared", "Pass --node for each", lambda w: report(w, nodes=[w.cluster.validator] * 4)),
+    ("shared", "no relay of its own", lambda w: w.retype("10.0.0.3 .gaia", f"10.0.0.3 .gaia --node root@{NODE} .gaia/.")),
+    ("shared", "Replace the link", lambda w: link(w, "10.0.0.12/keys/consumer-1_shard.json", w.shard("10.0.0.12"))),
 ]
 
 
 def test_mistakes_are_found_before_anything_changes() -> None:
     with staged("node") as first:
         for kind, error, make_mistake in MISTAKES:
-            world = World(first.cluster, first.chain, kind)
+            world = new_world(first.cluster, first.chain, kind)
             make_mistake(world)
             world.changes_nothing(1, error)
 
@@ -146,7 +197,7 @@ def test_mistakes_are_found_before_anything_changes() -> None:
 def test_usage() -> None:
     with staged("node") as world:
         arguments = world.arguments
-        for extra in ("--watch 0", "--node a b", "--signer a b c", "--cosigner", "--home --check", "--chek"):
+        for extra in ("--watch 0", "--node a b", "--check --abort", "--signer a b c", "--cosigner", "--home --check", "--chek"):
             world.arguments = f"{arguments} {extra}"
             assert world.run(2) == []
         world.arguments = f"{arguments} --check"
@@ -172,8 +223,8 @@ def test_doctor_runs_as_the_owner_of_the_home_directory() -> None:
 def test_surviving_signer_prevents_activation() -> None:
     with staged("kms") as world:
         for survive in ("echo deactivating >units/kms/ActiveState", "echo enabled >units/kms/UnitFileState"):
-            commands = world.run(1, "not stopped and disabled", after=at("disable_unit", survive))
-            assert "disable_unit" in commands[-2], "a state was read before the stop was verified"
+            commands = world.run(1, "not stopped and disabled", after=at("block_unit", survive))
+            assert "block_unit" in commands[-2], "a state was read before the stop was verified"
         world.run(1, "not stopped and disabled", after=at("read_state", "echo activating >units/kms/ActiveState"))
 
         world = World(world.cluster, world.chain, "kms")
@@ -181,9 +232,19 @@ def test_surviving_signer_prevents_activation() -> None:
         world.write("10.0.0.5/units/other/WorkingDirectory", f"{world.dir}/10.0.0.5/.kms")
         world.retype("5 kms", "5 other")
         world.run(1, "STILL SIGNING")
-        world.retype("--watch 1", "--watch 2")
-        world.changes_nothing(1, "other arguments")
-        assert world.cluster.record(world.chain)["key_state"] == "staged"
+        assert "command again" not in world.output
+
+        # The corrected command is refused too, and prints the same abort.
+        abort = world.output.splitlines()[-1]
+        for wrong, right in ("5 other", "5 kms"), ("--watch 1", "--watch 2"):
+            world.retype(wrong, right)
+            world.changes_nothing(1, "other arguments")
+            assert world.output.splitlines()[-1] == abort
+        corrected, world.arguments = world.arguments, abort.removeprefix("  cosigner cutover ")
+        world.run(0, "ssh root@10.0.0.5 systemctl start other")
+        world.arguments = corrected
+        world.units = ["10.0.0.5/units/kms"]
+        world.finish()
 
 
 def test_node_stays_stopped_until_activation() -> None:
@@ -194,15 +255,15 @@ def test_node_stays_stopped_until_activation() -> None:
         assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.address in world.read(KEY)
         assert world.cluster.laddr in world.read(CONFIG)
 
-        # The key is suspended while the script is running.
+        # The key is suspended while the command is running.
         report(world)
-        commands = world.run(1, "suspended", after=at("disable_unit", "sed -i s/staged/suspended/g ../*/status.reply"))
+        commands = world.run(1, "suspended", after=at("disable_unit", "/bin/sed -i s/staged/suspended/g ../*/status.reply"))
         assert "begin" not in commands[-1]
 
 
 def test_rerun_after_half_a_move_and_after_success() -> None:
     with staged("node") as world:
-        half = "mkdir .gaia/old-signer; mv .gaia/data/*.json .gaia/old-signer; exit 255"
+        half = "mkdir .gaia/old-signer; cp .gaia/data/*.json .gaia/old-signer; exit 255"
         world.run(1, before=at("move_key", half))
         assert not any("disable" in command for command in world.finish())
         world.changes_nothing(0, "already active")
@@ -216,11 +277,145 @@ def later_stop(command: str) -> None:
         cluster = world.cluster
         world.run(1, before=at("remove_marker", "exit 255"))
         wait_until(lambda: cluster.record(world.chain, 2)["key_state"] == "active", "the third cosigner")
+        cluster.voter.is_running = lambda: False
         cluster.wait_ready()
         words = [*command.split(), "--chain-id", world.chain, "--wait", "60", "--home"]
         list(pool.map(partial(cluster.run, *words), cluster.homes[:2]))
-        world.edit("10.0.0.5/.kms/state/test-1.json", world.read("height"), "500")
+        world.edit("10.0.0.5/.kms/state/test-1.json", world.read("height"), "1500")
         world.changes_nothing(1, "paused, suspended or handed over")
+
+
+def test_no_vote_is_a_failure() -> None:
+    with staged("tmkms") as world:
+        world.cluster.voter.is_running = lambda: False
+        world.arguments += " --wait 2"
+        world.run(1, "THE VALIDATOR IS NOT VOTING")
+        assert "ACTIVE" in world.output and "abort" not in world.output
+        assert not any(map(is_change, world.abort(1, "too late")))
+
+        world.cluster.voter.is_running = lambda: True
+        world.retype(" --wait 2", "")
+        world.finish()
+        assert "root@10.0.0.5:/keys/shared.key (left in place" in world.output
+
+
+def test_node_that_signs_with_its_own_key_is_stopped_and_its_votes_are_covered() -> None:
+    with staged("node") as world:
+        world.cluster.voter.is_running = lambda: False
+        world.write(f"{world.units[0]}/ignores-laddr", "")
+        world.run(1, "signed with its own key file")
+        assert world.read(f"{world.units[0]}/ActiveState") == "inactive"
+        for member in range(3):
+            assert world.cluster.record(world.chain, member)["watermark"]["height"] == int(world.read("height"))
+
+        # The node has run once more, while nothing was watching.
+        world.edit(STATE, world.read("height"), "700")
+        (world.dir / world.units[0] / "ignores-laddr").unlink()
+        world.run(1, "does not stay running", after=at("enable_unit", "echo failed >units/gaiad/ActiveState"))
+        assert world.cluster.record(world.chain)["watermark"]["height"] == 700
+
+
+def linked_key(target: str, is_moved: bool) -> None:
+    with staged("node") as world:
+        (world.dir / KEY).rename(world.dir / target)
+        link(world, KEY, target)
+        world.finish()
+        assert (world.dir / target).exists() != is_moved
+        assert is_moved or f"{world.dir}/{target} (left in place" in world.output
+
+
+def test_network_with_another_setting_is_refused() -> None:
+    with staged("node", "thorchain-1") as world:
+        world.changes_nothing(1, "the flag --priv_validator_laddr")
+
+
+def abort(kind: str) -> None:
+    """The abort follows an interruption at each change, and one approval. It is itself interrupted."""
+    with staged(kind) as first:
+        with_approval = at("begin", "exit 255")
+        steps = [step for step in label(first.run(1, after=with_approval)) if step.function in CHANGES]
+        first.abort()
+
+        for step in steps:
+            world = new_world(first.cluster, first.chain, kind)
+            before = world.signer_files()
+            world.run(1, "--abort", after=f"! {step.condition()} || exit 255")
+            world.arguments += " --abort"
+            world.run(1, after=at("withdraw", "exit 255"))
+            world.retype(" --abort", "")
+            world.changes_nothing(1, "an abort is unfinished")
+
+            stopped = [unit for unit in world.units if world.read(f"{unit}/ActiveState") != "active"]
+            commands = world.abort(0, "stays staged")
+            assert world.signer_files() == before
+            assert not any(word in command for command in commands for word in ("enable_unit", "restart"))
+            assert all(re.search(rf"ssh root@{unit.split('/')[0]} systemctl (re)?start", world.output) for unit in stopped)
+            assert not any(map(is_change, world.abort(0, "Nothing was changed")))
+
+        # No approval has survived, so one more does not activate the key.
+        begin = ["begin", "--json", "--state-file", world.dir / "state.json", "--home", world.cluster.homes[1]]
+        world.write("state.json", json.dumps({"height": world.read("height"), "round": 0, "step": 3}))
+        assert json.loads(world.cluster.run(*begin))["state"] == "pending"
+
+
+def test_abort_needs_every_cosigner_and_ends_a_running_cutover() -> None:
+    with staged("kms") as world:
+        commands = world.run(1, "another run", after=at("block_unit", "/bin/sed -i 's/$/ aborting/' ../*/.gaia/*.unfinished"))
+        assert not any(" begin " in command for command in commands)
+
+        world.write("10.0.0.13/approve.reply", "chain test-1: DO NOT START its old signer.")
+        assert "withdraw" in world.abort(1, "do not permit")[-1]
+
+
+def test_abort_starts_no_standby() -> None:
+    with staged("tmkms") as world:
+        for host, state in ("10.0.0.6", "disabled"), ("10.0.0.7", "masked"):
+            world.add_signer(host, "tmkms", "state.json")
+            world.write(f"{world.units[-1]}/ActiveState", "inactive")
+            world.write(f"{world.units[-1]}/UnitFileState", state)
+            world.arguments += f" --signer root@{host} tmkms state.json"
+        (world.dir / world.units[-1] / "ExecStart").unlink()
+
+        before = world.signer_files()
+        for _ in range(2):
+            world.run(1, before=at("begin", "exit 255"))
+        world.abort()
+        assert re.findall("ssh .*", world.output) == ["ssh root@10.0.0.5 systemctl start tmkms"]
+        assert world.signer_files() == before
+
+
+def test_shared_horcrux_restarts_in_turn() -> None:
+    with staged("shared") as world:
+        commands = world.finish()
+        restarts = [step for step, command in enumerate(commands) if " restart_without " in command]
+        assert [commands[step].split()[0][-1] for step in restarts] == ["2", "1", "3"]
+        assert all(" horcrux_elect " in commands[step + 1] for step in restarts)
+        assert not any(" read_state " in command for command in commands[restarts[0] : restarts[-1]])
+        world.changes_nothing(0, "already active")
+
+        world.write(world.shard("10.0.0.13"), SECRET)
+        world.changes_nothing(1, "Horcrux can sign with")
+
+
+def test_shared_horcrux_waits_for_a_machine_that_does_not_rejoin() -> None:
+    with staged("shared") as world:
+        commands = world.run(1, after=at("restart_without", "touch units/horcrux/stuck"), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255")
+        assert sum(" restart_without " in command for command in commands) == 1
+
+        # A machine that was left stopped is restarted before any other stops.
+        (world.dir / world.units[1] / "stuck").unlink()
+        world.write(f"{world.units[1]}/ActiveState", "inactive")
+        world.finish()
+
+
+def test_shared_horcrux_interruptions() -> None:
+    with staged("shared") as world:
+        steps = label(world.finish())
+    for step in steps:
+        if step.function == "restart_without":
+            with staged("shared") as world:
+                world.run(1, "command again", after=f"! {step.condition()} || exit 255")
+                world.finish()
 
 
 def remote_signer(kind: str) -> None:
@@ -248,10 +443,11 @@ def standalone_keeps_key(chain: str, flags: str, config_file: str = "app.toml", 
 
 def test_real_relay() -> None:
     with Cluster() as cluster:
-        init = ["relay", "init", "--config", "relay.toml", "--chain-id", "test-1", "--node", cluster.laddr]
+        init = ["relay", "init", "--config", "relay.toml", "--chain-id", "test-1", "--node", f"unix://{cluster.socket}"]
         init += ["--listen", cluster.reserve_address(), "--ops-listen", cluster.reserve_address()]
         cluster.start("test-1", re.findall(r"noise://\w+@[\d.:]+\d", cluster.run(*init))[0])
-        world = World(cluster, "test-1", "node")
+        cluster.laddr = f"unix://{cluster.socket}"
+        world = World(cluster, "test-1", "tmkms")
         for reply in world.dir.glob("*/doctor.reply"):
             reply.unlink()
         world.changes_nothing(1, "not verified")
@@ -267,7 +463,10 @@ TESTS: dict[str, Callable[[], None]] = {
     **{f"interruptions_{kind}": partial(interruptions, kind) for kind in ("node", "tmkms")},
     **{name.removeprefix("test_"): test for name, test in globals().items() if name.startswith("test_")},
     **{f"remote_signer_{kind}": partial(remote_signer, kind) for kind in ("horcrux", "kms", "cometkms")},
-    "later_pause": partial(later_stop, "chain pause --at-height 200"),
+    **{f"abort_{kind}": partial(abort, kind) for kind in ("node", "horcrux", "shared")},
+    "linked_key_inside": partial(linked_key, f"{NODE}/.gaia/key.json", True),
+    "linked_key_outside": partial(linked_key, f"{NODE}/key.json", False),
+    "later_pause": partial(later_stop, "chain pause --at-height 900"),
     "later_handover": partial(later_stop, "chain export"),
     "standalone_story": partial(standalone_keeps_key, "story-1", ""),
     "standalone_story_testnet": partial(standalone_keeps_key, "devnet-1", "", "story.toml"),

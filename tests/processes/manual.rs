@@ -538,11 +538,11 @@ fn documented_migration_from_horcrux_works_one_chain_at_a_time() {
 
     let steps = horcrux::Steps::take(&mut page);
     let [mut hub, mut osmosis] = horcrux::install(&mut machines);
-    hub.migrate(&mut machines, &steps);
+    let relay = setup::relay_for_running_cluster(&mut machines, &page.take("cosigner relay init"));
+    hub.migrate(&mut machines, &steps, &relay);
     hub.assert_signs_next();
-    osmosis.assert_served_by_horcrux(&machines);
 
-    osmosis.migrate(&mut machines, &steps);
+    osmosis.migrate(&mut machines, &steps, "tcp://10.0.0.4:26659");
     osmosis.assert_signs_next();
     hub.assert_signs_next();
 

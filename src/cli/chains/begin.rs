@@ -13,6 +13,7 @@ use crate::cli::common::rpc::{UrlParser, chosen_rpc};
 use crate::cli::common::values::parse_height;
 use crate::cli::state::{Program, state_files};
 use crate::cli::{Failure, Outcome};
+use crate::cutover::MAY_ABORT;
 use crate::types::{ChainId, Height, members_and_verb};
 
 /// Activate a staged key using the old signer's final state
@@ -125,10 +126,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 pub(in crate::cli) fn describe_abort(chain: &ChainId, check: &AbortCheck) -> String {
     let AbortCheck { active, approving, unresponsive, signed } = check;
     if check.is_safe() {
-        return format!(
-            "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
-             may be started again\n"
-        );
+        return format!("chain {chain} {MAY_ABORT}\n");
     }
 
     let mut reasons = Vec::new();

@@ -7,6 +7,7 @@ use clap::parser::ValueSource;
 use clap::{ArgGroup, ArgMatches, value_parser};
 
 use crate::cli::address::chain_id;
+use crate::cli::common::script::remaining_wait;
 use crate::cli::{Failure, Outcome, PACKAGED_HOME, note};
 use crate::cutover::{self, Goal, Node, Program, Report, Request, Signer};
 use crate::types::ChainId;
@@ -14,8 +15,12 @@ use crate::types::ChainId;
 /// Move a validator from its old signer to the cosigners
 ///
 /// Run this on a workstation that can reach all machines with ssh, once the key is staged. It checks
-/// the setup, disables the old signer, and activates the key from that signer's final state. After
-/// an error or an interruption, run the same command again.
+/// the setup, disables the old signer, activates the key from that signer's final state, and waits
+/// for a vote. After an error or an interruption, run the same command again.
+///
+/// It never starts anything that can sign this chain, and deletes no key. A Horcrux with other
+/// chains is restarted without this one, one machine at a time. Any other remote signer must serve
+/// only this chain.
 ///
 /// HOST is an ssh destination, such as root@10.0.0.1. Relative paths start in that user's home. The
 /// nodes and old signers need bash and systemd.
@@ -29,8 +34,10 @@ Examples:
       --signer root@10.0.0.5 tmkms tmkms/state.json --cosigner root@10.0.0.11
 
 Here --home is the home directory on the cosigners' machines, by default /var/lib/cosigner.
+--wait limits the wait for the vote, by default about one minute, or five for a restarted node.
 
-Exit codes: 0 done, or nothing to do; 1 a check or a step failed; 2 invalid usage.",
+Exit codes: 0 the cosigners have signed a vote, and with `rpc` a block contains it; 1 a check or a
+step failed, or no vote came; 2 invalid usage. --check and --abort exit with 0 if they succeed.",
     group = ArgGroup::new("old_signer").required(true).args(["node_unit", "from"])
 )]
 pub(in crate::cli) struct Args {
@@ -40,7 +47,8 @@ pub(in crate::cli) struct Args {
     /// A cosigner; repeat for ALL of them
     #[arg(long = "cosigner", value_name = "HOST", required = true, value_parser = text())]
     cosigners: Vec<String>,
-    /// The node, and the directory that contains its config/ and data/
+    /// The node, and the directory that contains its config/ and data/. With --from, repeat for each
+    /// node of the validator
     #[arg(long = "node", value_names = ["HOST", "DIR"], required = true, value_parser = text())]
     nodes: Vec<String>,
     /// The systemd unit of a node that signs with its own key file. The node is restarted with
@@ -60,8 +68,11 @@ pub(in crate::cli) struct Args {
     /// Run the checks, and change nothing
     #[arg(long)]
     check: bool,
+    /// Undo an unfinished cutover whose key is still staged, and print how to start the old signer
+    #[arg(long, conflicts_with = "check")]
+    abort: bool,
     /// How long the state must stay unchanged after the stop. This adds to the downtime. Use about
-    /// two block times [default: 12]
+    /// two block times [default: 12, or until two blocks lack the validator's vote]
     #[arg(long, value_name = "SECONDS", value_parser = value_parser!(u32).range(1..))]
     watch: Option<u32>,
     /// The cosigners dial the node itself, whose priv_validator_laddr is or becomes ADDR. That path
@@ -78,7 +89,11 @@ fn text() -> NonEmptyStringValueParser {
 }
 
 pub(in crate::cli) fn run(args: Args, matches: &ArgMatches) -> Result<Outcome, Failure> {
-    let goal = if args.check { Goal::Check } else { Goal::CutOver };
+    let goal = match (args.check, args.abort) {
+        (true, _) => Goal::Check,
+        (_, true) => Goal::Abort,
+        _ => Goal::CutOver,
+    };
     let request = args.into_request(remote_home(matches))?;
     let Report { is_changed, text } =
         cutover::run(&request, goal, note).map_err(Failure::failed)?;
@@ -101,8 +116,8 @@ impl Args {
         // A second node would keep signing with its own key file.
         let signers = match (self.node_unit, nodes.as_slice()) {
             (Some(unit), [node]) => vec![node.as_signer(unit)],
-            (None, [_]) => named.map(|[host, unit, file]| Signer { host, unit, file }).collect(),
-            _ => return Err(Failure::usage("--node cannot be repeated")),
+            (None, _) => named.map(|[host, unit, file]| Signer { host, unit, file }).collect(),
+            _ => return Err(Failure::usage("--node can be repeated only with --from")),
         };
 
         Ok(Request {
@@ -116,6 +131,7 @@ impl Args {
             direct_laddr: self.no_relay,
             home,
             uses_sudo: self.sudo,
+            vote_timeout: remaining_wait(),
         })
     }
 }

@@ -65,8 +65,8 @@ pub(in crate::cli) fn submit(
     }
     if outcome != Outcome::Pending && keys.iter().any(is_staged) {
         note(format_args!(
-            "the key is staged. When you are ready for the cutover, stop the old signer \
-             permanently and run `cosigner begin`"
+            "the key is staged. It signs nothing until `cosigner cutover` or `cosigner begin` \
+             activates it"
         ));
     }
     keys.iter().for_each(|key| note_recovery_stop(home, &key.chain, &key.public_key.id()));

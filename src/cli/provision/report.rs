@@ -95,7 +95,7 @@ pub(in crate::cli) fn begin_step(key: &NewKey) -> &'static str {
     if key.record().is_staged() {
         "When you are ready for the cutover, stop the old signer permanently and pass its \
              final state to `cosigner begin`. In a cluster, then run `cosigner approve` on the \
-             other cosigners. `cosigner-cutover` does all of this for you. "
+             other cosigners. `cosigner cutover` does all of this for you. "
     } else {
         ""
     }
@@ -171,7 +171,7 @@ fn cutover_step(key: &NewKey, signers: Signers<'_>, address: &str, may_be_relay:
     format!(
         "Disable every other signer that has the key, such as a standby node, because two signers \
          can double-sign. Then cut over, with the node's directory and systemd unit:\n  \
-         cosigner-cutover --chain-id {} --node root@{node} DIR --node-unit UNIT \\\n      {}\n\
+         cosigner cutover --chain-id {} --node root@{node} DIR --node-unit UNIT \\\n      {}\n\
          {without_relay}{}For a node with a remote signer, or a cutover by hand with `cosigner \
          begin`, see docs/migrate.md.",
         shell_quote(key.chain()),

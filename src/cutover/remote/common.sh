@@ -45,24 +45,59 @@ check_replaceable() {
     [[ -w $file && -w ${file%/*}/ ]] || fail "$1 is read-only. Cut over by hand"
 }
 
+# Prints the path with its directory resolved, but not its last component.
+locate() { printf '%s/%s' "$(realpath -m -- "$(dirname -- "$1")")" "${1##*/}"; }
+
+# check_not_linked FILE OTHER…: fails if one of the other files is a link that leads through FILE.
+check_not_linked() {
+    local file other at hops
+    file=$(locate "$1")
+    for other in "${@:2}"; do
+        at=$(locate "$other")
+        for ((hops = 0; hops < 40; hops++)); do
+            [[ -L $at && $at != "$file" ]] || break
+            at=$(locate "$(cd -- "${at%/*}/" && realpath -ms -- "$(readlink -- "$at")")")
+            [[ $at != "$file" ]] || fail "$other is a link to $1, which will be moved. Replace the link with a copy"
+        done
+    done
+}
+
+# move_aside FILE DIR: if FILE is a link, only the link moves, and still leads to its target.
+move_aside() {
+    install -d -m 0700 -- "$2"
+    if [[ -L $1 ]]; then
+        ln -sT --backup=numbered -- "$(realpath -- "$1")" "$2/${1##*/}"
+        rm -- "$1"
+    else
+        mv --backup=numbered -- "$1" "$2/"
+    fi
+    sync -- "$2" "$(dirname -- "$1")"
+}
+
+# describe_moved FILE
+describe_moved() {
+    [[ ! -e $1 ]] || printf 'moved %s\n' "$(locate "$1")"
+    [[ ! -L $1 ]] || printf 'target %s\n' "$(realpath -m -- "$1")"
+}
+
 # as_owner FILE COMMAND…: runs the command as the user who owns the file.
 as_owner() {
     if [[ -e $1 && ! -O $1 ]]; then runuser -u "$(stat -Lc %U -- "$1")" -- "${@:2}"; else "${@:2}"; fi
 }
 
-# Identifies the machine, and prints its IP addresses and listening sockets.
+# Identifies the machine, and prints its IP addresses and listening sockets. `read` would make the
+# kernel build these files again for every line.
 describe_machine() {
-    local first second state address file
+    local IFS=$'\n' line address
     echo "id $(</proc/sys/kernel/random/boot_id) $(readlink /proc/self/ns/net)"
-    while read -r first second; do
-        [[ $first != '|--' ]] || address=$second
-        [[ "$first $second" != "/32 host LOCAL" ]] || echo "ipv4 $address"
-    done </proc/net/fib_trie
-    for file in /proc/net/if_inet[6]; do
-        while read -r first _; do echo "ipv6 $first"; done <"$file"
-    done
-    for file in /proc/net/tc[p] /proc/net/tcp[6]; do
-        while read -r _ first _ state _; do [[ $state != 0A ]] || echo "listening $first"; done <"$file"
+    # shellcheck disable=SC2013 # IFS splits at lines
+    for line in $(cat /proc/net/fib_trie /proc/net/if_inet[6] /proc/net/tcp /proc/net/tcp[6]); do
+        case $line in
+            *'|-- '*) address=${line##* } ;;
+            *'/32 host LOCAL') echo "ipv4 $address" ;;
+            *:0000' 0A '*) line=${line#*: }; echo "listening ${line%% *}" ;;
+            *) [[ ! $line =~ ^[0-9a-f]{32} ]] || echo "ipv6 ${line%% *}" ;;
+        esac
     done
 }
 

@@ -10,6 +10,8 @@ doctor() {
     as_owner "$1" "$binary" doctor --home "$1" --json
 }
 
+withdraw() { cosigner approve --withdraw --home "$1"; }
+
 # begin HOME CHAIN PROGRAM (NAME CONTENT)…: `cosigner begin` interprets the names of Horcrux's files.
 begin() {
     local flags=(--home "$1" --chain-id "$2" --from "$3")

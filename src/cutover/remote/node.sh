@@ -23,11 +23,30 @@ needs_key_file() {
         [[ -f $1/config/app.toml && -n $(toml_fields "$1/config/app.toml" 'beacon-kit.*' '') ]]
 }
 
+# Prints the file that holds the node's key. Behind a link, a file outside the node's directory may
+# serve other signers too, so only the link counts as the node's.
+own_key_file() {
+    local key=$1/config/priv_validator_key.json target
+    target=$(realpath -- "$key")
+    if [[ $target == "$(realpath -- "$1")/"* ]]; then printf %s "$target"; else printf %s "$key"; fi
+}
+
 # check_node_files DIR ADDRESS
 check_node_files() {
     check_replaceable "$1/config/config.toml"
     has_key "$1" "$2" || fail "the key in $1 is not the cosigners' key, $2"
     [[ ! -e $1/old-signer ]] || fail "$1/old-signer already exists. Move it elsewhere"
+}
+
+# Another chain's node would create a new key at its next start, and stop voting.
+check_key_can_move() {
+    local other others=()
+    ! needs_key_file "$1" || return 0
+    for other in {"$1"/..,/root,/home/*,/var/lib,/opt,/srv}/{*,.[!.]*}/config/priv_validator_key.jso[n]; do
+        [[ ${other%/*} -ef $1/config ]] || others+=("$other")
+    done
+    check_not_linked "$1/config/priv_validator_key.json" "${others[@]}"
+    check_not_linked "$(own_key_file "$1")" "${others[@]}"
 }
 
 check_socket_is_free() {
@@ -47,13 +66,24 @@ set_laddr() {
     replace "$1/config/config.toml" "$text"
 }
 
-# move_key DIR ADDRESS: the key moves last. So if the key file is missing or a placeholder, there is
-# nothing left to move.
+# move_key DIR ADDRESS: the state file stays, because a node does not start without one. The node
+# resets it when it creates a placeholder key, so it is copied.
 move_key() {
-    cd -- "$1" || exit
-    if needs_key_file .; then echo "This node needs its key file, which stays in place."; return; fi
-    has_key . "$2" || return 0
-    install -d -m 0700 old-signer
-    [[ ! -e data/priv_validator_state.json ]] || mv --backup=numbered data/priv_validator_state.json old-signer/
-    mv --backup=numbered config/priv_validator_key.json old-signer/
+    local key=$1/config/priv_validator_key.json file
+    if needs_key_file "$1" || ! has_key "$1" "$2"; then return; fi
+    install -d -m 0700 -- "$1/old-signer"
+    cp -p --backup=numbered -- "$1/data/priv_validator_state.json" "$1/old-signer/"
+    file=$(own_key_file "$1")
+    if [[ -L $key && $file != "$key" ]]; then
+        mv -T --backup=numbered -- "$file" "$1/old-signer/${key##*/}"
+        rm -- "$key"
+    else
+        move_aside "$key" "$1/old-signer"
+    fi
+}
+
+# describe_node_key DIR ADDRESS
+describe_node_key() {
+    ! has_key "$1" "$2" || printf 'kept %s\n' "$(locate "$1/config/priv_validator_key.json")"
+    describe_moved "$1/old-signer/priv_validator_key.json"
 }

@@ -104,3 +104,50 @@ data_user() {
 
 disable_unit() { systemctl disable --now -- "$1"; }
 enable_unit() { systemctl enable --now -- "$1"; }
+enable_without_start() { systemctl enable -- "$1"; }
+
+system_units() { systemd-path systemd-system-conf 2>/dev/null || echo /etc/systemd/system; }
+
+# The drop-in that blocks a unit. It sorts last, so that no other drop-in resets its condition.
+block_file() {
+    local id
+    id=$(property "$1" Id)
+    printf '%s/%s.d/zz-cosigner-cutover.conf' "$(system_units)" "${id:-${1%.service}.service}"
+}
+
+check_can_block() {
+    [[ -w $(system_units) ]] || fail "$(system_units) is read-only. Run as root, pass --sudo, or cut over by hand"
+}
+
+# block_unit UNIT CHAIN: disabling is not enough, because another unit or a timer can still start the
+# unit. Masking fails for a unit file in /etc. The drop-in notes the unit's state, for an abort.
+block_unit() {
+    local file before
+    file=$(block_file "$1")
+    if [[ ! -s $file ]]; then
+        before="$(property "$1" ActiveState) $(property "$1" UnitFileState)"
+        install -d -m 0755 -- "${file%/*}"
+        printf '# Chain %s has moved to cosigner. This signer could double-sign.\n# before %s\n%s\n%s\n' \
+            "$2" "$before" '[Unit]' 'ConditionPathExists=!/' >"$file"
+        chmod 0644 -- "$file"
+        sync -- "$file" "${file%/*}"
+    fi
+    # This also makes systemd load the drop-in.
+    disable_unit "$1"
+    [[ $(property "$1" NeedDaemonReload) != yes ]] || fail "systemd has not loaded $file"
+}
+
+describe_block() {
+    local file line
+    file=$(block_file "$1")
+    [[ -e $file ]] || return 0
+    while IFS= read -r line; do [[ $line != '# before '* ]] || printf '%s\n' "${line#'# '}"; done <"$file"
+}
+
+unblock_unit() {
+    local file
+    file=$(block_file "$1")
+    rm -f -- "$file"
+    rmdir -- "${file%/*}" 2>/dev/null || true
+    systemctl daemon-reload
+}

@@ -183,7 +183,7 @@ fn cosigner_with_a_staged_key_restarts_while_a_peer_is_offline() {
 fn key_stays_staged_until_a_threshold_approves_the_same_state() {
     let mut migration = Migration::new(ClusterSpec::new(2, 3));
     let finding = wait_finding(&migration.cluster, 3, "key_staged");
-    assert!(finding.contains("`cosigner-cutover`"), "{finding}");
+    assert!(finding.contains("`cosigner cutover`"), "{finding}");
 
     let (_, output) = run(migration.cluster.home(1), &["doctor"], "");
     assert!(output.contains("the key is staged and signs nothing"), "{output}");

@@ -1,7 +1,6 @@
 //! The files of a Horcrux cluster with two chains, and the manual's steps that migrate one chain.
-//! Horcrux itself does not run.
+//! Horcrux itself does not run. `scripts/test cutover` runs the page's cutover, so this one is by hand.
 
-use std::fs;
 use std::sync::{Arc, Mutex};
 
 use cosigner::frost::deal::deal;
@@ -13,17 +12,20 @@ use support::rpc;
 use support::states::{Precommit, horcrux_shard};
 
 use super::machines::Machines;
-use super::page::Page;
-use super::{APPROVE, CHAIN, CHAIN_COMMAND, COSIGNERS, assert_signs_after, mock_node};
+use super::page::{self, Page};
+use super::{APPROVE, CHAIN, COSIGNERS, IMPORT, assert_signs_after, mock_node, with_passphrase};
 
-/// The blocks of steps 2 to 5.
-pub struct Steps([String; 6]);
+const BEGIN: &str = "cosigner begin --home /var/lib/cosigner --chain-id cosmoshub-4 --from horcrux \
+    --state-file $MACHINES/*/root/.horcrux/state/cosmoshub-4_*_state.json";
+const MOVE_SHARD: &str =
+    "mkdir -p .horcrux/old-signer; mv .horcrux/cosmoshub-4_shard.json .horcrux/old-signer/";
+
+/// The blocks of steps 3 and 5.
+pub struct Steps([String; 3]);
 
 impl Steps {
     pub fn take(page: &mut Page) -> Self {
-        let prefixes =
-            ["cosigner share", "systemctl stop", "for i in", APPROVE, CHAIN_COMMAND, "shred"];
-        Self(prefixes.map(|prefix| page.take(prefix)))
+        Self([IMPORT, "cosigner backup", "shred"].map(|prefix| page.take(prefix)))
     }
 }
 
@@ -40,17 +42,10 @@ pub struct HorcruxChain {
 
 /// Writes Horcrux's files on all machines.
 pub fn install(machines: &mut Machines) -> [HorcruxChain; 2] {
-    let chains = [
+    [
         HorcruxChain::new(machines, CHAIN, 1, ["10.0.0.1:26659", "10.0.0.3:26657"]),
         HorcruxChain::new(machines, "osmosis-1", 2, ["10.0.0.4:26659", "10.0.0.5:26657"]),
-    ];
-
-    let line = |chain: &HorcruxChain| format!("- privValAddr: {}\n", chain.node.address());
-    let config = format!("chainNodes:\n{}", chains.each_ref().map(line).concat());
-    for machine in COSIGNERS {
-        machines.write(machine, "root/.horcrux/config.yaml", &config);
-    }
-    chains
+    ]
 }
 
 impl HorcruxChain {
@@ -95,58 +90,39 @@ impl HorcruxChain {
         }
     }
 
-    /// Runs the blocks with this chain's ID and addresses.
-    pub fn migrate(&mut self, machines: &mut Machines, steps: &Steps) {
-        let [node, rpc] = self.addresses;
-        let [import, retire, begin, approve, list, destroy] = steps.0.each_ref().map(|block| {
-            let block = block.replace(CHAIN, self.id);
-            block.replace("10.0.0.1:26659", node).replace("10.0.0.2:26657", rpc)
-        });
+    /// Runs the blocks with this chain's ID and addresses. `validator` is what the cosigners dial.
+    pub fn migrate(&mut self, machines: &mut Machines, steps: &Steps, validator: &str) {
+        let adapt = |block: &str| {
+            let block = block.replace(CHAIN, self.id).replace("10.0.0.2:26657", self.addresses[1]);
+            block.replace("noise://RELAY_ID@10.0.0.1:26661", validator)
+        };
+        let [import, backup, destroy] = steps.0.each_ref().map(|block| adapt(block));
+        let [begin, move_shard] = [BEGIN, MOVE_SHARD].map(adapt);
 
         COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
         let output = COSIGNERS.map(|machine| machines.run(machine, &import));
         assert!(output[0].contains("cosigner 2 has not imported the key yet"), "{output:?}");
         let next_steps = output[2].split_whitespace().collect::<Vec<_>>().join(" ");
         let (before_destroying, _) = next_steps.split_once("destroy").unwrap();
-        assert!(
-            before_destroying.contains("final state files to `cosigner begin`"),
-            "{next_steps}"
-        );
+        assert!(before_destroying.contains("`cosigner cutover`"), "{next_steps}");
         COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
+        machines.write("desk", "passphrase", "correct horse battery staple");
+        machines.run(COSIGNERS[0], &with_passphrase(&format!("{backup}rm cosigner.backup")));
 
         // The RPC exposes state files that were copied while Horcrux was still signing.
         self.vote_with_horcrux();
-        let too_early = machines.run("10.0.0.11", &format!("{} || echo exit $?", begin.trim_end()));
+        let too_early = machines.run("10.0.0.11", &format!("{begin} || echo exit $?"));
         assert!(too_early.contains("exit 3"), "{too_early}");
         self.write_state(machines);
 
-        for machine in COSIGNERS {
-            machines.run(machine, &retire);
-            assert_eq!(self.horcrux_has_shard_and_node(machines, machine), [false; 2]);
-        }
-
         let output = machines.run("10.0.0.11", &begin);
         assert!(output.contains(&format!("after {}/0/3", self.height)), "{output}");
-        machines.run("10.0.0.12", &approve);
+        machines.run("10.0.0.12", &page::block("docs/migrate.md", APPROVE));
         COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
         self.assert_signs_next();
 
-        assert!(machines.run("10.0.0.11", &list).contains(self.id));
         for machine in COSIGNERS {
-            machines.run(machine, &destroy);
-        }
-    }
-
-    fn horcrux_has_shard_and_node(&self, machines: &Machines, machine: &str) -> [bool; 2] {
-        let home = machines.path(machine, "root/.horcrux");
-        let config = fs::read_to_string(home.join("config.yaml")).unwrap();
-        let has_shard = home.join(format!("{}_shard.json", self.id)).exists();
-        [has_shard, config.contains(&self.node.address())]
-    }
-
-    pub fn assert_served_by_horcrux(&self, machines: &Machines) {
-        for machine in COSIGNERS {
-            assert_eq!(self.horcrux_has_shard_and_node(machines, machine), [true; 2]);
+            machines.run(machine, &format!("{move_shard}\n{destroy}"));
         }
     }
 

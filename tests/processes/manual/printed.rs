@@ -86,8 +86,8 @@ fn printed_steps_of_split_key_and_the_relay_yield_a_cluster_that_signs() {
         // `scripts/test cutover` runs the manual's command.
         let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
         let cutover =
-            steps.take("cosigner-cutover").replace("DIR", ".gaia").replace("UNIT", "gaiad");
-        assert_eq!(words(&cutover), words(&page::block(SETUP, "cosigner-cutover")));
+            steps.take("cosigner cutover").replace("DIR", ".gaia").replace("UNIT", "gaiad");
+        assert_eq!(words(&cutover), words(&page::block(SETUP, "cosigner cutover")));
         cut_over(&mut machines, &COSIGNERS, "");
         assert_signs_after(&mut node, LAST_HEIGHT);
 
@@ -117,7 +117,7 @@ fn printed_steps_of_init_yield_a_standalone_signer_that_signs() {
         let mut steps = Page::printed(&machines.run(signer, &init));
 
         machines.run(signer, &take_start(&mut steps));
-        let cutover = steps.take("cosigner-cutover");
+        let cutover = steps.take("cosigner cutover");
         assert!(cutover.contains(&format!("--no-relay {}", node.address())), "{cutover}");
         cut_over(&mut machines, &[signer], "");
         assert_signs_after(&mut node, LAST_HEIGHT);

@@ -185,7 +185,8 @@ fn add_relay(validator: &mut Validator) {
         |line: &str, state| line.contains("noise://") && line.split(' ').any(|word| word == state);
 
     validator.without_lost_votes("add a relay", |machines| {
-        let relay = section(&setup::relay_for_running_cluster(machines));
+        let init = Page::open("docs/relay.md").take("cosigner relay init");
+        let relay = section(&setup::relay_for_running_cluster(machines, &init));
         for machine in COSIGNERS {
             replace_direct(machines, machine, &format!("{direct}{relay}"));
         }

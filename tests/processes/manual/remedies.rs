@@ -83,7 +83,7 @@ fn remedy_activates_a_staged_key() {
 
         // A remedy may name the script instead, which `scripts/test cutover` runs.
         let begin = find_command(&mut machines, FIRST, "key_staged").unwrap_or_else(|| {
-            assert!(machines.run(FIRST, "cosigner status").contains("`cosigner-cutover"));
+            assert!(machines.run(FIRST, "cosigner status").contains("`cosigner cutover"));
             "cosigner begin --state-file FILE".to_owned()
         });
         propose_and_approve(&mut machines, &begin);

@@ -54,11 +54,10 @@ pub fn without_relay(machines: &mut Machines) {
     create_cluster(machines, CLUSTER_STEPS.map(direct));
 }
 
-/// Follows step 1 of `docs/relay.md`, and returns the relay's address.
-pub fn relay_for_running_cluster(machines: &mut Machines) -> String {
+/// Runs a block that creates and starts a relay, and returns the relay's address.
+pub fn relay_for_running_cluster(machines: &mut Machines, block: &str) -> String {
     map_relay_address(machines, "10.0.0.1:26661");
-    let block = Page::open("docs/relay.md").take(INIT);
-    between(&init_relay_with_signer(machines, &block), "address = \"", '"').to_owned()
+    between(&init_relay_with_signer(machines, block), "address = \"", '"').to_owned()
 }
 
 /// Runs the first step of adding a chain, and maps the relay's ID for the following steps.

@@ -35,6 +35,9 @@ pub struct Network {
     pub limits: &'static [&'static str],
     /// Whether the application signs with the node's key file, which must then stay on the node.
     pub node_needs_key_file: bool,
+    /// Where the node takes `priv_validator_laddr` from, if not from the top of its `config.toml`.
+    /// Such a node needs the cutover by hand.
+    pub laddr_setting: Option<&'static str>,
     /// Why adding this network is refused.
     pub refusal: Option<&'static str>,
 }

@@ -172,7 +172,7 @@ fn stopped(view: &View, chain: &ChainStatus) -> Option<Finding> {
             format!(
                 "the key is staged and signs nothing until `cosigner begin` activates it{unwatched}"
             ),
-            "run `cosigner-cutover` as the manual shows, also to finish an interrupted cutover. If \
+            "run `cosigner cutover` as the manual shows, also to finish an interrupted cutover. If \
              you cut over by hand, first stop the old signer permanently. See docs/migrate.md#the-cutover",
         ),
         Stop::Paused => {

@@ -84,10 +84,8 @@ impl Import<'_> {
         let cutover = if matches!(self.origin, Some(KeyOrigin::LostIn(_))) {
             "Keep Horcrux stopped, and activate the key as `cosigner status` shows."
         } else if self.is_staged() {
-            "Horcrux is still the only signer. Cut over one chain at a time, as \
-             docs/migrate/horcrux.md describes: take the chain out of Horcrux on every machine, \
-             pass its final state files to `cosigner begin`, and run `cosigner approve` on the \
-             other cosigners."
+            "Horcrux is still the only signer. Run `cosigner cutover` for one chain at a time, as \
+             docs/migrate/horcrux.md shows."
         } else {
             "The key is active, so never let Horcrux sign for this chain again."
         };

@@ -7,7 +7,7 @@ pub(super) fn assert_short(remedy: &str) {
     let sentences = advice.split(". ").count();
 
     let code = advice.split('`').skip(1).step_by(2);
-    let programs = ["cosigner ", "cosigner-cutover", "systemctl ", "timedatectl"];
+    let programs = ["cosigner ", "systemctl ", "timedatectl"];
     let commands = code.filter(|code| programs.iter().any(|name| code.starts_with(name))).count();
     assert!(sentences <= 2 && commands <= 1, "this remedy is too long: {remedy}");
 }

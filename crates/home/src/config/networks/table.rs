@@ -49,7 +49,20 @@ pub const NETWORKS: &[Network] = &[
         ..plain("Initia", &["interwoven-1", "initiation-2"], Some("init"))
     },
     Network {
+        limits: &[
+            "it rewrites CometBFT's config.toml at every start, so set priv_validator_laddr in \
+            Namada's own config.toml, and cut over by hand",
+        ],
+        laddr_setting: Some("the table [ledger.cometbft] of Namada's own config.toml"),
+        ..plain(
+            "Namada",
+            &["namada.5f5de2dd1b88cba30586420", "housefire-alpaca.cc0d3e0c033be"],
+            None,
+        )
+    },
+    Network {
         limits: &["a node that runs Autobahn consensus cannot use a remote signer"],
+        laddr_setting: Some("`laddr` in the table [priv-validator] of config.toml"),
         ..plain("Sei", &["pacific-1", "atlantic-2"], Some("sei"))
     },
     // Story's testnet is omitted, because many private networks are also called `devnet-1`.
@@ -65,6 +78,7 @@ pub const NETWORKS: &[Network] = &[
             "its tooling clears priv_validator_laddr in config.toml, so pass that address to \
             the node as a flag",
         ],
+        laddr_setting: Some("the flag --priv_validator_laddr"),
         ..plain("THORChain", &["thorchain-1", "thorchain-stagenet-2"], Some("thor"))
     },
     // Networks that cannot be served.
@@ -97,7 +111,6 @@ pub const NETWORKS: &[Network] = &[
     plain("Injective", &["injective-1", "injective-888"], Some("inj")),
     plain("Kava", &["kava_2222-10", "kava_2221-17000"], Some("kava")),
     plain("Mantra", &["mantra-1", "mantra-dukong-1"], Some("mantra")),
-    plain("Namada", &["namada.5f5de2dd1b88cba30586420", "housefire-alpaca.cc0d3e0c033be"], None),
     plain("Neutron", &["neutron-1", "pion-1"], Some("neutron")),
     plain("Noble", &["noble-1", "grand-1"], Some("noble")),
     plain("Osmosis", &["osmosis-1", "osmo-test-5"], Some("osmo")),
@@ -122,6 +135,7 @@ const fn plain(
         required: &[],
         limits: &[],
         node_needs_key_file: false,
+        laddr_setting: None,
         refusal: None,
     }
 }

@@ -1,0 +1,201 @@
+//! Takes one chain out of a Horcrux cluster whose other chains keep signing.
+//!
+//! The machines restart in turn, each directly after a vote and never as the leader. The next one
+//! stops only when all running machines have recorded new votes of the other chains.
+//!
+//! A leader caches nonces that a restarted follower has forgotten, and a vote that uses one fails. So
+//! each restart is followed at once by the election of a machine whose cache is empty.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::{Horcrux, Member};
+use crate::cutover::Result;
+use crate::cutover::node::NodeFacts;
+use crate::cutover::remote::Remote;
+use crate::cutover::request::Signer;
+
+/// A chain without a vote in this time is idle, and nothing waits for it.
+const MAX_VOTE_AGE_SECS: i64 = 30;
+const VOTE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The last vote that a machine has recorded for a chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LastVote {
+    /// The last height whose precommit was signed.
+    pub(super) height: i64,
+    pub(super) age_seconds: i64,
+}
+
+/// By chain ID, for the chains whose shard the machine has.
+pub(super) type Votes = BTreeMap<String, LastVote>;
+
+/// Parses the output of `horcrux_votes`.
+pub(super) fn parse_votes(text: &str) -> Votes {
+    const PRECOMMIT: i64 = 3;
+    let parse = |line: &str| {
+        let mut words = line.splitn(4, ' ');
+        let mut number = || words.next()?.parse::<i64>().ok();
+        let (height, step, age_seconds) = (number()?, number()?, number()?);
+        let height = height.saturating_sub((step != PRECOMMIT).into());
+        Some((words.next()?.to_owned(), LastVote { height, age_seconds }))
+    };
+    text.lines().filter_map(parse).collect()
+}
+
+/// The highest height of each chain that is voting on any machine.
+pub(super) fn voting_heights(machines: &[Votes]) -> BTreeMap<String, i64> {
+    let recent =
+        machines.iter().flatten().filter(|(_, vote)| vote.age_seconds <= MAX_VOTE_AGE_SECS);
+    let highest =
+        |chain: &String| machines.iter().filter_map(|it| Some(it.get(chain)?.height)).max();
+    recent.filter_map(|(chain, _)| Some((chain.clone(), highest(chain)?))).collect()
+}
+
+/// Returns a chain and the index of a machine that has recorded no vote above its height. A chain
+/// that lacks a shard somewhere is being moved too, and is left out.
+pub(super) fn lagging<'h>(
+    heights: &'h BTreeMap<String, i64>,
+    machines: &[Votes],
+) -> Option<(&'h str, usize)> {
+    heights.iter().find_map(|(chain, height)| {
+        let votes: Vec<_> = machines.iter().map(|votes| votes.get(chain)).collect::<Option<_>>()?;
+        Some((chain.as_str(), votes.iter().position(|vote| vote.height <= *height)?))
+    })
+}
+
+/// Chooses the order of the restarts, and the leaders. Machines are named by their shard IDs.
+#[derive(Debug, Default)]
+pub(super) struct Rotation<'h> {
+    pub(super) remaining: Vec<&'h str>,
+    pub(super) done: Vec<&'h str>,
+    /// The machines that have led since their last restart.
+    pub(super) have_led: BTreeSet<&'h str>,
+}
+
+impl<'h> Rotation<'h> {
+    /// Takes the machine to restart. A previous leader comes first, so that it can lead again.
+    pub(super) fn next(&mut self, leader: Option<&'h str>) -> Option<&'h str> {
+        self.have_led.extend(leader);
+        let rank = |id: &&str| (Some(*id) == leader, !self.have_led.contains(id));
+        let next = self.remaining.iter().copied().min_by_key(rank)?;
+
+        self.remaining.retain(|id| *id != next);
+        self.have_led.remove(next);
+        self.done.push(next);
+        Some(next)
+    }
+
+    /// Takes a new leader other than `restarted`. With its shard, it can still sign the moved chain.
+    pub(super) fn successor(&mut self, restarted: &str) -> Option<&'h str> {
+        let mut all = self.remaining.iter().chain(&self.done).copied();
+        let successor = all.find(|id| *id != restarted && !self.have_led.contains(id))?;
+        self.have_led.insert(successor);
+        Some(successor)
+    }
+}
+
+pub(in crate::cutover) struct Rolling<'h, 'r> {
+    remote: &'h mut Remote<'r>,
+    running: Vec<&'h Member>,
+    stopped: Vec<&'h Member>,
+}
+
+impl<'h, 'r> Rolling<'h, 'r> {
+    pub(in crate::cutover) fn new(remote: &'h mut Remote<'r>, horcrux: &'h Horcrux) -> Self {
+        let (running, stopped) = horcrux.0.iter().partition(|member| member.unit.is_running());
+        Self { remote, running, stopped }
+    }
+
+    pub(in crate::cutover) fn take_out(mut self, nodes: &[NodeFacts]) -> Result<()> {
+        let mut rotation = Rotation::default();
+        for member in &self.running {
+            let is_done = !member.has_shard() && member.entries_of(nodes).is_empty();
+            if is_done { &mut rotation.done } else { &mut rotation.remaining }.push(member.id());
+        }
+
+        // A machine that an earlier run has left stopped comes first, or the quorum could be lost.
+        for member in std::mem::take(&mut self.stopped) {
+            self.restart(member, nodes)?;
+            self.running.push(member);
+            rotation.done.push(member.id());
+        }
+
+        self.wait_for_votes()?;
+        while !rotation.remaining.is_empty() {
+            let leader = self.leader()?;
+            let Some(member) = rotation.next(leader).and_then(|id| self.member(id)) else { break };
+            if leader == Some(member.id()) {
+                self.elect(rotation.successor(member.id()))?;
+                self.wait_for_votes()?;
+            }
+
+            self.restart(member, nodes)?;
+            if !(leader.is_some() && self.elect(rotation.successor(member.id()))?) {
+                self.remote.note(format_args!(
+                    "WARNING: Horcrux has not elected a new leader, so other chains may miss a vote."
+                ));
+            }
+            self.wait_for_votes()?;
+        }
+        Ok(())
+    }
+
+    fn member(&self, id: &str) -> Option<&'h Member> {
+        self.running.iter().copied().find(|member| member.id() == id)
+    }
+
+    fn restart(&mut self, member: &Member, nodes: &[NodeFacts]) -> Result<()> {
+        let Signer { host, unit, .. } = &member.signer;
+        let chain = self.remote.request.chain.as_str();
+        self.remote.note(format_args!("Restarting Horcrux on {host} without chain {chain}."));
+
+        let keys = member.keys();
+        let mut words = vec!["restart_without", unit, member.home(), &keys, chain];
+        words.extend(member.entries_of(nodes));
+        self.remote.ssh.run(host, &words).map(drop)
+    }
+
+    /// The leader's shard ID, if Horcrux's binary can tell.
+    fn leader(&mut self) -> Result<Option<&'h str>> {
+        let Some(member) = self.running.first() else { return Ok(None) };
+        let reply =
+            self.remote.ssh.call(&member.signer.host, &["horcrux_leader", member.home()])?;
+        Ok(self.member(reply.output.trim()).map(Member::id))
+    }
+
+    /// Returns whether Horcrux has accepted the request.
+    fn elect(&mut self, id: Option<&str>) -> Result<bool> {
+        let Some(member) = id.and_then(|id| self.member(id)) else { return Ok(false) };
+        let words = ["horcrux_elect", member.home(), member.id()];
+        Ok(self.remote.ssh.call(&member.signer.host, &words)?.code == 0)
+    }
+
+    /// Waits until each running machine has recorded a new precommit of every other chain.
+    pub(in crate::cutover) fn wait_for_votes(&mut self) -> Result<()> {
+        let mut heights = voting_heights(&self.votes()?);
+        heights.remove(self.remote.request.chain.as_str());
+
+        let deadline = Instant::now() + VOTE_TIMEOUT;
+        while let Some((chain, index)) = lagging(&heights, &self.votes()?) {
+            if let Some(member) = self.running.get(index).filter(|_| Instant::now() >= deadline) {
+                let Signer { host, unit, .. } = &member.signer;
+                return Err(format!(
+                    "{host}: Horcrux has recorded no vote of chain {chain} for {} s. See \
+                     `journalctl -u {unit}` there",
+                    VOTE_TIMEOUT.as_secs()
+                ));
+            }
+            self.remote.ssh.pause()?;
+        }
+        Ok(())
+    }
+
+    fn votes(&mut self) -> Result<Vec<Votes>> {
+        let read = |member: &&Member| {
+            let words = ["horcrux_votes", member.home(), &member.keys()];
+            self.remote.ssh.run(&member.signer.host, &words).map(|text| parse_votes(&text))
+        };
+        self.running.iter().map(read).collect()
+    }
+}

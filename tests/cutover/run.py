@@ -250,7 +250,7 @@ def test_surviving_signer_prevents_activation() -> None:
 def test_node_stays_stopped_until_activation() -> None:
     with staged("node") as world:
         for number in (11, 12, 13):
-            world.write(f"10.0.0.{number}/begin.reply", '{"state": "pending"}')
+            world.write(f"10.0.0.{number}/begin.reply", '{"state": "pending", "message": ""}')
         world.run(1, "not active yet")
         assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.address in world.read(KEY)
         assert world.cluster.laddr in world.read(CONFIG)
@@ -283,6 +283,21 @@ def later_stop(command: str) -> None:
         list(pool.map(partial(cluster.run, *words), cluster.homes[:2]))
         world.edit("10.0.0.5/.kms/state/test-1.json", world.read("height"), "1500")
         world.changes_nothing(1, "paused, suspended or handed over")
+
+
+def test_json_and_a_cosigner_whose_rpc_fails() -> None:
+    def result(code: int) -> tuple[object, object]:
+        world.run(code)
+        parsed = json.loads(world.output.splitlines()[0])
+        return parsed["changed"], parsed["state"]
+
+    with staged("kms") as world:
+        world.arguments += " --json"
+        world.write("10.0.0.11/begin.reply", '{"state": "failed", "message": "the RPC has failed"}')
+        world.write("10.0.0.12/begin.reply", '{"state": "pending", "message": ""}')
+        assert result(1) == (None, "failed") and "the RPC has failed" in world.output
+        (world.dir / "10.0.0.12/begin.reply").unlink()
+        assert [result(0), result(0)] == [(True, "done"), (False, "done")]
 
 
 def test_no_vote_is_a_failure() -> None:

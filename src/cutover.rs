@@ -12,6 +12,7 @@ mod advice;
 mod checks;
 mod cluster;
 mod evidence;
+mod final_state;
 #[cfg(test)]
 mod fixtures;
 mod horcrux;
@@ -46,6 +47,8 @@ use remote::Remote;
 pub(crate) use request::{Node, Program, Request, Signer};
 use ssh::Connections;
 use steps::Steps;
+
+use crate::types::PublicKey;
 
 type Result<T> = std::result::Result<T, String>;
 
@@ -88,29 +91,36 @@ impl Run<'_> {
         markers.iter().try_for_each(|marker| self.check_marker(marker, &cluster, goal))?;
         request.signers.iter().try_for_each(|signer| self.remote.ssh.open(&signer.host))?;
 
-        let is_rerun = !markers.is_empty();
-        let progress = match (cluster.is_staged(), is_rerun) {
+        let has_marker = !markers.is_empty();
+        let progress = match (cluster.is_staged(), has_marker) {
             (true, _) => Progress::Staged,
             (false, false) => Progress::Finished,
             (false, true) if cluster.is_active() => Progress::Active,
             (false, true) => Progress::PartlyActive,
         };
         if goal == Goal::Abort {
-            return self.abort(progress, is_rerun);
+            return self.abort(&key, progress, has_marker);
         }
 
         self.remote.note(format_args!("Checking the setup."));
+        // Nothing is stopped until every node has the marker.
+        let is_rerun = markers.len() == request.nodes.len();
         let checks = Checks { remote: &mut self.remote, key, is_rerun };
         let setup = if progress == Progress::Staged {
             checks.staged(cluster)
         } else {
-            checks.active(cluster)
+            checks.active(cluster, goal)
         }?;
         let mut text = match progress {
             Progress::Finished => "The key was already active. Nothing was changed.\n".to_owned(),
             _ if goal == Goal::Check => format!(
-                "The checks have passed for validator {}. Nothing was changed.\n",
-                cluster::address(&setup.key)
+                "The checks have passed for validator {}. Nothing was changed.\n{}",
+                cluster::address(&setup.key),
+                if has_marker {
+                    "The cutover is UNFINISHED. Run it without --check.\n"
+                } else {
+                    ""
+                }
             ),
             _ => String::new(),
         };
@@ -170,20 +180,19 @@ impl Run<'_> {
         Err(error)
     }
 
-    fn abort(&mut self, progress: Progress, has_marker: bool) -> Result<Report> {
+    fn abort(&mut self, key: &PublicKey, progress: Progress, has_marker: bool) -> Result<Report> {
         if progress != Progress::Staged {
             return Err(
-                "it is too late to abort. Finish the cutover without --abort, and then see \
-                        docs/migrate/out.md"
+                "it is too late to abort. Finish the cutover, and then see docs/migrate/out.md"
                     .into(),
             );
         }
         if !has_marker {
-            let text = "No cutover is unfinished. Nothing was changed.\n".into();
+            let text = abort::without_marker(&mut self.remote)?;
             return Ok(Report { is_changed: false, text });
         }
 
         self.advice = Advice::Abort(self.remote.request.clone().into());
-        abort::abort(&mut self.remote).map(|text| Report { is_changed: true, text })
+        abort::abort(&mut self.remote, key).map(|text| Report { is_changed: true, text })
     }
 }

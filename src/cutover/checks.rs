@@ -1,12 +1,11 @@
 //! Everything that is checked before the first change.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use cosigner_home::config::Network;
 use cosigner_net::node::Address;
 
-use super::Result;
 use super::cluster::{Cluster, address};
 use super::evidence::Evidence;
 use super::horcrux::{self, Rolling};
@@ -17,6 +16,7 @@ use super::remote::{Remote, on};
 use super::request::{Node, Program, Signer};
 use super::settings::SignerSettings;
 use super::states::States;
+use super::{Goal, Result};
 use crate::types::{PublicKey, Step};
 
 /// How long cosigners that have just started may need to read a block, besides the watch.
@@ -64,6 +64,9 @@ impl Checks<'_, '_> {
                 self.remote_signers(&cluster, &nodes)?
             };
 
+        for signer in &request.signers {
+            self.remote.ssh.run(&signer.host, &["check_can_change_units"])?;
+        }
         let states = self.remote.states(&self.key)?;
         self.confirm_key(&cluster, &nodes, &states)?;
         if !self.is_rerun {
@@ -75,20 +78,19 @@ impl Checks<'_, '_> {
         Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr })
     }
 
-    pub(super) fn active(mut self, cluster: Cluster) -> Result<Setup> {
+    pub(super) fn active(mut self, cluster: Cluster, goal: Goal) -> Result<Setup> {
         let request = self.remote.request;
         let nodes = self.nodes()?;
         let old_signer = match request.program {
             Program::Cometbft => OldSigner::Node,
             Program::Horcrux => OldSigner::Horcrux(horcrux::read(self.remote)?),
             // The operator may have deleted the settings by now.
-            _ => self
-                .dedicated(&request.signers)
-                .unwrap_or(OldSigner::Dedicated { key_files: Vec::new() }),
+            _ => self.dedicated(&[])?,
         };
 
         // The steps deal with a node that this cutover has restarted.
-        let is_restarted = self.is_rerun && request.signing_node().is_some();
+        let is_restarted =
+            self.is_rerun && goal == Goal::CutOver && request.signing_node().is_some();
         if !is_restarted && nodes.iter().any(|node| node.settings.laddr().is_empty()) {
             return Err(
                 "the node has no priv_validator_laddr, so it signs with its own key file".into()
@@ -167,13 +169,16 @@ impl Checks<'_, '_> {
 
     fn remote_signers(&mut self, cluster: &Cluster, nodes: &[NodeFacts]) -> Result<OldSigner> {
         let request = self.remote.request;
-        let mut unmasked = Vec::new();
+        let mut inspected = Vec::new();
         let mut is_any_running = false;
         for signer @ Signer { host, unit: name, .. } in &request.signers {
             let unit = self.remote.describe_unit(signer)?;
             unit.check_can_block().map_err(on(host))?;
             is_any_running |= unit.is_running();
-            unmasked.extend((unit.is_running() || !unit.is_masked()).then(|| signer.clone()));
+            // Only a process shows the settings of some units. The first run has checked those.
+            if unit.is_running() || !(self.is_rerun || unit.is_masked()) {
+                inspected.push(signer);
+            }
 
             let mut words = vec!["data_user", name];
             words.extend(request.nodes.iter().map(|node| node.directory.as_str()));
@@ -189,13 +194,8 @@ impl Checks<'_, '_> {
 
         let old_signer = match request.program {
             Program::Horcrux => self.horcrux(cluster, nodes)?,
-            _ => self.dedicated(&unmasked)?,
+            _ => self.dedicated(&inspected)?,
         };
-        if old_signer.shared().is_none() {
-            for signer in &request.signers {
-                self.remote.ssh.run(&signer.host, &["check_can_block"])?;
-            }
-        }
         if nodes.len() < cluster.paths() {
             self.remote
                 .note(format_args!("WARNING: the cosigners dial more nodes than --node names."));
@@ -208,35 +208,45 @@ impl Checks<'_, '_> {
         horcrux.check(nodes, cluster.paths(), self.is_rerun)?;
 
         for member in &horcrux.0 {
-            let (host, chain) = (&member.signer.host, self.remote.request.chain.as_str());
-            self.remote.ssh.run(host, &["check_shard_can_move", &member.keys(), chain])?;
-            if horcrux.serves_other_chains() {
-                let config = format!("{}/config.yaml", member.home());
-                self.remote.ssh.run(host, &["check_replaceable", &config])?;
-            }
+            let chain = self.remote.request.chain.as_str();
+            let words = ["check_shard_can_move", member.home(), &member.keys(), chain];
+            self.remote.ssh.run(&member.signer.host, &words)?;
         }
         Ok(OldSigner::Horcrux(horcrux))
     }
 
-    /// Checks that each unit serves only this chain, and keeps its state in the named file.
-    fn dedicated(&mut self, signers: &[Signer]) -> Result<OldSigner> {
+    /// Only the `inspected` signers must pass their checks.
+    fn dedicated(&mut self, inspected: &[&Signer]) -> Result<OldSigner> {
         let mut key_files = Vec::new();
-        for signer @ Signer { host, unit, file } in signers {
-            let settings = self.signer_settings(signer)?;
-            settings.check_serves_only(&self.remote.request.chain, unit).map_err(on(host))?;
-
-            let named = self.remote.resolve(host, Path::new(file))?;
-            for own in &settings.state_files {
-                let own = self.remote.resolve(host, own)?;
-                if own != named {
-                    return Err(format!(
-                        "{host}: unit {unit} keeps its state in {own}, not in {named}"
-                    ));
+        for signer @ Signer { host, .. } in &self.remote.request.signers {
+            match self.check_dedicated(signer) {
+                Ok(files) => key_files.extend(files.into_iter().map(|file| (host.clone(), file))),
+                Err(error) if inspected.contains(&signer) || !self.remote.ssh.is_open(host) => {
+                    return Err(error);
                 }
+                Err(_) => {}
             }
-            key_files.extend(settings.key_files.into_iter().map(|file| (host.clone(), file)));
         }
         Ok(OldSigner::Dedicated { key_files })
+    }
+
+    /// Checks that the unit serves only this chain, and keeps its state in the named file. Returns its
+    /// key files.
+    fn check_dedicated(&mut self, signer: &Signer) -> Result<Vec<PathBuf>> {
+        let Signer { host, unit, file } = signer;
+        let settings = self.signer_settings(signer)?;
+        settings.check_serves_only(&self.remote.request.chain, unit).map_err(on(host))?;
+
+        let named = self.remote.resolve(host, Path::new(file))?;
+        for own in &settings.state_files {
+            let own = self.remote.resolve(host, own)?;
+            if own != named {
+                return Err(format!(
+                    "{host}: unit {unit} keeps its state in {own}, not in {named}"
+                ));
+            }
+        }
+        Ok(settings.key_files)
     }
 
     fn signer_settings(&mut self, Signer { host, unit, .. }: &Signer) -> Result<SignerSettings> {

@@ -17,6 +17,7 @@ use super::node::NodeFacts;
 use super::reply::Fields;
 use super::request::Signer;
 use super::unit::Unit;
+use crate::types::ChainId;
 pub(super) use read::{read, shards};
 pub(super) use rolling::Rolling;
 
@@ -56,7 +57,7 @@ impl Member {
         self.shards.get("id")
     }
 
-    fn has_shard(&self) -> bool {
+    pub(super) fn has_shard(&self) -> bool {
         self.shards.has("kept")
     }
 
@@ -73,7 +74,7 @@ impl Member {
         }
 
         // An earlier run has moved a shard only while Horcrux was stopped.
-        let is_moved = is_rerun && self.shards.has("moved");
+        let is_moved = is_rerun && (self.shards.has("moved") || self.shards.has("target"));
         if self.has_unreadable("keyDir") || !(self.has_shard() || is_moved) {
             return Err(format!(
                 "the chain's shard is not in {}. Check the paths, or cut over by hand",
@@ -85,6 +86,16 @@ impl Member {
 
     fn has_unreadable(&self, section: &str) -> bool {
         self.settings.all("other").any(|other| other == section)
+    }
+
+    /// The arguments of `move_shard`. An entry with several lines cannot become a comment.
+    pub(super) fn move_arguments(&self, chain: &ChainId, nodes: &[NodeFacts]) -> Vec<String> {
+        let entries = self.entries_of(nodes).into_iter();
+        let entries = entries.filter(|_| !self.has_unreadable("chainNodes")).map(str::to_owned);
+        [self.home().to_owned(), self.keys(), chain.to_string()]
+            .into_iter()
+            .chain(entries)
+            .collect()
     }
 
     /// The entries of `chainNodes` that lead to one of the nodes.

@@ -49,7 +49,10 @@ impl OldSigner {
 
         if let Self::Horcrux(horcrux) = self {
             for member in &horcrux.0 {
-                remote.ssh.run(&member.signer.host, &["move_shard", &member.keys(), chain])?;
+                let arguments = member.move_arguments(&remote.request.chain, nodes);
+                let mut words = vec!["move_shard"];
+                words.extend(arguments.iter().map(String::as_str));
+                remote.ssh.run(&member.signer.host, &words)?;
             }
         }
         Ok(())

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use super::Result;
 use super::advice::Advice;
 use super::checks::Setup;
 use super::cluster::{Cluster, Cosigner, address};
@@ -12,7 +11,8 @@ use super::remote::Remote;
 use super::request::Program;
 use super::restarted_node::RestartedNode;
 use super::vote::VoteWait;
-use super::watch::{FinalStates, Verdict, Watch};
+use super::watch::{FinalStates, Verdict};
+use super::{Result, final_state};
 
 /// How long a running node may take to vote, besides two watches for the blocks.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -73,33 +73,17 @@ impl<'s, 'r> Steps<'s, 'r> {
         let request = self.remote.request;
         let Setup { key, old_signer, .. } = self.setup;
         old_signer.check_retired(self.remote)?;
-        let mut watch = Watch::new(request, self.remote.states(key)?);
-        self.remote.note(format_args!("Checking that the old signer's state is final."));
 
-        let started = Instant::now();
-        loop {
-            self.remote.ssh.pause()?;
-            let elapsed = started.elapsed();
-            let cluster = self.remote.cluster()?;
-            // Once the key is active, a vote in a block may be the cosigners' own.
-            let blocks = cluster.latest_blocks().filter(|_| cluster.is_staged());
-
-            match watch.observe(elapsed, blocks, self.remote.states(key)?) {
-                Verdict::Undecided => {}
-                Verdict::Stopped(states) => {
-                    return old_signer.check_retired(self.remote).map(|()| states);
+        match final_state::watch(self.remote, key)? {
+            Verdict::Stopped(states) => old_signer.check_retired(self.remote).map(|()| states),
+            Verdict::StillSigning(evidence) => {
+                if !matches!(self.advice, Advice::Active) {
+                    *self.advice = Advice::Abort(request.clone().into());
                 }
-                Verdict::StillSigning(reason) => {
-                    *self.advice = if cluster.is_staged() {
-                        Advice::Abort(request.clone().into())
-                    } else {
-                        Advice::Active
-                    };
-                    return Err(format!(
-                        "the old signer is STILL SIGNING: {reason}. The stopped units may belong to \
-                         something else, or a signer was not named"
-                    ));
-                }
+                Err(format!(
+                    "the old signer is STILL SIGNING: {evidence}. Find the signer that was not \
+                     named or stopped, such as a standby"
+                ))
             }
         }
     }

@@ -25,8 +25,8 @@ impl FinalStates {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    Undecided,
     Stopped(FinalStates),
+    /// With the evidence.
     StillSigning(String),
 }
 
@@ -55,29 +55,30 @@ impl Watch {
         elapsed: Duration,
         blocks: Option<&LatestBlocks>,
         states: States,
-    ) -> Verdict {
+    ) -> Option<Verdict> {
         if states != self.states && !(self.is_replicated && states.last() == self.states.last()) {
-            return Verdict::StillSigning("its state file has changed".into());
+            return Some(Verdict::StillSigning("the state file has changed".into()));
+        }
+        if let Some(evidence) = later_vote(blocks, &states) {
+            return Some(Verdict::StillSigning(evidence));
         }
         self.states = states;
 
-        let last = self.states.height();
-        let is_missing = match blocks {
-            Some(LatestBlocks { vote: BlockVote::Present, height, .. }) if *height > last => {
-                return Verdict::StillSigning(format!("block {height} has its vote"));
-            }
-            Some(LatestBlocks { vote: BlockVote::Absent, height, in_a_row, .. }) => {
-                *in_a_row >= MIN_BLOCKS_WITHOUT_VOTE.into()
-                    && height.saturating_sub(last) >= MIN_BLOCKS_WITHOUT_VOTE.into()
-            }
-            _ => false,
-        };
-
-        if elapsed >= self.duration || (is_missing && self.may_end_early) {
-            return Verdict::Stopped(FinalStates(self.states.clone()));
-        }
-        Verdict::Undecided
+        let is_missing = blocks.is_some_and(|blocks| {
+            blocks.vote == BlockVote::Absent
+                && blocks.in_a_row >= MIN_BLOCKS_WITHOUT_VOTE.into()
+                && blocks.height.saturating_sub(self.states.height())
+                    >= MIN_BLOCKS_WITHOUT_VOTE.into()
+        });
+        let has_ended = elapsed >= self.duration || (is_missing && self.may_end_early);
+        has_ended.then(|| Verdict::Stopped(FinalStates(self.states.clone())))
     }
+}
+
+/// Describes a vote that the states do not cover. They must be read after the blocks.
+pub(super) fn later_vote(blocks: Option<&LatestBlocks>, states: &States) -> Option<String> {
+    let later = blocks.filter(|it| it.vote == BlockVote::Present && it.height > states.height())?;
+    Some(format!("block {} has a vote, but the state ends at {}", later.height, states.height()))
 }
 
 #[cfg(test)]
@@ -88,8 +89,8 @@ mod tests {
     fn ends(request: &Request, seconds: u64, seen: Option<LatestBlocks>) -> bool {
         let mut watch = Watch::new(request, states(&[100]));
         match watch.observe(Duration::from_secs(seconds), seen.as_ref(), states(&[100])) {
-            Verdict::StillSigning(reason) => panic!("{reason}"),
-            verdict => verdict != Verdict::Undecided,
+            Some(Verdict::StillSigning(reason)) => panic!("{reason}"),
+            verdict => verdict.is_some(),
         }
     }
 
@@ -122,7 +123,7 @@ mod tests {
         let is_signing = |program, seen: Option<LatestBlocks>, heights: &[i64]| {
             let mut watch = Watch::new(&request(program), states(&[100, 98]));
             let verdict = watch.observe(Duration::from_secs(12), seen.as_ref(), states(heights));
-            matches!(verdict, Verdict::StillSigning(_))
+            matches!(verdict, Some(Verdict::StillSigning(_)))
         };
 
         assert!(is_signing(Program::Horcrux, blocks(BlockVote::Absent, 102, 2), &[100, 101]));

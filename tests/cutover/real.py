@@ -84,8 +84,24 @@ def node_that_restores_its_files(lab: Lab) -> None:
     assert "priv_validator_key.json (STILL IN PLACE" in cut_over(ARGUMENTS["node"])
 
 
+def standby_that_takes_over(lab: Lab) -> None:
+    """Nobody has named the standby, which starts from the node's final state."""
+    lab.add_unit(NODE, "gaiad", START_NODE)
+    lab.start_cosigners("tcp://127.0.0.1:26659")
+    lab.wait_for_vote()
+    take_over = f"""
+        until [[ $(systemctl show --value -p ActiveState gaiad) == inactive ]]; do sleep 0.05; done
+        cp -a .gaia .standby; {START_NODE.replace(".gaia", ".standby")}"""
+    lab.add_unit(NODE, "standby", take_over)
+
+    assert "STILL SIGNING" in cut_over(f"{ARGUMENTS['node']} --watch 60", 1)
+    abort = f"{ARGUMENTS['node']} --watch 60 --abort"
+    assert "ANOTHER SIGNER IS VOTING" in cut_over(abort, 1)
+    assert lab.on(NODE, "systemctl show --value -p UnitFileState gaiad").strip() == "disabled"
+
+
 TESTS: dict[str, Callable[[Lab], None]] = {
-    test.__name__: test for test in (own_key, remote_signer, node_that_restores_its_files)
+    test.__name__: test for test in (own_key, remote_signer, node_that_restores_its_files, standby_that_takes_over)
 }
 
 

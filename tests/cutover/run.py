@@ -48,7 +48,8 @@ def interruptions(kind: str) -> None:
             yield world
 
     def drop(world: World, step: Step) -> None:
-        assert label(world.run(1, "command again", after=f"! {step.condition()} || exit 255"))[-1] == step
+        steps = label(world.run(1, "command again", after=f"! {step.condition()} || exit 255"))
+        assert not any(later.function in CHANGES for later in steps[steps.index(step) + 1 :])
 
     with fresh_world() as world:
         steps = label(world.finish())
@@ -147,6 +148,8 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "above all tables", lambda w: w.edit(CONFIG, 'priv_validator_laddr = ""\n[rpc]', '[rpc]\npriv_validator_laddr = ""')),
     ("node", "[priv-validator]", lambda w: w.edit(CONFIG, "[p2p]", "[priv-validator]")),
     ("node", "default priv_validator_state_file", lambda w: w.edit(CONFIG, "[rpc]", 'priv_validator_state_file = "s"\n[rpc]')),
+    ("node", "Give that node a copy", lambda w: w.write(CONFIG.replace(".gaia", ".consumer"), f'priv_validator_key_file = "{w.dir / KEY}"')),
+    ("node", "is read-only", lambda w: (w.dir / NODE / "system").rmdir()),
     ("node", "Replace the link", lambda w: link(w, KEY.replace(".gaia", ".consumer"), KEY)),
     ("node", "is a link", lambda w: w.write(f"{w.units[0]}/FragmentPath", f"{w.dir}/bin/ssh")),
     ("node", "not the cosigners' key", lambda w: w.edit(KEY, w.address, "00")),
@@ -241,7 +244,11 @@ def test_surviving_signer_prevents_activation() -> None:
             world.changes_nothing(1, "other arguments")
             assert world.output.splitlines()[-1] == abort
         corrected, world.arguments = world.arguments, abort.removeprefix("  cosigner cutover ")
+        assert "unblock_unit" not in "".join(world.run(1, "ANOTHER SIGNER IS VOTING"))
+        world.write("10.0.0.5/units/kms/ActiveState", "inactive")
         world.run(0, "ssh root@10.0.0.5 systemctl start other")
+        world.run(0, "validator is NOT VOTING")
+        world.add_unit("10.0.0.5/units/kms")
         world.arguments = corrected
         world.units = ["10.0.0.5/units/kms"]
         world.finish()
@@ -263,8 +270,13 @@ def test_node_stays_stopped_until_activation() -> None:
 
 def test_rerun_after_half_a_move_and_after_success() -> None:
     with staged("node") as world:
-        half = "mkdir .gaia/old-signer; cp .gaia/data/*.json .gaia/old-signer; exit 255"
+        half = "mkdir .gaia/old-signer; mv .gaia/data/*.json .gaia/old-signer; exit 255"
         world.run(1, before=at("move_key", half))
+        world.edit(CONFIG, world.cluster.laddr, "")
+        world.arguments += " --check"
+        world.changes_nothing(1, "its own key file")
+        world.retype(" --check", "")
+        world.edit(CONFIG, '""', f'"{world.cluster.laddr}"')
         assert not any("disable" in command for command in world.finish())
         world.changes_nothing(0, "already active")
         world.edit(CONFIG, world.cluster.laddr, "")
@@ -334,9 +346,49 @@ def linked_key(target: str, is_moved: bool) -> None:
     with staged("node") as world:
         (world.dir / KEY).rename(world.dir / target)
         link(world, KEY, target)
-        world.finish()
+        world.run()
+        assert not (world.dir / KEY.replace(".gaia", "at-start")).is_symlink()
         assert (world.dir / target).exists() != is_moved
         assert is_moved or f"{world.dir}/{target} (left in place" in world.output
+        assert (world.dir / KEY.replace("config", "old-signer")).exists() == is_moved
+
+
+def test_moved_shard_shares_no_file_with_another_chain() -> None:
+    """The manual's `shred` would destroy the other chain's shard through a link."""
+    with staged("shared") as world:
+        symbolic, hard, _ = (world.dir / world.shard(host) for host in world.hosts)
+        for shard, make_link in (symbolic, os.symlink), (hard, os.link):
+            shard.replace(shard.with_name("juno-1_shard.json"))
+            make_link(shard.with_name("juno-1_shard.json"), shard)
+
+        before = world.signer_files()
+        world.run(1, before=at("begin", "exit 255"))
+        assert not (symbolic.parent / "old-signer" / symbolic.name).exists()
+        assert (hard.parent / "old-signer" / hard.name).stat().st_nlink == 1
+        world.run(1, "connection was lost", before=at("begin", "exit 255"))
+        assert " begin " in world.read("commands")
+        world.abort()
+        assert symbolic.is_symlink() and world.signer_files() == before
+
+
+def test_rerun_needs_no_settings_of_a_stopped_signer() -> None:
+    with staged("tmkms") as world:
+        world.run(1, after=at("block_unit", "rm units/tmkms/ExecStart; exit 255"))
+        world.finish()
+
+
+def test_marker_on_some_nodes_skips_no_check_and_an_idle_chain_is_named() -> None:
+    with staged("shared") as world:
+        world.run(1, after=at("write_marker", "exit 255"))
+        world.write(f"{world.units[2]}/ActiveState", "failed")
+        world.changes_nothing(1, "keep a quorum")
+
+        world.add_unit(world.units[2])
+        world.write("10.0.0.11/keys/idle-1_shard.json", "")
+        world.write("10.0.0.11/.horcrux/state/idle-1_priv_validator_state.json", '{"height": "5", "step": 3}')
+        os.utime(world.dir / "10.0.0.11/.horcrux/state/idle-1_priv_validator_state.json", (0, 0))
+        world.finish()
+        assert re.findall(r"NOT VOTING on chain ([\w-]+)", world.output) == ["idle-1"]
 
 
 def test_network_with_another_setting_is_refused() -> None:

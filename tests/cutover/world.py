@@ -237,6 +237,7 @@ class World:
                 assert state == ("inactive", "disabled") and "ConditionPathExists=!/" in blocks[0]
             if self.kind == "horcrux":
                 self.check_shard_moved(host)
+                assert "\n- privValAddr" not in self.read(f"{host}/.horcrux/config.yaml")
 
     def check_shard_moved(self, host: str) -> None:
         shard = self.dir / self.shard(host)

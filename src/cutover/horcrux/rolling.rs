@@ -121,6 +121,7 @@ impl<'h, 'r> Rolling<'h, 'r> {
             rotation.done.push(member.id());
         }
 
+        self.warn_of_idle_chains()?;
         self.wait_for_votes()?;
         while !rotation.remaining.is_empty() {
             let leader = self.leader()?;
@@ -141,18 +142,32 @@ impl<'h, 'r> Rolling<'h, 'r> {
         Ok(())
     }
 
+    /// Such a chain may have halted, or an earlier run may have stopped its votes.
+    fn warn_of_idle_chains(&mut self) -> Result<()> {
+        let votes = self.votes()?;
+        let voting = voting_heights(&votes);
+        let chains: BTreeSet<&String> = votes.iter().flat_map(Votes::keys).collect();
+        let own = self.remote.request.chain.as_str();
+        for chain in chains.into_iter().filter(|it| *it != own && !voting.contains_key(*it)) {
+            self.remote.note(format_args!(
+                "WARNING: Horcrux is NOT VOTING on chain {chain}, so nothing waits for its votes."
+            ));
+        }
+        Ok(())
+    }
+
     fn member(&self, id: &str) -> Option<&'h Member> {
         self.running.iter().copied().find(|member| member.id() == id)
     }
 
     fn restart(&mut self, member: &Member, nodes: &[NodeFacts]) -> Result<()> {
         let Signer { host, unit, .. } = &member.signer;
-        let chain = self.remote.request.chain.as_str();
+        let chain = &self.remote.request.chain;
         self.remote.note(format_args!("Restarting Horcrux on {host} without chain {chain}."));
 
-        let keys = member.keys();
-        let mut words = vec!["restart_without", unit, member.home(), &keys, chain];
-        words.extend(member.entries_of(nodes));
+        let arguments = member.move_arguments(chain, nodes);
+        let mut words = vec!["restart_without", unit];
+        words.extend(arguments.iter().map(String::as_str));
         self.remote.ssh.run(host, &words).map(drop)
     }
 

@@ -62,22 +62,35 @@ check_not_linked() {
     done
 }
 
-# move_aside FILE DIR: if FILE is a link, only the link moves, and still leads to its target.
+# move_aside FILE TO: the operator will shred TO, so it must share its content with no other file. A
+# link is therefore replaced by TO.link, a text file with its target.
 move_aside() {
-    install -d -m 0700 -- "$2"
+    install -d -m 0700 -- "${2%/*}"
     if [[ -L $1 ]]; then
-        ln -sT --backup=numbered -- "$(realpath -- "$1")" "$2/${1##*/}"
-        rm -- "$1"
+        realpath -- "$1" >"$2.link"
+        sync -- "$2.link"
+    elif (($(stat -c %h -- "$1") > 1)); then
+        cp -aT --backup=numbered -- "$1" "$2"
+        sync -- "$2"
     else
-        mv --backup=numbered -- "$1" "$2/"
+        mv -T --backup=numbered -- "$1" "$2"
     fi
-    sync -- "$2" "$(dirname -- "$1")"
+    rm -f -- "$1"
+    sync -- "${2%/*}" "$(dirname -- "$1")"
 }
 
-# describe_moved FILE
+# move_back TO FILE
+move_back() {
+    if [[ -e $2 ]]; then return; elif [[ -e $1.link ]]; then ln -sT -- "$(<"$1.link")" "$2"; else mv -T -- "$1" "$2"; fi
+    rm -f -- "$1.link"
+    rmdir -- "${1%/*}" 2>/dev/null || true
+    sync -- "$(dirname -- "$2")"
+}
+
+# describe_moved TO
 describe_moved() {
     [[ ! -e $1 ]] || printf 'moved %s\n' "$(locate "$1")"
-    [[ ! -L $1 ]] || printf 'target %s\n' "$(realpath -m -- "$1")"
+    [[ ! -e $1.link ]] || printf 'target %s\n' "$(<"$1.link")"
 }
 
 # as_owner FILE COMMAND…: runs the command as the user who owns the file.

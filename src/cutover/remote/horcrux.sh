@@ -27,6 +27,7 @@ horcrux_shards() {
     local shard=$1/$2_shard.json moved=$1/old-signer/$2_shard.json file
     [[ ! -e $shard ]] || printf 'kept %s\n' "$shard"
     describe_moved "$moved"
+    [[ ! -e $moved.link ]] || moved=$(<"$moved.link")
     for file in "$shard" "$moved"; do
         if [[ -f $file && $(<"$file") =~ \"id\":[[:space:]]*([0-9]{1,3})[,}[:space:]] ]]; then
             echo "id ${BASH_REMATCH[1]}"
@@ -38,10 +39,11 @@ horcrux_shards() {
     done
 }
 
-# check_shard_can_move KEYS CHAIN
+# check_shard_can_move HOME KEYS CHAIN
 check_shard_can_move() {
-    [[ -w $1 ]] || fail "$1 is read-only. Cut over by hand"
-    check_not_linked "$1/$2_shard.json" "$1"/*_shard.json
+    check_replaceable "$1/config.yaml"
+    [[ -w $2 ]] || fail "$2 is read-only. Cut over by hand"
+    check_not_linked "$2/$3_shard.json" "$2"/*_shard.json
 }
 
 # addresses_of NAME…
@@ -81,26 +83,26 @@ horcrux_leader() {
 
 horcrux_elect() { ask_horcrux "$1" elect "$2" >/dev/null; }
 
-# move_shard KEYS CHAIN
+# move_shard HOME KEYS CHAIN ADDRESS…: the nodes' addresses become comments, so that an abort can restore
+# them.
 move_shard() {
-    [[ ! -e $1/$2_shard.json ]] || move_aside "$1/$2_shard.json" "$1/old-signer"
-}
-
-# restart_without UNIT HOME KEYS CHAIN ADDRESS…: the addresses become comments, so that an abort can
-# restore them.
-restart_without() {
-    local line text='' address key value
-    systemctl stop -- "$1"
-    move_shard "$3" "$4"
+    local line text='' address key value is_changed=false
+    [[ ! -e $2/$3_shard.json ]] || move_aside "$2/$3_shard.json" "$2/old-signer/$3_shard.json"
     while IFS= read -r line || [[ -n $line ]]; do
         if parse_yaml_line "$line" && [[ $key == privValAddr ]]; then
-            for address in "${@:5}"; do
-                [[ $value != "$address" ]] || { line="# cosigner cutover of $4: $line"; break; }
+            for address in "${@:4}"; do
+                [[ $value != "$address" ]] || { line="# cosigner cutover of $3: $line" is_changed=true; break; }
             done
         fi
         text+=$line$'\n'
-    done <"$2/config.yaml"
-    replace "$2/config.yaml" "$text"
+    done <"$1/config.yaml"
+    ! $is_changed || replace "$1/config.yaml" "$text"
+}
+
+# restart_without UNIT HOME KEYS CHAIN ADDRESS…
+restart_without() {
+    systemctl stop -- "$1"
+    move_shard "${@:2}"
     # If something has started the unit meanwhile, it has the shard in memory.
     systemctl restart -- "$1"
 
@@ -113,14 +115,12 @@ restart_without() {
 
 # restore_shard HOME KEYS CHAIN
 restore_shard() {
-    local moved=$2/old-signer/$3_shard.json line text='' is_changed=false
+    local line text='' is_changed=false
     while IFS= read -r line || [[ -n $line ]]; do
         [[ $line != "# cosigner cutover of $3: "* ]] || line=${line#"# cosigner cutover of $3: "} is_changed=true
         text+=$line$'\n'
     done <"$1/config.yaml"
     ! $is_changed || replace "$1/config.yaml" "$text"
 
-    [[ -e $2/$3_shard.json ]] || mv -T -- "$moved" "$2/$3_shard.json"
-    rmdir -- "$2/old-signer" 2>/dev/null || true
-    sync -- "$2"
+    move_back "$2/old-signer/$3_shard.json" "$2/$3_shard.json"
 }

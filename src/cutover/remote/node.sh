@@ -40,12 +40,22 @@ check_node_files() {
 
 # Another chain's node would create a new key at its next start, and stop voting.
 check_key_can_move() {
-    local other others=()
+    local key=$1/config/priv_validator_key.json config home line other others=()
     ! needs_key_file "$1" || return 0
-    for other in {"$1"/..,/root,/home/*,/var/lib,/opt,/srv}/{*,.[!.]*}/config/priv_validator_key.jso[n]; do
-        [[ ${other%/*} -ef $1/config ]] || others+=("$other")
+    for config in {"$1"/..,/root,/home/*,/var/lib,/opt,/srv}/{*,.[!.]*}/confi[g]; do
+        [[ -d $config && ! $config -ef $1/config ]] || continue
+        home=${config%/*} other=config/priv_validator_key.json
+        line=$(toml_fields "$config/config.toml" '' '\.priv_validator_key_file' 2>/dev/null) || true
+        [[ ! $line =~ =\ .(.+).$ ]] || other=${BASH_REMATCH[1]}
+        [[ $other == /* ]] || other=$home/$other
+        others+=("$other")
+
+        for line in "$key" "$(own_key_file "$1")"; do
+            [[ $(locate "$other") != "$(locate "$line")" ]] ||
+                fail "the node in $home uses $line too, which will be moved. Give that node a copy"
+        done
     done
-    check_not_linked "$1/config/priv_validator_key.json" "${others[@]}"
+    check_not_linked "$key" "${others[@]}"
     check_not_linked "$(own_key_file "$1")" "${others[@]}"
 }
 
@@ -69,17 +79,15 @@ set_laddr() {
 # move_key DIR ADDRESS: the state file stays, because a node does not start without one. The node
 # resets it when it creates a placeholder key, so it is copied.
 move_key() {
-    local key=$1/config/priv_validator_key.json file
+    local key=$1/config/priv_validator_key.json state=$1/data/priv_validator_state.json
+    # The script of 0.4.0 moved the state file.
+    [[ -e $state || ! -e $1/old-signer/${state##*/} ]] || cp -p -- "$1/old-signer/${state##*/}" "$state"
     if needs_key_file "$1" || ! has_key "$1" "$2"; then return; fi
+
     install -d -m 0700 -- "$1/old-signer"
-    cp -p --backup=numbered -- "$1/data/priv_validator_state.json" "$1/old-signer/"
-    file=$(own_key_file "$1")
-    if [[ -L $key && $file != "$key" ]]; then
-        mv -T --backup=numbered -- "$file" "$1/old-signer/${key##*/}"
-        rm -- "$key"
-    else
-        move_aside "$key" "$1/old-signer"
-    fi
+    cp -p --backup=numbered -- "$state" "$1/old-signer/"
+    move_aside "$(own_key_file "$1")" "$1/old-signer/${key##*/}"
+    rm -f -- "$key"
 }
 
 # describe_node_key DIR ADDRESS

@@ -115,7 +115,7 @@ block_file() {
     printf '%s/%s.d/zz-cosigner-cutover.conf' "$(system_units)" "${id:-${1%.service}.service}"
 }
 
-check_can_block() {
+check_can_change_units() {
     [[ -w $(system_units) ]] || fail "$(system_units) is read-only. Run as root, pass --sudo, or cut over by hand"
 }
 

@@ -4,14 +4,17 @@
 //! other signer is seen to have taken over. Nothing is started: the operator gets the commands for the
 //! units that were running before.
 
+use cosigner_monitor::BlockVote;
+
 use super::horcrux::{self, Horcrux, Member};
 use super::marker::Marker;
 use super::remote::Remote;
 use super::request::{Program, Signer, quote};
-use super::watch::Verdict;
+use super::unit::Unit;
+use super::watch::{Verdict, later_vote};
 use super::{Result, final_state};
 use crate::fs::shell_quote;
-use crate::types::PublicKey;
+use crate::types::{Hrs, PublicKey};
 
 /// The end of the line with which `approve --withdraw` permits an abort.
 pub(crate) const MAY_ABORT: &str =
@@ -27,7 +30,7 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
     let horcrux =
         (request.program == Program::Horcrux).then(|| horcrux::read(remote)).transpose()?;
     let shared = horcrux.as_ref().filter(|horcrux| horcrux.serves_other_chains());
-    check_no_other_signer(remote, key, shared)?;
+    let condition = check_no_other_signer(remote, key, shared)?;
 
     let mut commands = Vec::new();
     if let Some((node, signer)) = request.signing_node() {
@@ -39,10 +42,23 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
             let words = ["restore_shard", member.home(), &member.keys(), request.chain.as_str()];
             remote.ssh.run(&member.signer.host, &words)?;
         }
+        let mut units = Vec::new();
         for signer in &request.signers {
-            let restart = shared.map(|_| systemctl(remote, signer, "restart"));
-            let start = unblock(remote, signer)?;
-            commands.extend(restart.or(start));
+            units.push(SignerUnit::read(remote, signer, key)?);
+        }
+        // Two of these would each sign from its own state.
+        let is_exclusive = matches!(request.program, Program::Tmkms | Program::Kms);
+        let chosen = choose(&units).filter(|_| is_exclusive);
+        for unit in &units {
+            if unit.was_running() && chosen.is_some_and(|chosen| chosen != unit.signer) {
+                let Signer { host, unit, .. } = unit.signer;
+                remote.note(format_args!(
+                    "WARNING: {host}: {unit} must stay stopped, because another of the signers has signed later."
+                ));
+                continue;
+            }
+            let start = unit.unblock(remote)?;
+            commands.extend(shared.map(|_| systemctl(remote, unit.signer, "restart")).or(start));
         }
     }
 
@@ -51,8 +67,8 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
     let mut text =
         format!("The cutover is aborted, and the key of chain {} stays staged.\n", request.chain);
     if !commands.is_empty() {
-        text += "The validator may NOT BE VOTING. If no other signer has taken over, run these \
-                 commands, 15 s apart:\n";
+        text +=
+            &format!("The validator may NOT BE VOTING. {condition} these commands, 15 s apart:\n");
         text.extend(commands.iter().map(|command| format!("  {command}\n")));
     }
     Ok(text)
@@ -61,14 +77,20 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 /// The report if there is no marker. The report of an earlier abort may have been lost.
 pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
     let request = remote.request;
-    let mut text = "No cutover is unfinished. Nothing was changed.\n".to_owned();
-    if !is_any_running(remote)? {
-        text += "None of the old signer's units is running. Unless another signer has taken over, \
-                 the validator is NOT VOTING until you start the old signer, without its standbys.\n";
+    // A mistyped directory has no marker either.
+    request.nodes.iter().try_for_each(|node| remote.node_settings(node).map(drop))?;
+
+    let advice = if !is_any_running(remote)? {
+        "None of the old signer's units is running. Unless another signer has taken over, the \
+         validator is NOT VOTING until you start the old signer, without its standbys."
     } else if request.program == Program::Horcrux {
-        text += "After an abort, each Horcrux needs a restart before it signs the chain again.\n";
-    }
-    Ok(text)
+        "After an abort, each Horcrux needs a restart before it signs the chain again."
+    } else {
+        return Ok("No cutover is unfinished. Nothing was changed.\n".into());
+    };
+    // A `begin` by hand leaves no marker.
+    withdraw(remote)?;
+    Ok(format!("No cutover is unfinished, and no approval is pending.\n{advice}\n"))
 }
 
 fn is_any_running(remote: &mut Remote<'_>) -> Result<bool> {
@@ -95,48 +117,93 @@ fn withdraw(remote: &mut Remote<'_>) -> Result<()> {
     Err(format!("the cosigners do not permit an abort:\n{}", answer.trim_end()))
 }
 
-/// A standby that was not named may have taken over. The old signer would then sign beside it.
+/// A standby that was not named may have taken over, and the old signer would sign beside it.
+/// Returns the words that introduce the start commands.
 fn check_no_other_signer(
     remote: &mut Remote<'_>,
     key: &PublicKey,
     shared: Option<&Horcrux>,
-) -> Result<()> {
+) -> Result<&'static str> {
+    // A damaged state file may be the reason for the abort.
+    let read = |remote: &mut Remote<'_>| remote.readable_states(&remote.request.signers, key);
     let may_be_signing = match shared {
         Some(horcrux) => horcrux.0.iter().any(Member::has_shard),
         None => is_any_running(remote)?,
     };
-    let evidence = if may_be_signing {
-        final_state::foreign_vote(remote, key)?
-    } else {
-        match final_state::watch(remote, key)? {
-            Verdict::StillSigning(evidence) => Some(evidence),
-            Verdict::Stopped(_) => None,
-        }
-    };
+    let verdict = (!may_be_signing).then(|| final_state::watch(remote, &read)).transpose()?;
 
-    evidence.map_or(Ok(()), |evidence| {
-        Err(format!(
+    let (cluster, states) = (remote.cluster()?, read(remote)?);
+    let blocks = cluster.latest_blocks();
+    let evidence = match verdict {
+        Some(Verdict::StillSigning(evidence)) => Some(evidence),
+        _ => later_vote(blocks, &states),
+    };
+    if let Some(evidence) = evidence {
+        return Err(format!(
             "ANOTHER SIGNER IS VOTING: {evidence}. The old signer would double-sign beside it. Stop \
              it permanently first. If the chain halts, also copy its state over the old signer's"
-        ))
+        ));
+    }
+
+    let is_missing =
+        blocks.is_some_and(|it| it.vote == BlockVote::Absent && it.height > states.height());
+    Ok(if is_missing && states.last().is_some() {
+        "If no other signer can take over, run"
+    } else {
+        "The blocks could NOT show whether another signer has taken over.\nMake sure that none has, \
+         and only then run"
     })
 }
 
-/// Returns the command that starts the unit, unless it is running or was a stopped standby.
-fn unblock(remote: &mut Remote<'_>, signer: &Signer) -> Result<Option<String>> {
-    let Signer { host, unit, .. } = signer;
-    let block = remote.fields(host, &["describe_block", unit])?;
-    let Some((was_active, was_enabled)) = block.get("before").split_once(' ') else {
-        let state = remote.unit_state(signer)?;
-        let command = systemctl(remote, signer, "enable --now") + "    # unless it is a standby";
-        return Ok((!state.is_running() && !state.is_masked()).then_some(command));
-    };
+/// The unit of a remote signer.
+struct SignerUnit<'r> {
+    signer: &'r Signer,
+    now: Unit,
+    /// Its state and its file's state when it was blocked. `None` if it was not.
+    before: Option<(String, String)>,
+    last: Option<Hrs>,
+}
 
-    if was_enabled == "enabled" {
-        remote.ssh.run(host, &["enable_without_start", unit])?;
+/// The only signer that may run: one that is running, or else the one that has signed last.
+fn choose<'r>(units: &[SignerUnit<'r>]) -> Option<&'r Signer> {
+    let candidates = units.iter().filter(|unit| unit.was_running());
+    candidates.max_by_key(|unit| (unit.now.is_running(), unit.last)).map(|unit| unit.signer)
+}
+
+impl<'r> SignerUnit<'r> {
+    fn read(remote: &mut Remote<'_>, signer: &'r Signer, key: &PublicKey) -> Result<Self> {
+        let block = remote.fields(&signer.host, &["describe_block", &signer.unit])?;
+        let before = block.get("before").split_once(' ');
+        Ok(Self {
+            signer,
+            before: before.map(|(state, file_state)| (state.to_owned(), file_state.to_owned())),
+            now: remote.unit_state(signer)?,
+            last: remote.readable_states(std::slice::from_ref(signer), key)?.last(),
+        })
     }
-    remote.ssh.run(host, &["unblock_unit", unit])?;
-    Ok((!matches!(was_active, "inactive" | "failed")).then(|| systemctl(remote, signer, "start")))
+
+    /// Without a record, that cannot be ruled out.
+    fn was_running(&self) -> bool {
+        match &self.before {
+            Some((state, _)) => !matches!(state.as_str(), "inactive" | "failed"),
+            None => self.now.is_running() || !self.now.is_masked(),
+        }
+    }
+
+    /// Returns the command that starts the unit, unless it is running or was a stopped standby.
+    fn unblock(&self, remote: &mut Remote<'_>) -> Result<Option<String>> {
+        let Signer { host, unit, .. } = self.signer;
+        if let Some((_, file_state)) = &self.before {
+            if file_state == "enabled" {
+                remote.ssh.run(host, &["enable_without_start", unit])?;
+            }
+            remote.ssh.run(host, &["unblock_unit", unit])?;
+        }
+
+        let action = if self.before.is_some() { "start" } else { "enable --now" };
+        let needs_start = self.was_running() && !self.now.is_running();
+        Ok(needs_start.then(|| systemctl(remote, self.signer, action)))
+    }
 }
 
 fn systemctl(remote: &Remote<'_>, signer: &Signer, action: &str) -> String {

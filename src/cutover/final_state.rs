@@ -4,13 +4,16 @@ use std::time::Instant;
 
 use super::Result;
 use super::remote::Remote;
-use super::watch::{Verdict, Watch, later_vote};
-use crate::types::PublicKey;
+use super::states::States;
+use super::watch::{Verdict, Watch};
 
 /// Polls until there is a verdict.
-pub(super) fn watch(remote: &mut Remote<'_>, key: &PublicKey) -> Result<Verdict> {
-    let mut watch = Watch::new(remote.request, remote.states(key)?);
-    remote.note(format_args!("Checking that nothing is signing."));
+pub(super) fn watch(
+    remote: &mut Remote<'_>,
+    read: &dyn Fn(&mut Remote<'_>) -> Result<States>,
+) -> Result<Verdict> {
+    let mut watch = Watch::new(remote.request, read(remote)?);
+    remote.note(format_args!("Watching the old signer's state."));
 
     let started = Instant::now();
     loop {
@@ -20,14 +23,8 @@ pub(super) fn watch(remote: &mut Remote<'_>, key: &PublicKey) -> Result<Verdict>
         // Once the key is active, a vote in a block may be the cosigners' own.
         let blocks = cluster.latest_blocks().filter(|_| cluster.is_staged());
 
-        if let Some(verdict) = watch.observe(elapsed, blocks, remote.states(key)?) {
+        if let Some(verdict) = watch.observe(elapsed, blocks, read(remote)?) {
             return Ok(verdict);
         }
     }
-}
-
-/// Looks once for a vote that the old signer has not made. That signer may be running.
-pub(super) fn foreign_vote(remote: &mut Remote<'_>, key: &PublicKey) -> Result<Option<String>> {
-    let cluster = remote.cluster()?;
-    Ok(later_vote(cluster.latest_blocks(), &remote.states(key)?))
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Result;
-use super::cluster::{Cluster, address};
+use super::cluster::address;
 use super::remote::Remote;
 use super::request::{Node, Signer};
 use super::states::States;
@@ -39,18 +39,25 @@ impl<'n> RestartedNode<'n> {
         key: &'n PublicKey,
     ) -> Result<Self> {
         let had_laddr = !remote.node_settings(node)?.laddr().is_empty();
-        let states = remote.node_states(signer, key)?;
-        if !remote.unit_state(signer)?.is_running() {
+        let mut states = remote.readable_states(&remote.request.signers, key)?;
+        let mut is_running = remote.unit_state(signer)?.is_running();
+        // The node has signed with its own key while no run was watching.
+        if !is_covered(remote, &states)? {
+            remote.ssh.run(&node.host, &["disable_unit", &signer.unit])?;
+            is_running = false;
+            states = remote.readable_states(&remote.request.signers, key)?;
+            cover(remote, &states)?;
+        }
+
+        if !is_running {
             if !had_laddr {
                 return Err(format!(
                     "the node was not started, because its config.toml has no \
                      priv_validator_laddr. {SET_LADDR}"
                 ));
             }
-            cover(remote, &states)?;
             remote.note(format_args!("Starting the node."));
         }
-
         remote.ssh.run(&node.host, &["enable_unit", &signer.unit])?;
         let last = states.last();
         Ok(Self {
@@ -67,7 +74,7 @@ impl<'n> RestartedNode<'n> {
     /// Fails if the node is not going to vote through the cosigners.
     pub(super) fn check(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         let (Node { host, directory }, unit) = (self.node, &self.signer.unit);
-        let last = remote.node_states(self.signer, self.key)?.last();
+        let last = remote.readable_states(&remote.request.signers, self.key)?.last();
         if last.is_some() && last != self.last {
             self.stop(remote)?;
             return Err(format!(
@@ -106,18 +113,23 @@ impl<'n> RestartedNode<'n> {
         stopped
             .map_err(|error| format!("STOP THE NODE NOW: it can sign with its own key. {error}"))?;
 
-        let covered = remote.node_states(self.signer, self.key).and_then(|it| cover(remote, &it));
+        let covered = remote
+            .readable_states(&remote.request.signers, self.key)
+            .and_then(|it| cover(remote, &it));
         covered.map_err(|error| {
             format!("the node was STOPPED, because it could sign with its own key file. {error}")
         })
     }
 }
 
+fn is_covered(remote: &mut Remote<'_>, states: &States) -> Result<bool> {
+    let Some(last) = states.last() else { return Ok(true) };
+    Ok(remote.cluster()?.0.iter().all(|cosigner| cosigner.covers(last)))
+}
+
 /// Raises the watermarks to the node's own last vote.
 fn cover(remote: &mut Remote<'_>, states: &States) -> Result<()> {
-    let Some(last) = states.last() else { return Ok(()) };
-    let is_covered = |cluster: &Cluster| cluster.0.iter().all(|cosigner| cosigner.covers(last));
-    if is_covered(&remote.cluster()?) {
+    if is_covered(remote, states)? {
         return Ok(());
     }
 
@@ -125,10 +137,11 @@ fn cover(remote: &mut Remote<'_>, states: &States) -> Result<()> {
     for host in &remote.request.cosigners {
         remote.begin(host, states)?;
     }
-    if is_covered(&remote.cluster()?) {
+    if is_covered(remote, states)? {
         return Ok(());
     }
     Err(format!(
-        "the node has signed {last} itself, and the watermarks could not be raised to that"
+        "the node has signed at height {} itself, and the watermarks could not be raised to that",
+        states.height()
     ))
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::advice::Advice;
 use super::checks::Setup;
 use super::cluster::{Cluster, Cosigner, address};
+use super::horcrux::Rolling;
 use super::marker::Marker;
 use super::plan::Step;
 use super::remote::Remote;
@@ -74,7 +75,7 @@ impl<'s, 'r> Steps<'s, 'r> {
         let Setup { key, old_signer, .. } = self.setup;
         old_signer.check_retired(self.remote)?;
 
-        match final_state::watch(self.remote, key)? {
+        match final_state::watch(self.remote, &|remote| remote.states(key))? {
             Verdict::Stopped(states) => old_signer.check_retired(self.remote).map(|()| states),
             Verdict::StillSigning(evidence) => {
                 if !matches!(self.advice, Advice::Active) {
@@ -151,6 +152,9 @@ impl<'s, 'r> Steps<'s, 'r> {
         if !keys.is_empty() {
             self.report +=
                 &format!("Any copy of the old signer's key can still double-sign:\n{keys}");
+        }
+        if let Some(horcrux) = old_signer.shared() {
+            self.report += &Rolling::new(self.remote, horcrux).idle_warnings()?;
         }
         self.report += match request.program {
             Program::Horcrux => "See docs/migrate/horcrux.md#5-destroy-the-shards\n",

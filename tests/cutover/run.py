@@ -338,6 +338,7 @@ def test_node_that_signs_with_its_own_key_is_stopped_and_its_votes_are_covered()
         # The node has run once more, while nothing was watching.
         world.edit(STATE, world.read("height"), "700")
         (world.dir / world.units[0] / "ignores-laddr").unlink()
+        world.write(f"{world.units[0]}/ActiveState", "activating")
         world.run(1, "does not stay running", after=at("enable_unit", "echo failed >units/gaiad/ActiveState"))
         assert world.cluster.record(world.chain)["watermark"]["height"] == 700
 
@@ -388,7 +389,7 @@ def test_marker_on_some_nodes_skips_no_check_and_an_idle_chain_is_named() -> Non
         world.write("10.0.0.11/.horcrux/state/idle-1_priv_validator_state.json", '{"height": "5", "step": 3}')
         os.utime(world.dir / "10.0.0.11/.horcrux/state/idle-1_priv_validator_state.json", (0, 0))
         world.finish()
-        assert re.findall(r"NOT VOTING on chain ([\w-]+)", world.output) == ["idle-1"]
+        assert re.findall(r"NOT VOTING on chain ([\w-]+)", world.output) == ["idle-1"] * 2
 
 
 def test_network_with_another_setting_is_refused() -> None:
@@ -417,7 +418,8 @@ def abort(kind: str) -> None:
             assert world.signer_files() == before
             assert not any(word in command for command in commands for word in ("enable_unit", "restart"))
             assert all(re.search(rf"ssh root@{unit.split('/')[0]} systemctl (re)?start", world.output) for unit in stopped)
-            assert not any(map(is_change, world.abort(0, "Nothing was changed")))
+            world.abort(0, "No cutover is unfinished")
+            assert world.signer_files() == before
 
         # No approval has survived, so one more does not activate the key.
         begin = ["begin", "--json", "--state-file", world.dir / "state.json", "--home", world.cluster.homes[1]]
@@ -449,6 +451,46 @@ def test_abort_starts_no_standby() -> None:
         world.abort()
         assert re.findall("ssh .*", world.output) == ["ssh root@10.0.0.5 systemctl start tmkms"]
         assert world.signer_files() == before
+
+
+def test_abort_lets_only_one_of_two_signers_run() -> None:
+    with staged("tmkms") as first:
+        # The standby takes over, and is either blocked too or still running.
+        for interruption, starts in ("begin", ["ssh root@10.0.0.6 systemctl start tmkms"]), ("block_unit", []):
+            world = World(first.cluster, first.chain, "tmkms")
+            world.add_signer("10.0.0.6", "tmkms", "state.json")
+            world.write(f"{world.units[1]}/ActiveState", "inactive")
+            world.arguments += " --signer root@10.0.0.6 tmkms state.json"
+            take_over = f'[[ $command != block_unit* || $host != *.5 ]] || echo active >"$WORLD/{world.units[1]}/ActiveState"'
+            world.run(1, after=f"{take_over}; {at(interruption, 'exit 255')}")
+
+            world.abort(0, "10.0.0.5: tmkms must stay stopped")
+            assert re.findall("ssh .*", world.output) == starts
+            assert world.read(f"{world.units[0]}/UnitFileState") == "disabled" and list(world.dir.glob("10.0.0.5/system/*/*"))
+
+
+def test_abort_needs_no_state_file_and_leaves_no_approval() -> None:
+    with staged("kms") as world:
+        world.run(1, after=at("begin", "exit 255"))
+        world.retype(".gaia", ".gaiad")
+        world.abort(1, "config.toml is missing")
+        world.retype(".gaiad", ".gaia")
+
+        marker = world.dir / NODE / ".gaia/cosigner-cutover.unfinished"
+        marker.rename(world.dir / "marker")
+        world.abort(0, "no approval is pending")
+        assert not world.cluster.status(world.cluster.homes[0]).get("pending")
+
+        (world.dir / "marker").rename(marker)
+        world.write("10.0.0.5/.kms/state/test-1.json", "")
+        world.abort(0, "could NOT show whether another signer")
+
+
+def test_shared_horcrux_keeps_waiting_for_a_chain_that_stops() -> None:
+    with staged("shared") as world:
+        stop = 'for unit in "$WORLD"/*/units/horcrux; do touch "$unit/stuck"; done; touch -d 2001-01-01 ../*/.horcrux/state/juno*'
+        commands = world.run(1, after=at("restart_without", stop), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255")
+        assert sum(" restart_without " in command for command in commands) == 1
 
 
 def test_shared_horcrux_restarts_in_turn() -> None:

@@ -27,41 +27,50 @@ pub(super) struct LastVote {
     pub(super) age_seconds: i64,
 }
 
-/// By chain ID, for the chains whose shard the machine has.
-pub(super) type Votes = BTreeMap<String, LastVote>;
+/// By chain ID. `None` if a cutover has moved the chain's shard.
+pub(super) type Votes = BTreeMap<String, Option<LastVote>>;
 
 /// Parses the output of `horcrux_votes`.
 pub(super) fn parse_votes(text: &str) -> Votes {
     const PRECOMMIT: i64 = 3;
     let parse = |line: &str| {
+        if let Some(chain) = line.strip_prefix("moved ") {
+            return Some((chain.to_owned(), None));
+        }
         let mut words = line.splitn(4, ' ');
         let mut number = || words.next()?.parse::<i64>().ok();
         let (height, step, age_seconds) = (number()?, number()?, number()?);
         let height = height.saturating_sub((step != PRECOMMIT).into());
-        Some((words.next()?.to_owned(), LastVote { height, age_seconds }))
+        Some((words.next()?.to_owned(), Some(LastVote { height, age_seconds })))
     };
     text.lines().filter_map(parse).collect()
 }
 
-/// The highest height of each chain that is voting on any machine.
-pub(super) fn voting_heights(machines: &[Votes]) -> BTreeMap<String, i64> {
-    let recent =
-        machines.iter().flatten().filter(|(_, vote)| vote.age_seconds <= MAX_VOTE_AGE_SECS);
-    let highest =
-        |chain: &String| machines.iter().filter_map(|it| Some(it.get(chain)?.height)).max();
-    recent.filter_map(|(chain, _)| Some((chain.clone(), highest(chain)?))).collect()
+/// The highest height and the newest vote of a chain. `None` if a cutover is moving it.
+pub(super) fn newest_vote(machines: &[Votes], chain: &str) -> Option<LastVote> {
+    let known = machines.iter().filter_map(|votes| votes.get(chain).copied());
+    let votes: Vec<LastVote> = known.collect::<Option<_>>()?;
+    Some(LastVote {
+        height: votes.iter().map(|vote| vote.height).max()?,
+        age_seconds: votes.iter().map(|vote| vote.age_seconds).min()?,
+    })
 }
 
-/// Returns a chain and the index of a machine that has recorded no vote above its height. A chain
-/// that lacks a shard somewhere is being moved too, and is left out.
-pub(super) fn lagging<'h>(
-    heights: &'h BTreeMap<String, i64>,
-    machines: &[Votes],
-) -> Option<(&'h str, usize)> {
-    heights.iter().find_map(|(chain, height)| {
-        let votes: Vec<_> = machines.iter().map(|votes| votes.get(chain)).collect::<Option<_>>()?;
-        Some((chain.as_str(), votes.iter().position(|vote| vote.height <= *height)?))
-    })
+/// Returns the chains that are voting, and the idle ones.
+pub(super) fn split_chains(machines: &[Votes]) -> (BTreeSet<String>, BTreeSet<String>) {
+    let age = |chain: &String| newest_vote(machines, chain).map(|vote| vote.age_seconds);
+    let served = machines.iter().flat_map(Votes::keys).filter(|chain| age(chain).is_some());
+    served.cloned().partition(|chain| age(chain) <= Some(MAX_VOTE_AGE_SECS))
+}
+
+/// The index of a machine that has recorded no vote of the chain above `height`.
+pub(super) fn lagging(machines: &[Votes], chain: &str, height: i64) -> Option<usize> {
+    if machines.iter().any(|votes| votes.get(chain) == Some(&None)) {
+        return None;
+    }
+    let has_voted =
+        |votes: &Votes| votes.get(chain).copied().flatten().is_some_and(|it| it.height > height);
+    machines.iter().position(|votes| !has_voted(votes))
 }
 
 /// Chooses the order of the restarts, and the leaders. Machines are named by their shard IDs.
@@ -99,12 +108,14 @@ pub(in crate::cutover) struct Rolling<'h, 'r> {
     remote: &'h mut Remote<'r>,
     running: Vec<&'h Member>,
     stopped: Vec<&'h Member>,
+    /// The other chains that this run has seen voting. One that stops must not count as idle.
+    voting: BTreeSet<String>,
 }
 
 impl<'h, 'r> Rolling<'h, 'r> {
     pub(in crate::cutover) fn new(remote: &'h mut Remote<'r>, horcrux: &'h Horcrux) -> Self {
         let (running, stopped) = horcrux.0.iter().partition(|member| member.unit.is_running());
-        Self { remote, running, stopped }
+        Self { remote, running, stopped, voting: BTreeSet::new() }
     }
 
     pub(in crate::cutover) fn take_out(mut self, nodes: &[NodeFacts]) -> Result<()> {
@@ -114,6 +125,9 @@ impl<'h, 'r> Rolling<'h, 'r> {
             if is_done { &mut rotation.done } else { &mut rotation.remaining }.push(member.id());
         }
 
+        let warnings = self.idle_warnings()?;
+        warnings.lines().for_each(|line| self.remote.note(format_args!("{line}")));
+
         // A machine that an earlier run has left stopped comes first, or the quorum could be lost.
         for member in std::mem::take(&mut self.stopped) {
             self.restart(member, nodes)?;
@@ -121,7 +135,6 @@ impl<'h, 'r> Rolling<'h, 'r> {
             rotation.done.push(member.id());
         }
 
-        self.warn_of_idle_chains()?;
         self.wait_for_votes()?;
         while !rotation.remaining.is_empty() {
             let leader = self.leader()?;
@@ -142,18 +155,14 @@ impl<'h, 'r> Rolling<'h, 'r> {
         Ok(())
     }
 
-    /// Such a chain may have halted, or an earlier run may have stopped its votes.
-    fn warn_of_idle_chains(&mut self) -> Result<()> {
-        let votes = self.votes()?;
-        let voting = voting_heights(&votes);
-        let chains: BTreeSet<&String> = votes.iter().flat_map(Votes::keys).collect();
-        let own = self.remote.request.chain.as_str();
-        for chain in chains.into_iter().filter(|it| *it != own && !voting.contains_key(*it)) {
-            self.remote.note(format_args!(
-                "WARNING: Horcrux is NOT VOTING on chain {chain}, so nothing waits for its votes."
-            ));
-        }
-        Ok(())
+    /// One line for each idle chain. It may have halted, or an earlier run may have stopped its votes.
+    pub(in crate::cutover) fn idle_warnings(&mut self) -> Result<String> {
+        let (_, mut idle) = split_chains(&self.votes()?);
+        idle.remove(self.remote.request.chain.as_str());
+        Ok(idle
+            .iter()
+            .map(|chain| format!("WARNING: Horcrux is NOT VOTING on chain {chain}.\n"))
+            .collect())
     }
 
     fn member(&self, id: &str) -> Option<&'h Member> {
@@ -188,16 +197,25 @@ impl<'h, 'r> Rolling<'h, 'r> {
 
     /// Waits until each running machine has recorded a new precommit of every other chain.
     pub(in crate::cutover) fn wait_for_votes(&mut self) -> Result<()> {
-        let mut heights = voting_heights(&self.votes()?);
-        heights.remove(self.remote.request.chain.as_str());
+        let before = self.votes()?;
+        self.voting.extend(split_chains(&before).0);
+        self.voting.remove(self.remote.request.chain.as_str());
+        let heights: Vec<(String, i64)> = (self.voting.iter())
+            .map(|chain| (chain.clone(), newest_vote(&before, chain).map_or(0, |vote| vote.height)))
+            .collect();
+        let first_lagging = |votes: &[Votes]| {
+            heights
+                .iter()
+                .find_map(|(chain, height)| Some((chain, lagging(votes, chain, *height)?)))
+        };
 
         let deadline = Instant::now() + VOTE_TIMEOUT;
-        while let Some((chain, index)) = lagging(&heights, &self.votes()?) {
+        while let Some((chain, index)) = first_lagging(&self.votes()?) {
             if let Some(member) = self.running.get(index).filter(|_| Instant::now() >= deadline) {
                 let Signer { host, unit, .. } = &member.signer;
                 return Err(format!(
-                    "{host}: Horcrux has recorded no vote of chain {chain} for {} s. See \
-                     `journalctl -u {unit}` there",
+                    "{host}: Horcrux has recorded no vote of chain {chain} for {} s. Check its shard, \
+                     and see `journalctl -u {unit}` there",
                     VOTE_TIMEOUT.as_secs()
                 ));
             }

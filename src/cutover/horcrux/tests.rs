@@ -1,4 +1,4 @@
-use super::rolling::{Rotation, lagging, parse_votes, voting_heights};
+use super::rolling::{Rotation, lagging, newest_vote, parse_votes, split_chains};
 use super::*;
 use crate::cutover::node::NodeSettings;
 use crate::cutover::request::Node;
@@ -82,12 +82,17 @@ fn no_leader_restarts_and_every_restart_gets_a_leader_with_an_empty_cache() {
 #[test]
 fn every_machine_must_record_a_new_precommit_of_every_voting_chain() {
     let read = |texts: [&str; 2]| texts.map(parse_votes);
-    let heights =
-        voting_heights(&read(["9 3 1 a-1\n5 3 900 idle-1", "7 3 90 a-1\n5 3 900 idle-1"]));
-    assert_eq!(heights, [("a-1".to_owned(), 9)].into());
+    let before = read(["9 3 1 a\n5 3 900 idle\nmoved b", "7 3 90 a\n5 3 900 idle\n4 3 0 b"]);
+    assert_eq!(split_chains(&before), (["a".to_owned()].into(), ["idle".to_owned()].into()));
+    assert_eq!(newest_vote(&before, "a").unwrap().height, 9);
 
-    assert_eq!(lagging(&heights, &read(["10 3 0 a-1", "9 3 0 a-1"])), Some(("a-1", 1)));
-    assert_eq!(lagging(&heights, &read(["10 2 0 a-1", "10 3 0 a-1"])), Some(("a-1", 0)));
-    assert_eq!(lagging(&heights, &read(["10 3 0 a-1", "11 2 0 a-1"])), None);
-    assert_eq!(lagging(&heights, &read(["9 3 0 a-1", ""])), None, "it is being moved too");
+    for (texts, machine) in [
+        (["10 3 0 a", "9 3 0 a"], Some(1)),
+        (["10 2 0 a", "10 3 0 a"], Some(0)),
+        (["10 3 0 a", ""], Some(1)),
+        (["10 3 0 a", "11 2 0 a"], None),
+        (["9 3 0 a", "moved a"], None),
+    ] {
+        assert_eq!(lagging(&read(texts), "a", 9), machine, "{texts:?}");
+    }
 }

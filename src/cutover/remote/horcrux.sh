@@ -54,10 +54,15 @@ addresses_of() {
     done
 }
 
-# horcrux_votes HOME KEYS: prints the last height, the step and the age in seconds of each chain's votes.
+# horcrux_votes HOME KEYS: prints the last height, the step and the age in seconds of each chain's votes,
+# or that its shard was moved.
 horcrux_votes() {
     local chain file state now height
     printf -v now '%(%s)T' -1
+    for file in "$2"/old-signer/*_shard.json{,.link}; do
+        chain=${file##*/} chain=${chain%_shard.json*}
+        [[ -e $2/${chain}_shard.json ]] || printf 'moved %s\n' "$chain"
+    done
     for chain in "$2"/*_shard.json; do
         chain=${chain##*/} chain=${chain%_shard.json} file=$1/state/${chain}_priv_validator_state.json
         [[ -f $file ]] || continue

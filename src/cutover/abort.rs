@@ -2,7 +2,7 @@
 //!
 //! Nothing is undone until the cosigners confirm that the key can no longer become active, and no
 //! other signer is seen to have taken over. Nothing is started: the operator gets the commands for the
-//! units that were running before.
+//! units that may run.
 
 use cosigner_monitor::BlockVote;
 
@@ -38,27 +38,35 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
         commands.push(systemctl(remote, signer, "restart"));
     } else {
-        for member in horcrux.iter().flat_map(|horcrux| &horcrux.0) {
-            let words = ["restore_shard", member.home(), &member.keys(), request.chain.as_str()];
-            remote.ssh.run(&member.signer.host, &words)?;
-        }
         let mut units = Vec::new();
         for signer in &request.signers {
             units.push(SignerUnit::read(remote, signer, key)?);
         }
         // Two of these would each sign from its own state.
         let is_exclusive = matches!(request.program, Program::Tmkms | Program::Kms);
-        let chosen = choose(&units).filter(|_| is_exclusive);
-        for unit in &units {
-            if unit.was_running() && chosen.is_some_and(|chosen| chosen != unit.signer) {
-                let Signer { host, unit, .. } = unit.signer;
+        let only = is_exclusive.then(|| only_signer(&units)).transpose()?;
+
+        for member in horcrux.iter().flat_map(|horcrux| &horcrux.0) {
+            let words = ["restore_shard", member.home(), &member.keys(), request.chain.as_str()];
+            remote.ssh.run(&member.signer.host, &words)?;
+        }
+        for unit @ SignerUnit { signer, .. } in &units {
+            let is_standby = only.is_some_and(|only| only != *signer);
+            if is_standby && unit.could_start() {
+                let Signer { host, unit, .. } = signer;
                 remote.note(format_args!(
-                    "WARNING: {host}: {unit} must stay stopped, because another of the signers has signed later."
+                    "WARNING: {host}: {unit} stays blocked, because only one signer may run."
                 ));
                 continue;
             }
-            let start = unit.unblock(remote)?;
-            commands.extend(shared.map(|_| systemctl(remote, unit.signer, "restart")).or(start));
+
+            unit.unblock(remote)?;
+            if shared.is_some() {
+                commands.push(systemctl(remote, signer, "restart"));
+            } else if !is_standby && !unit.now.is_running() && !unit.now.is_masked() {
+                let action = if unit.was_enabled() { "start" } else { "enable --now" };
+                commands.push(systemctl(remote, signer, action));
+            }
         }
     }
 
@@ -82,7 +90,8 @@ pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
 
     let advice = if !is_any_running(remote)? {
         "None of the old signer's units is running. Unless another signer has taken over, the \
-         validator is NOT VOTING until you start the old signer, without its standbys."
+         validator is NOT VOTING until you start the old signer. Of several tmkms or \
+         cosmos/kms, start only the one with the highest state."
     } else if request.program == Program::Horcrux {
         "After an abort, each Horcrux needs a restart before it signs the chain again."
     } else {
@@ -124,15 +133,14 @@ fn check_no_other_signer(
     key: &PublicKey,
     shared: Option<&Horcrux>,
 ) -> Result<&'static str> {
-    // A damaged state file may be the reason for the abort.
-    let read = |remote: &mut Remote<'_>| remote.readable_states(&remote.request.signers, key);
+    remote.states(key).map_err(needs_state)?;
     let may_be_signing = match shared {
         Some(horcrux) => horcrux.0.iter().any(Member::has_shard),
         None => is_any_running(remote)?,
     };
-    let verdict = (!may_be_signing).then(|| final_state::watch(remote, &read)).transpose()?;
+    let verdict = (!may_be_signing).then(|| final_state::watch(remote, key)).transpose()?;
 
-    let (cluster, states) = (remote.cluster()?, read(remote)?);
+    let (cluster, states) = (remote.cluster()?, remote.states(key)?);
     let blocks = cluster.latest_blocks();
     let evidence = match verdict {
         Some(Verdict::StillSigning(evidence)) => Some(evidence),
@@ -147,7 +155,7 @@ fn check_no_other_signer(
 
     let is_missing =
         blocks.is_some_and(|it| it.vote == BlockVote::Absent && it.height > states.height());
-    Ok(if is_missing && states.last().is_some() {
+    Ok(if is_missing {
         "If no other signer can take over, run"
     } else {
         "The blocks could NOT show whether another signer has taken over.\nMake sure that none has, \
@@ -164,10 +172,18 @@ struct SignerUnit<'r> {
     last: Option<Hrs>,
 }
 
-/// The only signer that may run: one that is running, or else the one that has signed last.
-fn choose<'r>(units: &[SignerUnit<'r>]) -> Option<&'r Signer> {
-    let candidates = units.iter().filter(|unit| unit.was_running());
-    candidates.max_by_key(|unit| (unit.now.is_running(), unit.last)).map(|unit| unit.signer)
+/// The signer with the highest state. No other may be running or enabled.
+fn only_signer<'r>(units: &[SignerUnit<'r>]) -> Result<&'r Signer> {
+    let only = units.iter().max_by_key(|it| (it.last, it.now.is_running(), it.could_start()));
+    let only = only.ok_or("no signer was named")?.signer;
+    match units.iter().find(|unit| unit.signer != only && !unit.now.is_held()) {
+        Some(SignerUnit { signer: Signer { host, unit, .. }, .. }) => Err(format!(
+            "{host}: stop and disable {unit} first. Only one signer may run, and {} on {} has the \
+             highest state",
+            only.unit, only.host
+        )),
+        None => Ok(only),
+    }
 }
 
 impl<'r> SignerUnit<'r> {
@@ -178,32 +194,37 @@ impl<'r> SignerUnit<'r> {
             signer,
             before: before.map(|(state, file_state)| (state.to_owned(), file_state.to_owned())),
             now: remote.unit_state(signer)?,
-            last: remote.readable_states(std::slice::from_ref(signer), key)?.last(),
+            last: remote.states_of(std::slice::from_ref(signer), key).map_err(needs_state)?.last(),
         })
     }
 
-    /// Without a record, that cannot be ruled out.
-    fn was_running(&self) -> bool {
-        match &self.before {
-            Some((state, _)) => !matches!(state.as_str(), "inactive" | "failed"),
-            None => self.now.is_running() || !self.now.is_masked(),
-        }
+    fn was_enabled(&self) -> bool {
+        self.before.as_ref().is_some_and(|(_, file_state)| file_state == "enabled")
     }
 
-    /// Returns the command that starts the unit, unless it is running or was a stopped standby.
-    fn unblock(&self, remote: &mut Remote<'_>) -> Result<Option<String>> {
+    /// Whether only its block is known to keep it from running.
+    fn could_start(&self) -> bool {
+        let was_running = |(state, _): &(String, String)| state != "inactive";
+        self.was_enabled() || self.before.as_ref().is_some_and(was_running)
+    }
+
+    fn unblock(&self, remote: &mut Remote<'_>) -> Result<()> {
         let Signer { host, unit, .. } = self.signer;
-        if let Some((_, file_state)) = &self.before {
-            if file_state == "enabled" {
-                remote.ssh.run(host, &["enable_without_start", unit])?;
-            }
+        if self.was_enabled() {
+            remote.ssh.run(host, &["enable_without_start", unit])?;
+        }
+        if self.before.is_some() {
             remote.ssh.run(host, &["unblock_unit", unit])?;
         }
-
-        let action = if self.before.is_some() { "start" } else { "enable --now" };
-        let needs_start = self.was_running() && !self.now.is_running();
-        Ok(needs_start.then(|| systemctl(remote, self.signer, action)))
+        Ok(())
     }
+}
+
+fn needs_state(error: String) -> String {
+    format!(
+        "{error}. The old signer must not start without its state. If the file is lost, write one \
+         with a height above the chain's"
+    )
 }
 
 fn systemctl(remote: &Remote<'_>, signer: &Signer, action: &str) -> String {

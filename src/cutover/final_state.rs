@@ -4,15 +4,12 @@ use std::time::Instant;
 
 use super::Result;
 use super::remote::Remote;
-use super::states::States;
 use super::watch::{Verdict, Watch};
+use crate::types::PublicKey;
 
 /// Polls until there is a verdict.
-pub(super) fn watch(
-    remote: &mut Remote<'_>,
-    read: &dyn Fn(&mut Remote<'_>) -> Result<States>,
-) -> Result<Verdict> {
-    let mut watch = Watch::new(remote.request, read(remote)?);
+pub(super) fn watch(remote: &mut Remote<'_>, key: &PublicKey) -> Result<Verdict> {
+    let mut watch = Watch::new(remote.request, remote.states(key)?);
     remote.note(format_args!("Watching the old signer's state."));
 
     let started = Instant::now();
@@ -23,7 +20,7 @@ pub(super) fn watch(
         // Once the key is active, a vote in a block may be the cosigners' own.
         let blocks = cluster.latest_blocks().filter(|_| cluster.is_staged());
 
-        if let Some(verdict) = watch.observe(elapsed, blocks, read(remote)?) {
+        if let Some(verdict) = watch.observe(elapsed, blocks, remote.states(key)?) {
             return Ok(verdict);
         }
     }

@@ -115,20 +115,11 @@ impl Remote<'_> {
         Ok(NodeReport::parse(&self.ssh.run(&facts.node.host, &words)?))
     }
 
-    /// Like [`Self::states`], but skips each file that is unreadable or of another key.
-    pub(super) fn readable_states(
-        &mut self,
-        signers: &[Signer],
-        key: &PublicKey,
-    ) -> Result<States> {
-        let mut files = Vec::new();
-        for signer in signers {
-            for (name, path) in states::paths(self.request.program, signer) {
-                let content = self.ssh.call(&signer.host, &["read_state", &path])?.output;
-                files.extend(StateFile::parse(name, content, self.request, key));
-            }
-        }
-        Ok(States(files))
+    /// The state of a restarted node. It is empty unless the file is that of the validator's key.
+    pub(super) fn node_states(&mut self, signer: &Signer, key: &PublicKey) -> Result<States> {
+        let content = self.ssh.call(&signer.host, &["read_state", &signer.file])?.output;
+        let file = StateFile::parse(states::STATE_NAME, content, self.request, key);
+        Ok(States(file.into_iter().collect()))
     }
 
     pub(super) fn unit_state(&mut self, signer: &Signer) -> Result<Unit> {
@@ -145,9 +136,13 @@ impl Remote<'_> {
     }
 
     pub(super) fn states(&mut self, key: &PublicKey) -> Result<States> {
+        self.states_of(&self.request.signers, key)
+    }
+
+    pub(super) fn states_of(&mut self, signers: &[Signer], key: &PublicKey) -> Result<States> {
         let request = self.request;
         let mut files = Vec::new();
-        for signer @ Signer { host, .. } in &request.signers {
+        for signer @ Signer { host, .. } in signers {
             for (name, path) in states::paths(request.program, signer) {
                 let content = self.ssh.run(host, &["read_state", &path])?;
                 let file = StateFile::parse(name, content, request, key);

@@ -39,13 +39,13 @@ impl<'n> RestartedNode<'n> {
         key: &'n PublicKey,
     ) -> Result<Self> {
         let had_laddr = !remote.node_settings(node)?.laddr().is_empty();
-        let mut states = remote.readable_states(&remote.request.signers, key)?;
+        let mut states = remote.node_states(signer, key)?;
         let mut is_running = remote.unit_state(signer)?.is_running();
         // The node has signed with its own key while no run was watching.
         if !is_covered(remote, &states)? {
             remote.ssh.run(&node.host, &["disable_unit", &signer.unit])?;
             is_running = false;
-            states = remote.readable_states(&remote.request.signers, key)?;
+            states = remote.node_states(signer, key)?;
             cover(remote, &states)?;
         }
 
@@ -74,7 +74,7 @@ impl<'n> RestartedNode<'n> {
     /// Fails if the node is not going to vote through the cosigners.
     pub(super) fn check(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         let (Node { host, directory }, unit) = (self.node, &self.signer.unit);
-        let last = remote.readable_states(&remote.request.signers, self.key)?.last();
+        let last = remote.node_states(self.signer, self.key)?.last();
         if last.is_some() && last != self.last {
             self.stop(remote)?;
             return Err(format!(
@@ -113,9 +113,7 @@ impl<'n> RestartedNode<'n> {
         stopped
             .map_err(|error| format!("STOP THE NODE NOW: it can sign with its own key. {error}"))?;
 
-        let covered = remote
-            .readable_states(&remote.request.signers, self.key)
-            .and_then(|it| cover(remote, &it));
+        let covered = remote.node_states(self.signer, self.key).and_then(|it| cover(remote, &it));
         covered.map_err(|error| {
             format!("the node was STOPPED, because it could sign with its own key file. {error}")
         })

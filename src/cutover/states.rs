@@ -6,7 +6,7 @@ use super::Result;
 use super::request::{Program, Request, Signer};
 use crate::types::{Hrs, PublicKey, Signature, Verifier};
 
-const STATE_NAME: &str = "priv_validator_state.json";
+pub(super) const STATE_NAME: &str = "priv_validator_state.json";
 const SHARE_STATE_NAME: &str = "share_sign_state.json";
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -75,7 +75,7 @@ impl<'s, 'r> Steps<'s, 'r> {
         let Setup { key, old_signer, .. } = self.setup;
         old_signer.check_retired(self.remote)?;
 
-        match final_state::watch(self.remote, &|remote| remote.states(key))? {
+        match final_state::watch(self.remote, key)? {
             Verdict::Stopped(states) => old_signer.check_retired(self.remote).map(|()| states),
             Verdict::StillSigning(evidence) => {
                 if !matches!(self.advice, Advice::Active) {

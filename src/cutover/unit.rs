@@ -74,10 +74,13 @@ impl Unit {
         Err(format!("unit {} {problem}", self.name))
     }
 
+    /// Whether it is stopped, and stays so through a reboot. The operator may also have deleted it.
+    pub(super) fn is_held(&self) -> bool {
+        !self.is_running() && matches!(self.file_state(), "disabled" | "static" | "masked" | "")
+    }
+
     pub(super) fn check_stopped(&self) -> Result<()> {
-        // The operator may have deleted the unit after the cutover.
-        if !self.is_running() && matches!(self.file_state(), "disabled" | "static" | "masked" | "")
-        {
+        if self.is_held() {
             return Ok(());
         }
         Err(format!(

@@ -93,7 +93,9 @@ class Cluster(ExitStack):
 
         for home in self.homes:
             config = home / "cosigner.toml"
-            text, count = re.subn(r'(?ms)^(\[ops\].*?^listen = ")[^"]*', rf"\g<1>{self.reserve_address()}", config.read_text())
+            text, count = re.subn(
+                r'(?ms)^(\[ops\].*?^listen = ")[^"]*', rf"\g<1>{self.reserve_address()}", config.read_text()
+            )
             assert count == 1
             config.write_text(text)
             self.spawn(BINARY, "start", "--home", home, log=home.with_suffix(".log"))

@@ -70,9 +70,13 @@ class Lab:
         write(LAB / "etc/shadow", "".join(f"{name}:*:19000::::::\n" for name in USERS))
         write(LAB / "etc/hosts", f"127.0.0.1 localhost {socket.gethostname()}\n")
         # As on RHEL, sudo does not search /usr/local/bin.
-        write(LAB / "etc/sudoers", "Defaults secure_path=/usr/local/sbin:/usr/sbin:/usr/bin\noperator ALL=NOPASSWD: ALL\n")
+        write(
+            LAB / "etc/sudoers", "Defaults secure_path=/usr/local/sbin:/usr/sbin:/usr/bin\noperator ALL=NOPASSWD: ALL\n"
+        )
         # Without the user's own configuration, no login succeeds.
-        write(LAB / "desk/root/.ssh/config", f"IdentityFile {LAB}/key\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n")
+        write(
+            LAB / "desk/root/.ssh/config", f"IdentityFile {LAB}/key\nStrictHostKeyChecking accept-new\nLogLevel ERROR\n"
+        )
         shell(f"""
             ssh-keygen -qt ed25519 -N '' -f key
             for file in etc/*; do mount --bind $file /$file; done
@@ -84,13 +88,17 @@ class Lab:
     def boot(self, host: str) -> None:
         for user in "root", "operator":
             write(LAB / host / "home" / user / ".bashrc", "printf 'A login message'\n")
-        options = f"ListenAddress {host}\nHostKey {LAB}/key\nAuthorizedKeysFile {LAB}/key.pub\nStrictModes no\nPidFile none\n"
+        options = (
+            f"ListenAddress {host}\nHostKey {LAB}/key\nAuthorizedKeysFile {LAB}/key.pub\nStrictModes no\nPidFile none\n"
+        )
         write(LAB / host / "sshd_config", options)
 
         shell(f"ip address add {host}/32 dev lo; mkdir {host}/lib {host}/system; chmod 0644 key.pub")
         mounts = "mount --bind home /home; mount --bind lib /var/lib; mount --bind system /etc/systemd/system"
         log = LAB / host / "sshd.log"
-        self.sshd[host] = spawn(f"cd {host}; exec unshare -m sh -ec '{mounts}; exec /usr/sbin/sshd -Def $PWD/sshd_config'", log)
+        self.sshd[host] = spawn(
+            f"cd {host}; exec unshare -m sh -ec '{mounts}; exec /usr/sbin/sshd -Def $PWD/sshd_config'", log
+        )
         wait_until(lambda: "listening" in log.read_text(), f"sshd on {host}")
 
     def on(self, host: str, command: str) -> str:
@@ -146,7 +154,9 @@ class Lab:
             shell(f"mv shares/cosigner-{number} {host}/lib/cosigner; mkdir -m 0700 /run/{host}")
             settings = LAB / host / "lib/cosigner/cosigner.toml"
             settings.write_text(re.sub(r'(?m)^(listen = ")[\d.]+', rf"\g<1>{host}", settings.read_text()))
-            self.add_unit(host, "cosigner", f"RUNTIME_DIRECTORY=/run/{host} exec cosigner start --home /var/lib/cosigner")
+            self.add_unit(
+                host, "cosigner", f"RUNTIME_DIRECTORY=/run/{host} exec cosigner start --home /var/lib/cosigner"
+            )
         self.add_unit(NODE, "relay", f"exec cosigner relay start --config {LAB}/relay.toml")
         wait_until(lambda: all(map(self.is_ready, COSIGNERS)), "the cosigners")
 

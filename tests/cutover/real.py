@@ -18,12 +18,16 @@ from world import documented_arguments
 
 NAMESPACES = ["unshare", "--mount", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]
 ARGUMENTS = {kind: documented_arguments(kind) for kind in ("node", "kms")}
-KEY, STATE, CONFIG = (GAIA / path for path in ("config/priv_validator_key.json", "data/priv_validator_state.json", "config/config.toml"))
+KEY, STATE, CONFIG = (
+    GAIA / path for path in ("config/priv_validator_key.json", "data/priv_validator_state.json", "config/config.toml")
+)
 
 
 def cut_over(arguments: str, code: int = 0) -> str:
     command = ["cosigner", "cutover", *shlex.split(arguments)]
-    result = subprocess.run(command, input="", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT)
+    result = subprocess.run(
+        command, input="", stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT
+    )
     assert result.returncode == code, result.stdout
     return result.stdout
 
@@ -107,7 +111,19 @@ TESTS: dict[str, Callable[[Lab], None]] = {
 
 def run_isolated(name: str, programs: list[str]) -> subprocess.CompletedProcess[str]:
     # The shell is the first process, and reaps the units that have stopped.
-    command = [*NAMESPACES, "bash", "-c", '"$@"; exit $?', "bash", sys.executable, "-B", __file__, "--inside", name, *programs]
+    command = [
+        *NAMESPACES,
+        "bash",
+        "-c",
+        '"$@"; exit $?',
+        "bash",
+        sys.executable,
+        "-B",
+        __file__,
+        "--inside",
+        name,
+        *programs,
+    ]
     return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 

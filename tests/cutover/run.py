@@ -117,7 +117,11 @@ def run_the_node_in_the_unit(world: World) -> None:
 
 def use_a_proxy(world: World) -> None:
     for number in 11, 12, 13:
-        world.edit(f"10.0.0.{number}/.horcrux/config.yaml", f'{world.cluster.laddr}\ngrpcAddr: ""', "tcp://127.0.0.1:9\ngrpcAddr: :5555")
+        world.edit(
+            f"10.0.0.{number}/.horcrux/config.yaml",
+            f'{world.cluster.laddr}\ngrpcAddr: ""',
+            "tcp://127.0.0.1:9\ngrpcAddr: :5555",
+        )
 
 
 # The old signer, the expected error, and the mistake.
@@ -145,10 +149,22 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "does not exist", lambda w: w.retype("gaiad", "gaia")),
     ("node", "not this node", name_another_node),
     ("node", "may only start a container", lambda w: w.write(f"{w.units[0]}/MainPID", "0")),
-    ("node", "above all tables", lambda w: w.edit(CONFIG, 'priv_validator_laddr = ""\n[rpc]', '[rpc]\npriv_validator_laddr = ""')),
+    (
+        "node",
+        "above all tables",
+        lambda w: w.edit(CONFIG, 'priv_validator_laddr = ""\n[rpc]', '[rpc]\npriv_validator_laddr = ""'),
+    ),
     ("node", "[priv-validator]", lambda w: w.edit(CONFIG, "[p2p]", "[priv-validator]")),
-    ("node", "default priv_validator_state_file", lambda w: w.edit(CONFIG, "[rpc]", 'priv_validator_state_file = "s"\n[rpc]')),
-    ("node", "Give that node a copy", lambda w: w.write(CONFIG.replace(".gaia", ".consumer"), f'priv_validator_key_file = "{w.dir / KEY}"')),
+    (
+        "node",
+        "default priv_validator_state_file",
+        lambda w: w.edit(CONFIG, "[rpc]", 'priv_validator_state_file = "s"\n[rpc]'),
+    ),
+    (
+        "node",
+        "Give that node a copy",
+        lambda w: w.write(CONFIG.replace(".gaia", ".consumer"), f'priv_validator_key_file = "{w.dir / KEY}"'),
+    ),
     ("node", "is read-only", lambda w: (w.dir / NODE / "system").rmdir()),
     ("node", "Replace the link", lambda w: link(w, KEY.replace(".gaia", ".consumer"), KEY)),
     ("node", "is a link", lambda w: w.write(f"{w.units[0]}/FragmentPath", f"{w.dir}/bin/ssh")),
@@ -172,7 +188,11 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("tmkms", "is read-only", lambda w: (w.dir / "10.0.0.5/system").rmdir()),
     ("cometkms", "keeps its state in", lambda w: w.edit(f"{w.units[1]}/ExecStart", ".cmkms", ".other")),
     ("tmkms", "does not run cosmos/kms", lambda w: w.retype("--from tmkms", "--from kms")),
-    ("tmkms", "must serve only", lambda w: w.edit("10.0.0.5/tmkms.toml", "[[v", '[[validator]]\nchain_id = "juno-1"\n[[v')),
+    (
+        "tmkms",
+        "must serve only",
+        lambda w: w.edit("10.0.0.5/tmkms.toml", "[[v", '[[validator]]\nchain_id = "juno-1"\n[[v'),
+    ),
     ("tmkms", "new signer dials", lambda w: w.edit(CONFIG, w.cluster.laddr, "")),
     ("tmkms", "cosigners' key", lambda w: w.edit(f"{NODE}/rpc.reply", w.address, "00")),
     ("kms", "must serve only", lambda w: w.edit("10.0.0.5/.kms/kms.yaml", "chains:", "chains:\n  - id: juno-1")),
@@ -184,7 +204,11 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("shared", "keep a quorum", lambda w: w.write(f"{w.units[2]}/ActiveState", "failed")),
     ("shared", "on one line", lambda w: w.edit(HORCRUX_CONFIG, ":9\n", ":9\n  connPubKey: x\n")),
     ("shared", "Pass --node for each", lambda w: report(w, nodes=[w.cluster.validator] * 4)),
-    ("shared", "no relay of its own", lambda w: w.retype("10.0.0.3 .gaia", f"10.0.0.3 .gaia --node root@{NODE} .gaia/.")),
+    (
+        "shared",
+        "no relay of its own",
+        lambda w: w.retype("10.0.0.3 .gaia", f"10.0.0.3 .gaia --node root@{NODE} .gaia/."),
+    ),
     ("shared", "Replace the link", lambda w: link(w, "10.0.0.12/keys/consumer-1_shard.json", w.shard("10.0.0.12"))),
 ]
 
@@ -200,7 +224,15 @@ def test_mistakes_are_found_before_anything_changes() -> None:
 def test_usage() -> None:
     with staged("node") as world:
         arguments = world.arguments
-        for extra in ("--watch 0", "--node a b", "--check --abort", "--signer a b c", "--cosigner", "--home --check", "--chek"):
+        for extra in (
+            "--watch 0",
+            "--node a b",
+            "--check --abort",
+            "--signer a b c",
+            "--cosigner",
+            "--home --check",
+            "--chek",
+        ):
             world.arguments = f"{arguments} {extra}"
             assert world.run(2) == []
         world.arguments = f"{arguments} --check"
@@ -264,7 +296,9 @@ def test_node_stays_stopped_until_activation() -> None:
 
         # The key is suspended while the command is running.
         report(world)
-        commands = world.run(1, "suspended", after=at("disable_unit", "/bin/sed -i s/staged/suspended/g ../*/status.reply"))
+        commands = world.run(
+            1, "suspended", after=at("disable_unit", "/bin/sed -i s/staged/suspended/g ../*/status.reply")
+        )
         assert "begin" not in commands[-1]
 
 
@@ -417,7 +451,9 @@ def abort(kind: str) -> None:
             commands = world.abort(0, "stays staged")
             assert world.signer_files() == before
             assert not any(word in command for command in commands for word in ("enable_unit", "restart"))
-            assert all(re.search(rf"ssh root@{unit.split('/')[0]} systemctl (re)?start", world.output) for unit in stopped)
+            assert all(
+                re.search(rf"ssh root@{unit.split('/')[0]} systemctl (start|restart)", world.output) for unit in stopped
+            )
             world.abort(0, "No cutover is unfinished")
             assert world.signer_files() == before
 
@@ -429,7 +465,9 @@ def abort(kind: str) -> None:
 
 def test_abort_needs_every_cosigner_and_ends_a_running_cutover() -> None:
     with staged("kms") as world:
-        commands = world.run(1, "another run", after=at("block_unit", "/bin/sed -i 's/$/ aborting/' ../*/.gaia/*.unfinished"))
+        commands = world.run(
+            1, "another run", after=at("block_unit", "/bin/sed -i 's/$/ aborting/' ../*/.gaia/*.unfinished")
+        )
         assert not any(" begin " in command for command in commands)
 
         world.write("10.0.0.13/approve.reply", "chain test-1: DO NOT START its old signer.")
@@ -453,23 +491,39 @@ def test_abort_starts_no_standby() -> None:
         assert world.signer_files() == before
 
 
-def test_abort_lets_only_one_of_two_signers_run() -> None:
+def test_abort_lets_only_the_signer_with_the_highest_state_run() -> None:
+    def standby_after(interruption: str, state: str) -> World:
+        """The standby takes over once the primary is blocked. It is in `state` when the run ends."""
+        world = World(first.cluster, first.chain, "tmkms")
+        world.add_signer("10.0.0.6", "tmkms", "state.json")
+        world.write(f"{world.units[1]}/ActiveState", "inactive")
+        world.arguments += " --signer root@10.0.0.6 tmkms state.json"
+        world.run(1, after=at(interruption, "exit 255"))
+        world.edit("10.0.0.6/state.json", "100", "500")
+        world.write("height", "500")
+        world.write(f"{world.units[1]}/ActiveState", state)
+        return world
+
     with staged("tmkms") as first:
-        # The standby takes over, and is either blocked too or still running.
-        for interruption, starts in ("begin", ["ssh root@10.0.0.6 systemctl start tmkms"]), ("block_unit", []):
-            world = World(first.cluster, first.chain, "tmkms")
-            world.add_signer("10.0.0.6", "tmkms", "state.json")
-            world.write(f"{world.units[1]}/ActiveState", "inactive")
-            world.arguments += " --signer root@10.0.0.6 tmkms state.json"
-            take_over = f'[[ $command != block_unit* || $host != *.5 ]] || echo active >"$WORLD/{world.units[1]}/ActiveState"'
-            world.run(1, after=f"{take_over}; {at(interruption, 'exit 255')}")
-
-            world.abort(0, "10.0.0.5: tmkms must stay stopped")
+        for interruption, state, starts in [
+            ("begin", "inactive", ["ssh root@10.0.0.6 systemctl start tmkms"]),
+            ("block_unit", "active", []),
+        ]:
+            world = standby_after(interruption, state)
+            world.abort(0, "10.0.0.5: tmkms stays blocked")
             assert re.findall("ssh .*", world.output) == starts
-            assert world.read(f"{world.units[0]}/UnitFileState") == "disabled" and list(world.dir.glob("10.0.0.5/system/*/*"))
+            assert world.read(f"{world.units[0]}/UnitFileState") == "disabled"
+            assert list(world.dir.glob("10.0.0.5/system/*/*"))
+
+        # A standby that is running or enabled with a lower state is not taken for the signer.
+        world = standby_after("block_unit", "activating")
+        world.edit("10.0.0.6/state.json", "500", "100")
+        for state in "activating", "inactive":
+            world.write(f"{world.units[1]}/ActiveState", state)
+            assert "unblock_unit" not in "".join(world.abort(1, "10.0.0.6: stop and disable tmkms first"))
 
 
-def test_abort_needs_no_state_file_and_leaves_no_approval() -> None:
+def test_abort_needs_the_state_and_leaves_no_approval() -> None:
     with staged("kms") as world:
         world.run(1, after=at("begin", "exit 255"))
         world.retype(".gaia", ".gaiad")
@@ -483,14 +537,23 @@ def test_abort_needs_no_state_file_and_leaves_no_approval() -> None:
 
         (world.dir / "marker").rename(marker)
         world.write("10.0.0.5/.kms/state/test-1.json", "")
+        world.abort(1, "test-1.json is not a state file. The old signer must not start without its state")
+        world.write("10.0.0.5/.kms/state/test-1.json", '{"height": "900", "round": 0, "step": 3}')
         world.abort(0, "could NOT show whether another signer")
 
 
 def test_shared_horcrux_keeps_waiting_for_a_chain_that_stops() -> None:
     with staged("shared") as world:
         stop = 'for unit in "$WORLD"/*/units/horcrux; do touch "$unit/stuck"; done; touch -d 2001-01-01 ../*/.horcrux/state/juno*'
-        commands = world.run(1, after=at("restart_without", stop), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255")
+        commands = world.run(
+            1, after=at("restart_without", stop), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255"
+        )
         assert sum(" restart_without " in command for command in commands) == 1
+
+        # A rerun cannot tell that from a halted chain, even if it has to start every machine.
+        for unit in world.units:
+            world.write(f"{unit}/ActiveState", "inactive")
+        world.run(0, "NOT VOTING on chain juno-1")
 
 
 def test_shared_horcrux_restarts_in_turn() -> None:
@@ -508,7 +571,11 @@ def test_shared_horcrux_restarts_in_turn() -> None:
 
 def test_shared_horcrux_waits_for_a_machine_that_does_not_rejoin() -> None:
     with staged("shared") as world:
-        commands = world.run(1, after=at("restart_without", "touch units/horcrux/stuck"), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255")
+        commands = world.run(
+            1,
+            after=at("restart_without", "touch units/horcrux/stuck"),
+            before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255",
+        )
         assert sum(" restart_without " in command for command in commands) == 1
 
         # A machine that was left stopped is restarted before any other stops.

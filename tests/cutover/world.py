@@ -143,7 +143,9 @@ class World:
         if self.kind == "cometkms":
             self.write(f"{unit}/ExecStart", f"{{ argv[]=cmkms start --home {self.dir}/{host}/.cmkms ; pid=1 }}")
         if self.kind == "tmkms":
-            self.write(f"{unit}/ExecStart", f"{{ argv[]=tmkms start -c {self.dir}/{host}/tmkms.toml {SECRET} ; pid=1 }}")
+            self.write(
+                f"{unit}/ExecStart", f"{{ argv[]=tmkms start -c {self.dir}/{host}/tmkms.toml {SECRET} ; pid=1 }}"
+            )
             self.write(
                 f"{host}/tmkms.toml",
                 f'[[chain]]\nid = "{self.chain}" # {SECRET}\nstate_file = "{self.dir}/{host}/{state}"\n'
@@ -258,14 +260,18 @@ class SharedHorcrux(World):
             self.write(f"{host}/keys/juno-1_shard.json", SECRET)
             (self.dir / self.shard(host)).rename(self.dir / host / f"keys/{chain}_shard.json")
             self.write(f"{host}/shard", f"keys/{chain}_shard.json")
-            self.edit(f"{host}/.horcrux/config.yaml", "grpcAddr", f"{self.OTHER_NODE}keyDir: {self.dir}/{host}/keys\ngrpcAddr")
+            self.edit(
+                f"{host}/.horcrux/config.yaml", "grpcAddr", f"{self.OTHER_NODE}keyDir: {self.dir}/{host}/keys\ngrpcAddr"
+            )
 
         for node in "10.0.0.2", "10.0.0.3":
             laddr = f"tcp://{cluster.reserve_address()}"
             self.add_node(node, laddr)
             self.arguments += f" --node root@{node} .gaia"
             for host in self.hosts:
-                self.edit(f"{host}/.horcrux/config.yaml", "chainNodes:", f'chainNodes:\n- privValAddr: "{laddr}" # {node}')
+                self.edit(
+                    f"{host}/.horcrux/config.yaml", "chainNodes:", f'chainNodes:\n- privValAddr: "{laddr}" # {node}'
+                )
                 report = json.loads(self.read(f"{host}/doctor.reply"))
                 last = report["findings"][-1]
                 report["findings"].append(last | {"relay": last["relay"] | {"node": laddr}})

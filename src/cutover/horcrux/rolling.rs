@@ -157,7 +157,8 @@ impl<'h, 'r> Rolling<'h, 'r> {
 
     /// One line for each idle chain. It may have halted, or an earlier run may have stopped its votes.
     pub(in crate::cutover) fn idle_warnings(&mut self) -> Result<String> {
-        let (_, mut idle) = split_chains(&self.votes()?);
+        let (_, mut idle) =
+            split_chains(&self.read_votes(&[self.running.as_slice(), &self.stopped].concat())?);
         idle.remove(self.remote.request.chain.as_str());
         Ok(idle
             .iter()
@@ -225,10 +226,14 @@ impl<'h, 'r> Rolling<'h, 'r> {
     }
 
     fn votes(&mut self) -> Result<Vec<Votes>> {
+        self.read_votes(&self.running.clone())
+    }
+
+    fn read_votes(&mut self, members: &[&Member]) -> Result<Vec<Votes>> {
         let read = |member: &&Member| {
             let words = ["horcrux_votes", member.home(), &member.keys()];
             self.remote.ssh.run(&member.signer.host, &words).map(|text| parse_votes(&text))
         };
-        self.running.iter().map(read).collect()
+        members.iter().map(read).collect()
     }
 }

@@ -55,7 +55,8 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
             if is_standby && unit.could_start() {
                 let Signer { host, unit, .. } = signer;
                 remote.note(format_args!(
-                    "WARNING: {host}: {unit} stays blocked, because only one signer may run."
+                    "WARNING: {host}: {unit} stays blocked by its drop-in \
+                     zz-cosigner-cutover.conf, because only one signer may run."
                 ));
                 continue;
             }
@@ -63,9 +64,8 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
             unit.unblock(remote)?;
             if shared.is_some() {
                 commands.push(systemctl(remote, signer, "restart"));
-            } else if !is_standby && !unit.now.is_running() && !unit.now.is_masked() {
-                let action = if unit.was_enabled() { "start" } else { "enable --now" };
-                commands.push(systemctl(remote, signer, action));
+            } else if !is_standby {
+                commands.extend(unit.start_command(remote, is_exclusive));
             }
         }
     }
@@ -174,9 +174,19 @@ struct SignerUnit<'r> {
 
 /// The signer with the highest state. No other may be running or enabled.
 fn only_signer<'r>(units: &[SignerUnit<'r>]) -> Result<&'r Signer> {
-    let only = units.iter().max_by_key(|it| (it.last, it.now.is_running(), it.could_start()));
-    let only = only.ok_or("no signer was named")?.signer;
-    match units.iter().find(|unit| unit.signer != only && !unit.now.is_held()) {
+    let rank =
+        |it: &&SignerUnit| (it.last, it.now.can_start(), it.now.is_running(), it.could_start());
+    let SignerUnit { signer: only, now, .. } =
+        units.iter().max_by_key(rank).ok_or("no signer was named")?;
+    if !now.can_start() {
+        return Err(format!(
+            "{}: {} has the highest state, but is masked or deleted. Copy {} over the state of the \
+             signer that should run",
+            only.host, only.unit, only.file
+        ));
+    }
+
+    match units.iter().find(|unit| unit.signer != *only && !unit.now.is_held()) {
         Some(SignerUnit { signer: Signer { host, unit, .. }, .. }) => Err(format!(
             "{host}: stop and disable {unit} first. Only one signer may run, and {} on {} has the \
              highest state",
@@ -208,6 +218,19 @@ impl<'r> SignerUnit<'r> {
         self.was_enabled() || self.before.as_ref().is_some_and(was_running)
     }
 
+    /// `None` if it is running, or is a spare of a cluster and was not running before.
+    fn start_command(&self, remote: &Remote<'_>, is_only: bool) -> Option<String> {
+        let remark = match &self.before {
+            _ if self.now.is_running() || !self.now.can_start() => return None,
+            _ if is_only => "",
+            Some((state, _)) if state == "inactive" => return None,
+            Some(_) => "",
+            None => "    # only if it was running before the cutover",
+        };
+        let action = if self.was_enabled() { "start" } else { "enable --now" };
+        Some(systemctl(remote, self.signer, action) + remark)
+    }
+
     fn unblock(&self, remote: &mut Remote<'_>) -> Result<()> {
         let Signer { host, unit, .. } = self.signer;
         if self.was_enabled() {
@@ -222,8 +245,9 @@ impl<'r> SignerUnit<'r> {
 
 fn needs_state(error: String) -> String {
     format!(
-        "{error}. The old signer must not start without its state. If the file is lost, write one \
-         with a height above the chain's"
+        "{error}. The old signer must not start without its state, so restore that file. A standby \
+         that has never signed can have a copy of the primary's. Otherwise write one whose height \
+         is 10 above the latest block of a synced node: the signer votes only from there on"
     )
 }
 

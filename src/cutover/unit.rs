@@ -29,6 +29,11 @@ impl Unit {
         self.file_state() == "masked"
     }
 
+    /// A deleted unit has no file state.
+    pub(super) fn can_start(&self) -> bool {
+        !matches!(self.file_state(), "masked" | "")
+    }
+
     /// The services that systemd stops together with this one.
     pub(super) fn dependents(&self) -> Option<String> {
         let lists = ["RequiredBy", "BoundBy", "ConsistsOf"].map(|name| self.properties.get(name));

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 
 from cluster import BINARY, Cluster, wait_until
 from world import CHANGES, CONFIG, KEY, NODE, SECRET, STATE, SharedHorcrux, Step, World, is_change, label
@@ -391,7 +392,7 @@ def linked_key(target: str, is_moved: bool) -> None:
 def test_moved_shard_shares_no_file_with_another_chain() -> None:
     """The manual's `shred` would destroy the other chain's shard through a link."""
     with staged("shared") as world:
-        symbolic, hard, _ = (world.dir / world.shard(host) for host in world.hosts)
+        symbolic, hard = (world.dir / world.shard(host) for host in ("10.0.0.11", "10.0.0.12"))
         for shard, make_link in (symbolic, os.symlink), (hard, os.link):
             shard.replace(shard.with_name("juno-1_shard.json"))
             make_link(shard.with_name("juno-1_shard.json"), shard)
@@ -458,7 +459,14 @@ def abort(kind: str) -> None:
             assert world.signer_files() == before
 
         # No approval has survived, so one more does not activate the key.
-        begin = ["begin", "--json", "--state-file", world.dir / "state.json", "--home", world.cluster.homes[1]]
+        begin: list[str | Path] = [
+            "begin",
+            "--json",
+            "--state-file",
+            world.dir / "state.json",
+            "--home",
+            world.cluster.homes[1],
+        ]
         world.write("state.json", json.dumps({"height": world.read("height"), "round": 0, "step": 3}))
         assert json.loads(world.cluster.run(*begin))["state"] == "pending"
 
@@ -515,12 +523,26 @@ def test_abort_lets_only_the_signer_with_the_highest_state_run() -> None:
             assert world.read(f"{world.units[0]}/UnitFileState") == "disabled"
             assert list(world.dir.glob("10.0.0.5/system/*/*"))
 
+        world = standby_after("block_unit", "inactive")
+        world.write(f"{world.units[1]}/UnitFileState", "masked")
+        world.abort(1, "has the highest state, but is masked")
+        world.write("10.0.0.5/tmkms/state.json", world.read("10.0.0.6/state.json"))
+        world.abort(0, "ssh root@10.0.0.5 systemctl start tmkms")
+
         # A standby that is running or enabled with a lower state is not taken for the signer.
         world = standby_after("block_unit", "activating")
         world.edit("10.0.0.6/state.json", "500", "100")
         for state in "activating", "inactive":
             world.write(f"{world.units[1]}/ActiveState", state)
             assert "unblock_unit" not in "".join(world.abort(1, "10.0.0.6: stop and disable tmkms first"))
+
+
+def test_abort_starts_no_spare_of_a_cluster() -> None:
+    with staged("cometkms") as world:
+        world.write(f"{world.units[2]}/ActiveState", "inactive")
+        world.run(1, before=at("begin", "exit 255"))
+        world.abort()
+        assert re.findall(r"ssh root@(\S+)", world.output) == ["10.0.0.11", "10.0.0.12"]
 
 
 def test_abort_needs_the_state_and_leaves_no_approval() -> None:

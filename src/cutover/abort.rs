@@ -20,6 +20,10 @@ use crate::types::{Hrs, PublicKey};
 pub(crate) const MAY_ABORT: &str =
     "is staged on every cosigner, with no pending approval: its old signer may be started again";
 
+const NONE_IS_RUNNING: &str = "None of the old signer's units is running. Unless another signer has \
+    taken over, the validator is NOT VOTING until you start the old signer. Of several tmkms or \
+    cosmos/kms, start only the one with the highest state.";
+
 /// Returns the report.
 pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> {
     let request = remote.request;
@@ -70,15 +74,18 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
         }
     }
 
-    remote.check_marker(&marker)?;
-    remote.remove_marker()?;
     let mut text =
         format!("The cutover is aborted, and the key of chain {} stays staged.\n", request.chain);
     if !commands.is_empty() {
         text +=
             &format!("The validator may NOT BE VOTING. {condition} these commands, 15 s apart:\n");
         text.extend(commands.iter().map(|command| format!("  {command}\n")));
+    } else if !is_any_running(remote)? {
+        text += &format!("{NONE_IS_RUNNING}\n");
     }
+
+    remote.check_marker(&marker)?;
+    remote.remove_marker()?;
     Ok(text)
 }
 
@@ -89,9 +96,7 @@ pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
     request.nodes.iter().try_for_each(|node| remote.node_settings(node).map(drop))?;
 
     let advice = if !is_any_running(remote)? {
-        "None of the old signer's units is running. Unless another signer has taken over, the \
-         validator is NOT VOTING until you start the old signer. Of several tmkms or \
-         cosmos/kms, start only the one with the highest state."
+        NONE_IS_RUNNING
     } else if request.program == Program::Horcrux {
         "After an abort, each Horcrux needs a restart before it signs the chain again."
     } else {
@@ -180,8 +185,8 @@ fn only_signer<'r>(units: &[SignerUnit<'r>]) -> Result<&'r Signer> {
         units.iter().max_by_key(rank).ok_or("no signer was named")?;
     if !now.can_start() {
         return Err(format!(
-            "{}: {} has the highest state, but is masked or deleted. Copy {} over the state of the \
-             signer that should run",
+            "{}: {} has the highest state, but is masked or deleted. Unmask or reinstall it, or \
+             copy {} over the state of the signer that should run",
             only.host, only.unit, only.file
         ));
     }

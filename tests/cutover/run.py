@@ -544,6 +544,14 @@ def test_abort_starts_no_spare_of_a_cluster() -> None:
         world.abort()
         assert re.findall(r"ssh root@(\S+)", world.output) == ["10.0.0.11", "10.0.0.12"]
 
+        # The operator has stopped all of them before a rerun, so none is known to have been running.
+        world = World(world.cluster, world.chain, "cometkms")
+        world.run(1, after=at("write_marker", "exit 255"))
+        for unit in world.units:
+            world.write(f"{unit}/ActiveState", "inactive")
+        world.run(1, before=at("begin", "exit 255"))
+        world.abort(0, "validator is NOT VOTING")
+
 
 def test_abort_needs_the_state_and_leaves_no_approval() -> None:
     with staged("kms") as world:

@@ -82,6 +82,8 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
         text.extend(commands.iter().map(|command| format!("  {command}\n")));
     } else if !is_any_running(remote)? {
         text += &format!("{NONE_IS_RUNNING}\n");
+    } else {
+        text += "The old signer is running. Check that the validator is voting.\n";
     }
 
     remote.check_marker(&marker)?;

@@ -121,6 +121,13 @@ fn begin_approval_is_discarded_if_its_command_has_exited() {
     let mut migration = Migration::new(ClusterSpec::file(1));
     let mut approving = begin_at_prompt(&migration.cluster);
     migration.cluster.pause(1);
+    // SIGSTOP takes effect later, and a thread that is still running would read the answer.
+    let threads = format!("/proc/{}/task", migration.cluster.pid(1));
+    let is_stopped = |thread: std::io::Result<fs::DirEntry>| {
+        let status = fs::read_to_string(thread.unwrap().path().join("status"));
+        status.is_ok_and(|status| status.contains("T (stopped)"))
+    };
+    wait::until(TIMEOUT, || threads.clone(), || fs::read_dir(&threads).unwrap().all(is_stopped));
     approving.answer(true).unwrap();
     drop(approving);
     migration.cluster.resume(1);

@@ -58,7 +58,7 @@ fn staged_key_does_not_affect_other_chains() {
     second.split(&cluster, &["--state-later"]);
 
     while_voting(&mut mock_node, || {
-        assert!(second.import_all(&cluster).contains("run `cosigner begin`"));
+        assert!(second.import_all(&cluster).contains("`cosigner begin` activates it"));
         cluster.ids().into_iter().for_each(|id| wait_recovered(&cluster, id));
         assert!(cluster.ids().into_iter().all(|id| has_staged_key(cluster.home(id))));
         wait_finding(&cluster, 1, "key_staged");

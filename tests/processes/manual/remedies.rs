@@ -81,12 +81,9 @@ fn remedy_activates_a_staged_key() {
         let (mut machines, mut node) = staged_cluster();
         machines.write(FIRST, "root/FILE", &last_signed().cometbft());
 
-        // A remedy may name the script instead, which `scripts/test cutover` runs.
-        let begin = find_command(&mut machines, FIRST, "key_staged").unwrap_or_else(|| {
-            assert!(machines.run(FIRST, "cosigner status").contains("`cosigner cutover"));
-            "cosigner begin --state-file FILE".to_owned()
-        });
-        propose_and_approve(&mut machines, &begin);
+        // `scripts/test cutover` runs the remedy's command, which needs ssh.
+        assert_eq!(command_for(&mut machines, FIRST, "key_staged"), "cosigner cutover");
+        propose_and_approve(&mut machines, "cosigner begin --state-file FILE");
         assert_signs_after(&mut node, LAST_HEIGHT);
     });
 }

@@ -163,5 +163,7 @@ fn every_command_with_the_flags_for_scripts_is_tested() {
         rust_code(&["tests"]).into_values().filter(|text| text.contains("support::script::"));
     let tests: String = tests.collect();
     names.retain(|name| ![" ", "\""].iter().any(|end| tests.contains(&format!("\"{name}{end}"))));
-    assert_eq!(names, ["cutover"], "only tests/cutover/run.py can run that one");
+    // tests/cutover/run.py has the machines that this one needs.
+    names.retain(|name| name != "cutover");
+    assert!(names.is_empty(), "{names:?}");
 }

@@ -1,10 +1,11 @@
 //! Interprets the old signer's state files, as `begin` will.
 
 use cosigner_engine::sign_state::read_state;
+use cosigner_home::state::is_valid_signature;
 
 use super::Result;
 use super::request::{Program, Request, Signer};
-use crate::types::{Hrs, PublicKey, Signature, Verifier};
+use crate::types::{Hrs, PublicKey};
 
 pub(super) const STATE_NAME: &str = "priv_validator_state.json";
 const SHARE_STATE_NAME: &str = "share_sign_state.json";
@@ -36,10 +37,7 @@ impl StateFile {
         request: &Request,
         key: &PublicKey,
     ) -> Result<Self> {
-        let verify = |message: &[u8], signature: &[u8]| {
-            let signature = Signature::new(key.algorithm(), signature);
-            Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
-        };
+        let verify = |message: &[u8], signature: &[u8]| is_valid_signature(key, message, signature);
         let Request { program, chain, .. } = request;
         let mark =
             read_state(program.dialect(), name, &content, chain, &verify).map_err(|error| {

@@ -46,7 +46,7 @@ pub use import::{Import, ImportEffect, import};
 pub use init::{Init, init};
 pub use raise::{Raise, raise};
 pub use rejoin::rejoin;
-pub(crate) use replicated::is_valid_signature;
+pub use replicated::is_valid_signature;
 pub use reset::{ErasedWatermark, reset};
 pub use select::{chosen_key, no_chain, unknown_chain};
 pub use trust_disk::trust_disk;

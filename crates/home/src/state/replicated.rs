@@ -44,7 +44,7 @@ pub(super) fn valid_signatures<'s>(
 }
 
 /// Whether `signature` is valid for `message` under `key`. An invalid key verifies nothing.
-pub(crate) fn is_valid_signature(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
+pub fn is_valid_signature(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
     let signature = Signature::new(key.algorithm(), signature);
     Verifier::new(key).is_ok_and(|verifier| verifier.accepts(message, &signature))
 }

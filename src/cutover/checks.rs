@@ -35,7 +35,7 @@ pub(super) struct Setup {
 pub(super) struct Checks<'c, 'r> {
     pub(super) remote: &'c mut Remote<'r>,
     pub(super) key: PublicKey,
-    /// Whether the marker exists. The old signer and its node may then be stopped.
+    /// Whether every node has the marker. The old signer and its node may then be stopped.
     pub(super) is_rerun: bool,
 }
 
@@ -142,8 +142,8 @@ impl Checks<'_, '_> {
         let user = self.remote.ssh.run(host, &["data_user", &signer.unit, directory])?;
         if !self.is_rerun && !machine.has_network_namespace(user.trim()) {
             return Err(format!(
-                "{host}: unit {} is not this node, or runs it in a container: none of its \
-                 processes has a file open in {directory}/data, and uses this machine's network. \
+                "{host}: unit {} is not this node, or runs it in a container. One of its \
+                 processes must have a file open in {directory}/data and use this machine's network. \
                  Check the names, or cut over by hand",
                 signer.unit
             ));
@@ -299,7 +299,7 @@ impl Checks<'_, '_> {
 
         if !evidence.has_rpc {
             let height =
-                if evidence.node_height.is_none() { "the state's height, or " } else { "" };
+                if evidence.node_height.is_none() { "the state's height and " } else { "" };
             self.remote.note(format_args!(
                 "WARNING: the cosigners have no `rpc` or are too old, so {height}the blocks cannot \
                  be checked."

@@ -6,6 +6,7 @@
 
 use cosigner_monitor::BlockVote;
 
+use super::cluster::address;
 use super::horcrux::{self, Horcrux, Member};
 use super::marker::Marker;
 use super::remote::Remote;
@@ -30,6 +31,7 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
     let marker = Marker::new(request, true);
     remote.write_marker(&marker)?;
     withdraw(remote)?;
+    stop_switched_node(remote, key)?;
 
     let horcrux =
         (request.program == Program::Horcrux).then(|| horcrux::read(remote)).transpose()?;
@@ -38,6 +40,7 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 
     let mut commands = Vec::new();
     if let Some((node, signer)) = request.signing_node() {
+        remote.ssh.run(&node.host, &["restore_key", &node.directory, &address(key)])?;
         remote.ssh.run(&node.host, &["set_laddr", &node.directory, ""])?;
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
         commands.push(systemctl(remote, signer, "restart"));
@@ -109,6 +112,16 @@ pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
     Ok(format!("No cutover is unfinished, and no approval is pending.\n{advice}\n"))
 }
 
+/// A node that has started early is running, but is not the old signer.
+fn stop_switched_node(remote: &mut Remote<'_>, key: &PublicKey) -> Result<()> {
+    let Some((node, signer)) = remote.request.signing_node() else { return Ok(()) };
+    let has_key = remote.ssh.call(&node.host, &["has_key", &node.directory, &address(key)])?;
+    if has_key.code == 0 && remote.node_settings(node)?.laddr().is_empty() {
+        return Ok(());
+    }
+    remote.stop_node((node, signer), key)
+}
+
 fn is_any_running(remote: &mut Remote<'_>) -> Result<bool> {
     let mut is_any_running = false;
     for signer in &remote.request.signers {
@@ -145,7 +158,7 @@ fn check_no_other_signer(
         Some(horcrux) => horcrux.0.iter().any(Member::has_shard),
         None => is_any_running(remote)?,
     };
-    let verdict = (!may_be_signing).then(|| final_state::watch(remote, key)).transpose()?;
+    let verdict = (!may_be_signing).then(|| final_state::watch(remote, key, None)).transpose()?;
 
     let (cluster, states) = (remote.cluster()?, remote.states(key)?);
     let blocks = cluster.latest_blocks();

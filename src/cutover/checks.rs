@@ -132,7 +132,10 @@ impl Checks<'_, '_> {
             ));
         }
         settings.check_can_switch(laddr).map_err(on(host))?;
-        self.remote.ssh.run(host, &["check_node_files", directory, &address(&self.key)])?;
+        // An earlier run has checked the files, and may have moved the key.
+        if !self.is_rerun {
+            self.remote.ssh.run(host, &["check_node_files", directory, &address(&self.key)])?;
+        }
         if request.moves_key() {
             self.remote.ssh.run(host, &["check_key_can_move", directory])?;
         }

@@ -31,16 +31,25 @@ impl OldSigner {
         }
     }
 
-    pub(super) fn retire(&self, remote: &mut Remote<'_>, nodes: &[NodeFacts]) -> Result<()> {
+    pub(super) fn retire(
+        &self,
+        remote: &mut Remote<'_>,
+        nodes: &[NodeFacts],
+        key: &PublicKey,
+    ) -> Result<()> {
         if let Some(horcrux) = self.shared() {
             return Rolling::new(remote, horcrux).take_out(nodes);
         }
 
         remote.note(format_args!("Stopping and disabling the old signer."));
+        if let Some(node) = remote.request.signing_node() {
+            return remote.stop_node(node, key);
+        }
+
         let chain = remote.request.chain.as_str();
         for signer @ Signer { host, unit, .. } in &remote.request.signers {
             // A masked standby has no settings to show that it serves only this chain.
-            if matches!(self, Self::Node) || remote.unit_state(signer)?.is_masked() {
+            if remote.unit_state(signer)?.is_masked() {
                 remote.ssh.run(host, &["disable_unit", unit])?;
             } else {
                 remote.ssh.run(host, &["block_unit", unit, chain])?;

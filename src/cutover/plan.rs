@@ -20,43 +20,52 @@ pub(super) enum Step {
     WriteMarker,
     /// Leaves the old signer unable to sign the chain.
     RetireSigners,
-    /// Reads the final state, and fails if anything is still signing.
-    Watch,
     /// Points the node at its new signer. It then ignores its key file, even if it is started by
     /// mistake.
     SetLaddr,
-    Activate,
-    /// Comes after the activation, because a node that starts without its key resets its state file.
+    /// Also copies the state file, which a node resets when it starts without its key.
     MoveKey,
+    /// Starts the node if something can tell it its public key.
+    StartNodeEarly,
+    /// Reads the final state, and fails if anything is still signing.
+    Watch,
+    Activate,
+    /// Starts the node, unless it is running.
     StartNode,
     AwaitVote,
     RemoveMarker,
 }
 
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 10] = [
     Step::WriteMarker,
     Step::RetireSigners,
-    Step::Watch,
     Step::SetLaddr,
-    Step::Activate,
     Step::MoveKey,
+    Step::StartNodeEarly,
+    Step::Watch,
+    Step::Activate,
     Step::StartNode,
     Step::AwaitVote,
     Step::RemoveMarker,
 ];
 
 pub(super) fn plan(program: Program, progress: Progress) -> Vec<Step> {
-    let first = match progress {
-        Progress::Staged => Step::WriteMarker,
-        Progress::PartlyActive => Step::Watch,
-        Progress::Active => Step::MoveKey,
-        Progress::Finished => return vec![Step::AwaitVote],
-    };
+    let is_node = program == Program::Cometbft;
+    let is_staged = progress == Progress::Staged;
+    let needs_activation = is_staged || progress == Progress::PartlyActive;
+    let is_unfinished = progress != Progress::Finished;
 
-    let changes_node =
-        |step: &Step| matches!(step, Step::SetLaddr | Step::MoveKey | Step::StartNode);
-    let remaining = STEPS.into_iter().skip_while(|step| *step != first);
-    remaining.filter(|step| program == Program::Cometbft || !changes_node(step)).collect()
+    let is_needed = |step: &Step| match step {
+        Step::WriteMarker => is_staged,
+        // An earlier run may have started the node.
+        Step::RetireSigners => is_staged || (is_node && needs_activation),
+        Step::SetLaddr | Step::StartNodeEarly => is_node && is_staged,
+        Step::MoveKey | Step::StartNode => is_node && is_unfinished,
+        Step::Watch | Step::Activate => needs_activation,
+        Step::AwaitVote => true,
+        Step::RemoveMarker => is_unfinished,
+    };
+    STEPS.into_iter().filter(is_needed).collect()
 }
 
 #[cfg(test)]
@@ -88,6 +97,8 @@ mod tests {
         fn explore(mut self, program: Program, interruptions: u8) {
             let is_node = program == Program::Cometbft;
             let (mut is_watched, mut has_voted) = (false, false);
+            // An earlier run has started it, so this one has not seen it ask for a signer.
+            let mut is_node_unknown = self.is_node_started;
             let interrupt = |world: Self| {
                 if let Some(left) = interruptions.checked_sub(1) {
                     world.explore(program, left);
@@ -98,18 +109,21 @@ mod tests {
                 match step {
                     Step::WriteMarker => self.has_marker = true,
                     Step::RetireSigners => {
-                        assert!(self.has_marker && self.approvals == 0);
-                        self.is_retired = true;
+                        assert!(self.has_marker && self.approvals <= is_node.into());
+                        (self.is_retired, self.is_node_started) = (true, false);
+                        is_node_unknown = false;
                     }
-                    Step::Watch => is_watched = self.is_retired,
+                    Step::Watch => is_watched = self.is_retired && !is_node_unknown,
                     Step::SetLaddr => self.has_laddr = true,
                     Step::Activate => {
-                        assert!(is_watched && self.has_laddr == is_node && !self.is_key_moved);
+                        assert!(
+                            is_watched && self.has_laddr == is_node && self.is_key_moved == is_node
+                        );
                         interrupt(Self { approvals: 1, ..self });
                         self.approvals = 2;
                     }
-                    Step::MoveKey => self.is_key_moved = self.approvals == 2,
-                    Step::StartNode => {
+                    Step::MoveKey => self.is_key_moved = self.is_retired,
+                    Step::StartNodeEarly | Step::StartNode => {
                         assert!(self.has_laddr && self.is_key_moved);
                         self.is_node_started = true;
                     }

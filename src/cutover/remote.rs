@@ -122,6 +122,18 @@ impl Remote<'_> {
         Ok(States(file.into_iter().collect()))
     }
 
+    /// Stops and disables a node that has signed with its own key file.
+    pub(super) fn stop_node(
+        &mut self,
+        (node, signer): (&Node, &Signer),
+        key: &PublicKey,
+    ) -> Result<()> {
+        let (chain, settings) = (self.request.chain.as_str(), self.node_settings(node)?);
+        let words =
+            ["stop_node", &signer.unit, &node.directory, chain, settings.laddr(), &key.base64()];
+        self.ssh.run(&node.host, &words).map(drop)
+    }
+
     pub(super) fn unit_state(&mut self, signer: &Signer) -> Result<Unit> {
         self.unit(signer, "unit_state")
     }
@@ -144,7 +156,11 @@ impl Remote<'_> {
         let mut files = Vec::new();
         for signer @ Signer { host, .. } in signers {
             for (name, path) in states::paths(request.program, signer) {
-                let content = self.ssh.run(host, &["read_state", &path])?;
+                let words = match request.signing_node() {
+                    Some((node, _)) => ["read_node_state", &node.directory],
+                    None => ["read_state", &path],
+                };
+                let content = self.ssh.run(host, &words)?;
                 let file = StateFile::parse(name, content, request, key);
                 files.push(file.map_err(|error| format!("{host}: {path} {error}"))?);
             }

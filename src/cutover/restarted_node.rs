@@ -16,7 +16,8 @@ use crate::types::{Hrs, PublicKey};
 /// A starting node exits if its signer is late, so one restart is no failure.
 const MAX_STARTS: usize = 3;
 
-const SET_LADDR: &str = "Set it there, and in whatever writes that file. See docs/networks.md";
+pub(super) const SET_LADDR: &str =
+    "Set it there, and in whatever writes that file. See docs/networks.md";
 
 pub(super) struct RestartedNode<'n> {
     node: &'n Node,

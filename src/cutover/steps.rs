@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::advice::Advice;
 use super::checks::Setup;
 use super::cluster::{Cluster, Cosigner, address};
+use super::early_node::EarlyNode;
 use super::horcrux::Rolling;
 use super::marker::Marker;
 use super::plan::Step;
@@ -27,6 +28,7 @@ pub(super) struct Steps<'s, 'r> {
     setup: &'s Setup,
     advice: &'s mut Advice,
     final_states: Option<FinalStates>,
+    early_node: Option<EarlyNode<'s>>,
     node: Option<RestartedNode<'s>>,
     /// The result for the operator.
     pub(super) report: String,
@@ -38,7 +40,8 @@ impl<'s, 'r> Steps<'s, 'r> {
         setup: &'s Setup,
         advice: &'s mut Advice,
     ) -> Self {
-        Self { remote, setup, advice, final_states: None, node: None, report: String::new() }
+        let report = String::new();
+        Self { remote, setup, advice, final_states: None, early_node: None, node: None, report }
     }
 
     pub(super) fn run(&mut self, step: Step) -> Result<()> {
@@ -50,20 +53,29 @@ impl<'s, 'r> Steps<'s, 'r> {
                 *self.advice = Advice::Unfinished;
                 self.remote.write_marker(&Marker::new(request, false))?;
             }
-            (Step::RetireSigners, _) => old_signer.retire(self.remote, nodes)?,
-            (Step::Watch, _) => self.final_states = Some(self.watch()?),
+            (Step::RetireSigners, _) => {
+                old_signer.retire(self.remote, nodes, key)?;
+                old_signer.check_retired(self.remote)?;
+            }
             (Step::SetLaddr, Some((node, _))) if let Some(laddr) = laddr => {
+                self.remote.check_marker(&Marker::new(request, false))?;
                 let words = ["set_laddr", &node.directory, &laddr.to_string()];
                 self.remote.ssh.run(&node.host, &words)?;
             }
-            (Step::Activate, _) => self.activate()?,
             (Step::MoveKey, Some((node, _))) if request.moves_key() => {
                 self.remote.ssh.run(&node.host, &["move_key", &node.directory, &address(key)])?;
             }
+            (Step::StartNodeEarly, Some((_, signer)))
+                if let Some((facts, laddr)) = nodes.first().zip(laddr.as_ref()) =>
+            {
+                self.early_node = EarlyNode::start(self.remote, (facts, signer), key, laddr)?;
+            }
+            (Step::Watch, _) => self.final_states = Some(self.watch()?),
+            (Step::Activate, _) => self.activate()?,
             (Step::StartNode, Some(node)) => {
                 self.node = Some(RestartedNode::start(self.remote, node, key)?);
             }
-            (Step::SetLaddr | Step::MoveKey | Step::StartNode, _) => {}
+            (Step::SetLaddr | Step::MoveKey | Step::StartNodeEarly | Step::StartNode, _) => {}
             (Step::AwaitVote, _) => self.await_vote()?,
             (Step::RemoveMarker, _) => self.remote.remove_marker()?,
         }
@@ -73,14 +85,18 @@ impl<'s, 'r> Steps<'s, 'r> {
     fn watch(&mut self) -> Result<FinalStates> {
         let request = self.remote.request;
         let Setup { key, old_signer, .. } = self.setup;
-        old_signer.check_retired(self.remote)?;
+        let verdict = final_state::watch(self.remote, key, self.early_node.as_mut())?;
+        let mut running_node = self.early_node.as_mut().filter(|node| !node.is_stopped());
+        running_node.as_mut().map_or(Ok(()), |node| node.check(self.remote))?;
 
-        match final_state::watch(self.remote, key)? {
+        match verdict {
+            Verdict::Stopped(states) if running_node.is_some() => Ok(states),
             Verdict::Stopped(states) => old_signer.check_retired(self.remote).map(|()| states),
             Verdict::StillSigning(evidence) => {
                 if !matches!(self.advice, Advice::Active) {
                     *self.advice = Advice::Abort(request.clone().into());
                 }
+                running_node.map_or(Ok(()), |node| node.stop(self.remote))?;
                 Err(format!(
                     "the old signer is STILL SIGNING: {evidence}. Find the signer that was not \
                      named or stopped, such as a standby"

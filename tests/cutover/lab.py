@@ -50,12 +50,12 @@ def spawn(script: str, log: Path) -> int:
 
 
 class Lab:
-    def __init__(self, programs: list[Path]) -> None:
+    def __init__(self, programs: list[Path], needs_our_vote: bool = False) -> None:
         self.sshd: dict[str, int] = {}
         self.isolate([BINARY, *programs])
         for host in NODE, SIGNER, *COSIGNERS:
             self.boot(host)
-        self.address = self.start_chain()
+        self.address = self.start_chain(needs_our_vote)
 
     def isolate(self, programs: list[Path]) -> None:
         shell("ip link set lo up; mount -t tmpfs run /run; mount -t tmpfs shm /dev/shm; mkdir /run/sshd")
@@ -114,15 +114,16 @@ class Lab:
     def logins(self) -> dict[str, int]:
         return {host: (LAB / host / "sshd.log").read_text().count("Accepted publickey") for host in self.sshd}
 
-    def start_chain(self) -> str:
-        """The other validator has enough power to continue without ours. Returns our address."""
+    def start_chain(self, needs_our_vote: bool) -> str:
+        """Returns our validator's address."""
         homes = [GAIA, LAB / "sentry"]
         keys = []
         for home in homes:
             shell(f"cometbft init --home {home}")
             keys.append(json.loads((home / "config/priv_validator_key.json").read_text()))
         genesis = json.loads((GAIA / "config/genesis.json").read_text()) | {"chain_id": CHAIN}
-        genesis["validators"] = [{"pub_key": key["pub_key"], "power": power} for key, power in zip(keys, ["1", "99"])]
+        powers = ["99" if needs_our_vote else "1", "99"]
+        genesis["validators"] = [{"pub_key": key["pub_key"], "power": power} for key, power in zip(keys, powers)]
 
         for home in homes:
             write(home / "config/genesis.json", json.dumps(genesis))
@@ -137,7 +138,7 @@ class Lab:
 
         shell(f"cp {GAIA}/config/priv_validator_key.json .; chown -R gaia: {GAIA}")
         spawn("exec cometbft start --home sentry", LAB / "sentry.log")
-        wait_until(self.height, "the first block")
+        wait_until(lambda: needs_our_vote or self.height(), "the first block")
         return str(keys[0]["address"])
 
     def start_cosigners(self, node: str) -> None:

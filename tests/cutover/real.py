@@ -82,10 +82,28 @@ def node_that_restores_its_files(lab: Lab) -> None:
     lab.wait_for_vote()
 
     assert "STOPPED" in cut_over(ARGUMENTS["node"], 1) and not lab.is_running(NODE, "gaiad")
-    assert "was not started" in cut_over(ARGUMENTS["node"], 1) and not lab.is_running(NODE, "gaiad")
+    assert "STOPPED" in cut_over(ARGUMENTS["node"], 1) and lab.key_state() == "staged"
     for file in CONFIG, LAB / "config.toml":
         configure(file, priv_validator_laddr='"tcp://127.0.0.1:26659"')
     assert "priv_validator_key.json (STILL IN PLACE" in cut_over(ARGUMENTS["node"])
+
+
+def chain_that_halts(lab: Lab) -> None:
+    """A vote that anything refused would halt this chain permanently. The first cutover is aborted."""
+    lab.add_unit(NODE, "gaiad", START_NODE)
+    lab.start_cosigners("tcp://127.0.0.1:26659")
+    lab.wait_for_vote()
+
+    key = KEY.read_text()
+    with subprocess.Popen(["cosigner", "cutover", *shlex.split(ARGUMENTS["node"])]) as first:
+        wait_until(lambda: '"0"' in STATE.read_text() and shell("ss -Hltn src 127.0.0.1:26657"), "the early start")
+        first.terminate()
+    cut_over(f"{ARGUMENTS['node']} --abort")
+    assert KEY.read_text() == key and KEY.owner() == "gaia" and not (GAIA / "old-signer").exists()
+    lab.on(NODE, "systemctl restart gaiad")
+
+    lab.wait_for_vote()
+    assert "contains the cosigners' vote" in cut_over(ARGUMENTS["node"])
 
 
 def standby_that_takes_over(lab: Lab) -> None:
@@ -93,9 +111,10 @@ def standby_that_takes_over(lab: Lab) -> None:
     lab.add_unit(NODE, "gaiad", START_NODE)
     lab.start_cosigners("tcp://127.0.0.1:26659")
     lab.wait_for_vote()
+    lab.on(NODE, "mkdir .standby; cp -a .gaia/config .standby")
     take_over = f"""
         until [[ $(systemctl show --value -p ActiveState gaiad) == inactive ]]; do sleep 0.05; done
-        cp -a .gaia .standby; {START_NODE.replace(".gaia", ".standby")}"""
+        cp -a .gaia/data .standby; {START_NODE.replace(".gaia", ".standby")}"""
     lab.add_unit(NODE, "standby", take_over)
 
     assert "STILL SIGNING" in cut_over(f"{ARGUMENTS['node']} --watch 60", 1)
@@ -105,7 +124,8 @@ def standby_that_takes_over(lab: Lab) -> None:
 
 
 TESTS: dict[str, Callable[[Lab], None]] = {
-    test.__name__: test for test in (own_key, remote_signer, node_that_restores_its_files, standby_that_takes_over)
+    test.__name__: test
+    for test in (own_key, remote_signer, node_that_restores_its_files, chain_that_halts, standby_that_takes_over)
 }
 
 
@@ -139,7 +159,7 @@ def measure(programs: list[str]) -> int:
 def main(arguments: list[str]) -> int:
     if arguments[:1] == ["--inside"]:
         assert os.getppid() == 1, "not in its own namespaces"
-        TESTS[arguments[1]](Lab(list(map(Path, arguments[2:]))))
+        TESTS[arguments[1]](Lab(list(map(Path, arguments[2:])), arguments[1] == "chain_that_halts"))
         return 0
 
     builds = ([ROOT / "scripts/cometbft", name] for name in ("v0.38.23", "signer-v0.38.23"))

@@ -287,32 +287,77 @@ def test_surviving_signer_prevents_activation() -> None:
         world.finish()
 
 
-def test_node_stays_stopped_until_activation() -> None:
+def test_node_stays_stopped_until_activation_if_nothing_can_answer_it() -> None:
     with staged("node") as world:
+        world.write(f"{NODE}/has-no-cosigner", "")
         for number in (11, 12, 13):
             world.write(f"10.0.0.{number}/begin.reply", '{"state": "pending", "message": ""}')
         world.run(1, "not active yet")
-        assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.address in world.read(KEY)
-        assert world.cluster.laddr in world.read(CONFIG)
+        assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.cluster.laddr in world.read(CONFIG)
 
         # The key is suspended while the command is running.
         report(world)
         commands = world.run(
-            1, "suspended", after=at("disable_unit", "/bin/sed -i s/staged/suspended/g ../*/status.reply")
+            1, "suspended", after=at("stop_node", "/bin/sed -i s/staged/suspended/g ../*/status.reply")
         )
         assert "begin" not in commands[-1]
+
+        for reply in (*world.dir.glob("*/begin.reply"), *world.dir.glob("*/status.reply")):
+            reply.unlink()
+        assert not any(" start_unit " in command for command in world.finish())
+
+
+def test_node_that_ignores_its_new_signer_is_found_while_an_abort_is_possible() -> None:
+    with staged("node") as world:
+        world.arguments += " --keep-key"
+        world.write(f"{world.units[0]}/ignores-laddr", "")
+        for error in "started without its new signer", "signed with its own key file":
+            assert not any(" begin " in command for command in world.run(1, error))
+            assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and "--abort" in world.output
+            world.write(f"{NODE}/rpc.reply", "")
+
+        (world.dir / world.units[0] / "ignores-laddr").unlink()
+        (world.dir / NODE / "at-start").rename(world.dir / "first-start")
+        world.finish(keeps_key=True)
+
+
+def test_watch_waits_for_a_slow_node_but_not_for_one_that_exits() -> None:
+    with staged("node") as world:
+        world.write(f"{world.units[0]}/slow", "")
+        after_start = at("start_unit", ": >rpc.reply")
+        exit_late = at("answer_key", "! is_step 5 10.0.0.1 answer_key 12 || echo failed >units/gaiad/ActiveState")
+        functions = [step.function for step in label(world.run(after=after_start, before=exit_late))]
+
+        changes = [function for function in functions if function in CHANGES]
+        assert functions.count("answer_key") == 12
+        assert changes[4:] == ["start_unit", "stop_node", "begin", "begin", "enable_unit", "remove_marker"]
+        assert world.cluster.voter.activated_at == {"height": int(world.read("height")), "round": 0, "step": 3}
+
+
+def test_votes_after_the_move_of_the_key_are_not_lost_when_the_node_resets_its_state() -> None:
+    with staged("node") as world:
+        world.run(1, before=at("start_unit", "exit 255"))
+        world.edit(STATE, world.read("height"), "700")
+        world.write("height", "700")
+        world.run(1, after=at("start_unit", "exit 255"))
+        assert '"0"' in world.read(STATE)
+
+        world.abort()
+        assert '"700"' in world.read(STATE) and world.read(f"{world.units[0]}/ActiveState") == "inactive"
 
 
 def test_rerun_after_half_a_move_and_after_success() -> None:
     with staged("node") as world:
-        half = "mkdir .gaia/old-signer; mv .gaia/data/*.json .gaia/old-signer; exit 255"
-        world.run(1, before=at("move_key", half))
+        # The script of 0.4.0 started the node after the activation, and moved its state file first.
+        world.write(f"{NODE}/has-no-cosigner", "")
+        half = "mv .gaia/old-signer/*_key.json .gaia/config; rm .gaia/data/*.json; exit 255"
+        world.run(1, before=at("enable_unit", half))
         world.edit(CONFIG, world.cluster.laddr, "")
         world.arguments += " --check"
         world.changes_nothing(1, "its own key file")
         world.retype(" --check", "")
         world.edit(CONFIG, '""', f'"{world.cluster.laddr}"')
-        assert not any("disable" in command for command in world.finish())
+        assert not any(" stop_node " in command or " disable_unit " in command for command in world.finish())
         world.changes_nothing(0, "already active")
         world.edit(CONFIG, world.cluster.laddr, "")
         world.changes_nothing(1, "its own key file")
@@ -364,6 +409,7 @@ def test_no_vote_is_a_failure() -> None:
 def test_node_that_signs_with_its_own_key_is_stopped_and_its_votes_are_covered() -> None:
     with staged("node") as world:
         world.cluster.voter.is_running = lambda: False
+        world.write(f"{NODE}/has-no-cosigner", "")
         world.write(f"{world.units[0]}/ignores-laddr", "")
         world.run(1, "signed with its own key file")
         assert world.read(f"{world.units[0]}/ActiveState") == "inactive"
@@ -382,6 +428,12 @@ def linked_key(target: str, is_moved: bool) -> None:
     with staged("node") as world:
         (world.dir / KEY).rename(world.dir / target)
         link(world, KEY, target)
+        world.run(1, after=at("start_unit", "exit 255"))
+        world.abort()
+        assert (world.dir / KEY).resolve() == world.dir / target and world.address in world.read(KEY)
+
+        world.add_unit(world.units[0])
+        (world.dir / world.units[0] / "keyless").unlink()
         world.run()
         assert not (world.dir / KEY.replace(".gaia", "at-start")).is_symlink()
         assert (world.dir / target).exists() != is_moved
@@ -448,10 +500,10 @@ def abort(kind: str) -> None:
             world.retype(" --abort", "")
             world.changes_nothing(1, "an abort is unfinished")
 
-            stopped = [unit for unit in world.units if world.read(f"{unit}/ActiveState") != "active"]
             commands = world.abort(0, "stays staged")
+            stopped = [unit for unit in world.units if world.read(f"{unit}/ActiveState") != "active"]
             assert world.signer_files() == before
-            assert not any(word in command for command in commands for word in ("enable_unit", "restart"))
+            assert not any(word in command for command in commands for word in ("enable_unit", "start_unit", "restart"))
             assert all(
                 re.search(rf"ssh root@{unit.split('/')[0]} systemctl (start|restart)", world.output) for unit in stopped
             )

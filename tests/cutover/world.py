@@ -28,8 +28,8 @@ PRECOMMITS = {
 }
 CHANGES = (
     *("write_marker", "disable_unit", "block_unit", "move_shard", "horcrux_elect", "restart_without", "set_laddr"),
-    *("begin", "move_key", "enable_unit", "remove_marker"),
-    *("withdraw", "restore_shard", "enable_without_start", "unblock_unit"),
+    *("stop_node", "move_key", "start_unit", "begin", "enable_unit", "remove_marker"),
+    *("withdraw", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
 )
 STAND_INS = ("ssh", "systemctl", "systemd-path", "cosigner", "sudo", "runuser")
 NOT_INSTALLED = ("awk", "curl", "find", "grep", "ip", "jq", "pgrep", "sed", "ss")
@@ -169,7 +169,8 @@ class World:
     def signer_files(self) -> dict[Path, bytes]:
         """What an abort must restore."""
         patterns = "*/system/*/*", "*/units/*/UnitFileState", "**/*_shard.json", "**/config.*ml", "*/.gaia/*.unfinished"
-        return {file: file.read_bytes().strip() for pattern in patterns for file in self.dir.glob(pattern)}
+        files = (file for pattern in (*patterns, KEY, "*/.gaia/old-signer/*") for file in self.dir.glob(pattern))
+        return {file: file.read_bytes().strip() for file in files if "at-start" not in file.parts}
 
     def abort(self, code: int = 0, says: str = "") -> list[str]:
         arguments = self.arguments

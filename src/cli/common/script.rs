@@ -242,8 +242,8 @@ mod tests {
         assert_eq!(
             others.join(", "),
             "address, certificate show, chain list, completions, config check, config show, \
-             conformance, doctor, explain, invite, leader, localnet, man, relay start, start, \
-             state show, status, version"
+             conformance, doctor, explain, invite, leader, localnet, man, relay answer-key, \
+             relay start, start, state show, status, version"
         );
     }
 }

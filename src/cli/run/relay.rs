@@ -1,5 +1,6 @@
 //! `relay`: sets up and runs a relay beside a node.
 
+mod answer_key;
 mod init;
 mod status;
 
@@ -26,6 +27,8 @@ Example:
 pub(in crate::cli) enum RelayCommand {
     Init(Box<init::Args>),
     Start(StartArgs),
+    #[command(hide = true)]
+    AnswerKey(answer_key::Args),
 }
 
 /// Run a relay until SIGTERM or SIGINT
@@ -48,6 +51,7 @@ pub(in crate::cli) struct StartArgs {
 pub(in crate::cli) fn run(command: RelayCommand) -> Result<Outcome, Failure> {
     match command {
         RelayCommand::Init(args) => init::run(&args),
+        RelayCommand::AnswerKey(args) => answer_key::run(args).map(crate::cli::read_only),
         RelayCommand::Start(args) => start(&args).map(crate::cli::read_only),
     }
 }

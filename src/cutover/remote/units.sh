@@ -104,6 +104,7 @@ data_user() {
 
 disable_unit() { systemctl disable --now -- "$1"; }
 enable_unit() { systemctl enable --now -- "$1"; }
+start_unit() { systemctl start -- "$1"; }
 enable_without_start() { systemctl enable -- "$1"; }
 
 system_units() { systemd-path systemd-system-conf 2>/dev/null || echo /etc/systemd/system; }

@@ -7,14 +7,13 @@
 use cosigner_monitor::BlockVote;
 
 use super::cluster::address;
-use super::horcrux::{self, Horcrux, Member};
+use super::horcrux::{self, Horcrux, Member, Rolling};
 use super::marker::Marker;
 use super::remote::Remote;
-use super::request::{Program, Signer, quote};
+use super::request::{Program, Signer};
 use super::unit::Unit;
 use super::watch::{Verdict, later_vote};
 use super::{Result, final_state};
-use crate::fs::shell_quote;
 use crate::types::{Hrs, PublicKey};
 
 /// The end of the line with which `approve --withdraw` permits an abort.
@@ -69,11 +68,12 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
             }
 
             unit.unblock(remote)?;
-            if shared.is_some() {
-                commands.push(systemctl(remote, signer, "restart"));
-            } else if !is_standby {
+            if shared.is_none() && !is_standby {
                 commands.extend(unit.start_command(remote, is_exclusive));
             }
+        }
+        if let Some(horcrux) = shared {
+            commands = Rolling::new(remote, horcrux).commands()?;
         }
     }
 
@@ -272,9 +272,6 @@ fn needs_state(error: String) -> String {
 }
 
 fn systemctl(remote: &Remote<'_>, signer: &Signer, action: &str) -> String {
-    let sudo = if remote.request.uses_sudo { "sudo " } else { "" };
-    let unit = quote(&signer.unit);
-    // The other machine's shell removes one level of quotes.
-    let unit = if unit == signer.unit { unit } else { shell_quote(&unit) };
-    format!("ssh {} {sudo}systemctl {action} {unit}", quote(&signer.host))
+    let words = ["systemctl"].into_iter().chain(action.split(' ')).chain([signer.unit.as_str()]);
+    remote.request.ssh_command(&signer.host, [words.map(str::to_owned).collect()])
 }

@@ -72,6 +72,22 @@ impl Request {
         !self.keeps_key && Network::find(&self.chain).is_none_or(|it| !it.node_needs_key_file)
     }
 
+    /// The command line with which the operator runs these commands on `host`, one after the other.
+    pub(super) fn ssh_command(
+        &self,
+        host: &str,
+        commands: impl IntoIterator<Item = Vec<String>>,
+    ) -> String {
+        let sudo = if self.uses_sudo { "sudo " } else { "" };
+        let join = |words: Vec<String>| {
+            format!("{sudo}{}", words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "))
+        };
+        let script = commands.into_iter().map(join).collect::<Vec<_>>().join(" && ");
+        // The other machine's shell removes one level of quotes.
+        let is_plain = script.split(' ').all(|word| quote(word) == word);
+        format!("ssh {} {}", quote(host), if is_plain { script } else { shell_quote(&script) })
+    }
+
     /// The command line that makes this request.
     pub(super) fn command(&self) -> String {
         let watch = self.watch_seconds.map(|seconds| seconds.to_string());

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import sys
@@ -505,7 +506,8 @@ def abort(kind: str) -> None:
             assert world.signer_files() == before
             assert not any(word in command for command in commands for word in ("enable_unit", "start_unit", "restart"))
             assert all(
-                re.search(rf"ssh root@{unit.split('/')[0]} systemctl (start|restart)", world.output) for unit in stopped
+                re.search(rf"ssh root@{unit.split('/')[0]} '?systemctl (start|restart)", world.output)
+                for unit in stopped
             )
             world.abort(0, "No cutover is unfinished")
             assert world.signer_files() == before
@@ -622,6 +624,24 @@ def test_abort_needs_the_state_and_leaves_no_approval() -> None:
         world.abort(1, "test-1.json is not a state file. The old signer must not start without its state")
         world.write("10.0.0.5/.kms/state/test-1.json", '{"height": "900", "round": 0, "step": 3}')
         world.abort(0, "could NOT show whether another signer")
+
+
+def test_abort_prints_restarts_that_keep_the_quorum_and_spare_the_leader() -> None:
+    def printed() -> list[tuple[str, str]]:
+        """The machine of each restart, and the leader after it."""
+        world.abort()
+        commands = [shlex.split(line) for line in re.findall("ssh .*", world.output)]
+        scripts = [(host[-1], shlex.split(" ".join(words))) for _, host, *words in commands]
+        assert all(words[:3] == ["systemctl", "restart", "horcrux"] for _, words in scripts)
+        return [(host, words[-1] if "/opt/my horcrux" in words else "") for host, words in scripts]
+
+    with staged("shared") as world:
+        world.run(1, after=at("write_marker", "exit 255"))
+        assert printed() == [("2", "3"), ("1", "2"), ("3", "1")]
+
+        world.run(1, after=at("write_marker", "exit 255"))
+        world.write(f"{world.units[2]}/ActiveState", "inactive")
+        assert printed() == [("3", ""), ("2", "3"), ("1", "2")]
 
 
 def test_shared_horcrux_keeps_waiting_for_a_chain_that_stops() -> None:

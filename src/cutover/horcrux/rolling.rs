@@ -13,6 +13,7 @@ use super::{Horcrux, Member};
 use crate::cutover::Result;
 use crate::cutover::node::NodeFacts;
 use crate::cutover::remote::Remote;
+use crate::cutover::reply::Fields;
 use crate::cutover::request::Signer;
 
 /// A chain without a vote in this time is idle, and nothing waits for it.
@@ -153,6 +154,40 @@ impl<'h, 'r> Rolling<'h, 'r> {
             self.wait_for_votes()?;
         }
         Ok(())
+    }
+
+    /// The same restarts and elections, as commands for the operator.
+    pub(in crate::cutover) fn commands(mut self) -> Result<Vec<String>> {
+        let request = self.remote.request;
+        let command = |member: &Member, election: Option<Vec<String>>| {
+            let restart = ["systemctl", "restart", &member.signer.unit].map(str::to_owned).to_vec();
+            request.ssh_command(&member.signer.host, [restart].into_iter().chain(election))
+        };
+        let mut commands: Vec<_> = self.stopped.iter().map(|it| command(it, None)).collect();
+
+        let ids = |members: &[&'h Member]| members.iter().map(|member| member.id()).collect();
+        let mut rotation = Rotation {
+            remaining: ids(&self.running),
+            done: ids(&self.stopped),
+            ..Rotation::default()
+        };
+        let mut leader = self.leader()?;
+        while let Some(member) = rotation.next(leader).and_then(|id| self.member(id)) {
+            leader = leader.and_then(|_| rotation.successor(member.id()));
+            let election = leader.map(|id| self.election(member, id)).transpose()?.flatten();
+            commands.push(command(member, election));
+        }
+        Ok(commands)
+    }
+
+    /// The words that elect `id` from the machine of `member`, if its binary is known.
+    fn election(&mut self, member: &Member, id: &str) -> Result<Option<Vec<String>>> {
+        let reply =
+            self.remote.ssh.call(&member.signer.host, &["horcrux_program", member.home()])?;
+        let program = Fields(reply.output);
+        let (user, binary) = (program.get("user"), program.get("binary"));
+        let words = ["runuser", "-u", user, "--", binary, "--home", member.home(), "elect", id];
+        Ok((reply.code == 0).then(|| words.map(str::to_owned).to_vec()))
     }
 
     /// One line for each idle chain. It may have halted, or an earlier run may have stopped its votes.

@@ -74,6 +74,14 @@ horcrux_votes() {
     done
 }
 
+# Prints the binary of the running Horcrux, and its user.
+horcrux_program() {
+    local pid binary
+    pid=$(horcrux_pid "$1")
+    binary=$(readlink -e "/proc/$pid/exe")
+    [[ $binary == *horcrux* ]] && printf 'binary %s\nuser %s\n' "$binary" "$(stat -Lc %U "/proc/$pid")"
+}
+
 # ask_horcrux HOME WORD…: runs the binary of the running Horcrux, as its user.
 ask_horcrux() {
     local pid

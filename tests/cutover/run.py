@@ -648,7 +648,7 @@ def test_shared_horcrux_keeps_waiting_for_a_chain_that_stops() -> None:
     with staged("shared") as world:
         stop = 'for unit in "$WORLD"/*/units/horcrux; do touch "$unit/stuck"; done; touch -d 2001-01-01 ../*/.horcrux/state/juno*'
         commands = world.run(
-            1, after=at("restart_without", stop), before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255"
+            1, after=at("restart_without", stop), before="! is_step 4 10.0.0.12 horcrux_votes 9 || exit 255"
         )
         assert sum(" restart_without " in command for command in commands) == 1
 
@@ -663,7 +663,11 @@ def test_shared_horcrux_restarts_in_turn() -> None:
         commands = world.finish()
         restarts = [step for step, command in enumerate(commands) if " restart_without " in command]
         assert [commands[step].split()[0][-1] for step in restarts] == ["2", "1", "3"]
-        assert all(" horcrux_elect " in commands[step + 1] for step in restarts)
+        assert [commands[step].split()[3] for step in restarts] == [
+            "3",
+            "2",
+            "1",
+        ] and "WARNING: Horcrux" not in world.output
         assert not any(" read_state " in command for command in commands[restarts[0] : restarts[-1]])
         world.changes_nothing(0, "already active")
 
@@ -676,7 +680,7 @@ def test_shared_horcrux_waits_for_a_machine_that_does_not_rejoin() -> None:
         commands = world.run(
             1,
             after=at("restart_without", "touch units/horcrux/stuck"),
-            before="! is_step 5 10.0.0.12 horcrux_votes 9 || exit 255",
+            before="! is_step 4 10.0.0.12 horcrux_votes 9 || exit 255",
         )
         assert sum(" restart_without " in command for command in commands) == 1
 

@@ -131,7 +131,7 @@ impl<'h, 'r> Rolling<'h, 'r> {
 
         // A machine that an earlier run has left stopped comes first, or the quorum could be lost.
         for member in std::mem::take(&mut self.stopped) {
-            self.restart(member, nodes)?;
+            self.restart(member, nodes, None)?;
             self.running.push(member);
             rotation.done.push(member.id());
         }
@@ -145,8 +145,8 @@ impl<'h, 'r> Rolling<'h, 'r> {
                 self.wait_for_votes()?;
             }
 
-            self.restart(member, nodes)?;
-            if !(leader.is_some() && self.elect(rotation.successor(member.id()))?) {
+            let successor = leader.and_then(|_| rotation.successor(member.id()));
+            if !self.restart(member, nodes, successor)? {
                 self.remote.note(format_args!(
                     "WARNING: Horcrux has not elected a new leader, so other chains may miss a vote."
                 ));
@@ -205,15 +205,21 @@ impl<'h, 'r> Rolling<'h, 'r> {
         self.running.iter().copied().find(|member| member.id() == id)
     }
 
-    fn restart(&mut self, member: &Member, nodes: &[NodeFacts]) -> Result<()> {
+    /// Returns whether Horcrux has accepted the election of `leader`.
+    fn restart(
+        &mut self,
+        member: &Member,
+        nodes: &[NodeFacts],
+        leader: Option<&str>,
+    ) -> Result<bool> {
         let Signer { host, unit, .. } = &member.signer;
         let chain = &self.remote.request.chain;
         self.remote.note(format_args!("Restarting Horcrux on {host} without chain {chain}."));
 
         let arguments = member.move_arguments(chain, nodes);
-        let mut words = vec!["restart_without", unit];
+        let mut words = vec!["restart_without", unit, leader.unwrap_or_default()];
         words.extend(arguments.iter().map(String::as_str));
-        self.remote.ssh.run(host, &words).map(drop)
+        self.remote.ssh.run(host, &words).map(|output| output.trim() == "elected")
     }
 
     /// The leader's shard ID, if Horcrux's binary can tell.
@@ -224,11 +230,11 @@ impl<'h, 'r> Rolling<'h, 'r> {
         Ok(self.member(reply.output.trim()).map(Member::id))
     }
 
-    /// Returns whether Horcrux has accepted the request.
-    fn elect(&mut self, id: Option<&str>) -> Result<bool> {
-        let Some(member) = id.and_then(|id| self.member(id)) else { return Ok(false) };
+    /// If Horcrux refuses, it elects a leader by itself after the stop.
+    fn elect(&mut self, id: Option<&str>) -> Result<()> {
+        let Some(member) = id.and_then(|id| self.member(id)) else { return Ok(()) };
         let words = ["horcrux_elect", member.home(), member.id()];
-        Ok(self.remote.ssh.call(&member.signer.host, &words)?.code == 0)
+        self.remote.ssh.call(&member.signer.host, &words).map(drop)
     }
 
     /// Waits until each running machine has recorded a new precommit of every other chain.

@@ -112,18 +112,20 @@ move_shard() {
     ! $is_changed || replace "$1/config.yaml" "$text"
 }
 
-# restart_without UNIT HOME KEYS CHAIN ADDRESS…
+# restart_without UNIT LEADER HOME KEYS CHAIN ADDRESS…: also elects LEADER, unless that is empty, so that
+# no interruption or round trip comes between the two.
 restart_without() {
     systemctl stop -- "$1"
-    move_shard "${@:2}"
+    move_shard "${@:3}"
     # If something has started the unit meanwhile, it has the shard in memory.
     systemctl restart -- "$1"
 
     # Horcrux writes this file once it is listening. The wait for votes finds a start that has failed.
     for _ in {1..100}; do
-        [[ ! -s $2/horcrux.pid ]] || return 0
+        [[ ! -s $3/horcrux.pid ]] || break
         sleep 0.02
     done
+    if [[ -n $2 ]] && (horcrux_elect "$3" "$2"); then echo elected; fi
 }
 
 # restore_shard HOME KEYS CHAIN

@@ -66,3 +66,60 @@ fn asks_for_key(message: &[u8], chain: &ChainId) -> bool {
     let request = Message::decode(message).ok().and_then(|message| message.sum);
     matches!(request, Some(Sum::PubKeyRequest(request)) if request.chain_id == chain.as_str())
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::UnixListener;
+
+    use super::*;
+    use crate::privval::delimited;
+    use crate::privval::proto::{PubKeyRequest, SignVoteRequest};
+
+    fn key() -> PublicKey {
+        PublicKey::ed25519([7; 32])
+    }
+
+    fn key_request(chain: &str) -> Sum {
+        Sum::PubKeyRequest(PubKeyRequest { chain_id: chain.into() })
+    }
+
+    async fn answer(node: Address) -> bool {
+        let identity = Identity::generate().unwrap().into();
+        answer_key(ChainId::new("c-1").unwrap(), node, key(), identity).await
+    }
+
+    /// Returns the result, and everything that a node with these requests has received.
+    async fn exchange(requests: Vec<Sum>) -> (bool, Vec<u8>) {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("node.sock");
+        let listener = UnixListener::bind(&path).unwrap();
+        let node = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut received = Vec::new();
+            for request in requests {
+                let message = Message { sum: Some(request) }.encode_to_vec();
+                stream.write_all(&delimited(&message)).await.unwrap();
+                stream.read_buf(&mut received).await.unwrap();
+            }
+            received
+        };
+        tokio::join!(answer(Address::Unix(path.clone())), node)
+    }
+
+    #[tokio::test]
+    async fn node_gets_its_key_but_no_reply_to_a_vote() {
+        let vote = SignVoteRequest { chain_id: "c-1".into(), ..SignVoteRequest::default() };
+        let reply = Reply::PublicKey { key: key(), version: Dialect::default().version };
+        let requests = vec![key_request("c-1"), Sum::SignVoteRequest(vote)];
+        assert_eq!(exchange(requests).await, (true, reply.encode()));
+    }
+
+    #[tokio::test]
+    async fn only_a_node_of_the_chain_counts() {
+        assert_eq!(exchange(vec![key_request("other-1")]).await, (false, Vec::new()));
+
+        let directory = tempfile::tempdir().unwrap();
+        assert!(!answer(Address::Unix(directory.path().join("missing.sock"))).await);
+    }
+}

@@ -27,7 +27,6 @@ Example:
 pub(in crate::cli) enum RelayCommand {
     Init(Box<init::Args>),
     Start(StartArgs),
-    #[command(hide = true)]
     AnswerKey(answer_key::Args),
 }
 

@@ -11,7 +11,9 @@ use crate::cutover::answer_key;
 use crate::privval::noise::Identity;
 use crate::types::{ChainId, PublicKey};
 
-/// Tell a starting node its public key, and sign nothing
+/// Tell a starting node its public key (`cutover` runs this)
+///
+/// It signs nothing, and exits within seconds.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner relay answer-key --chain-id cosmoshub-4 \
     --node tcp://127.0.0.1:26659 --public-key KEY")]

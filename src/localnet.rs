@@ -22,6 +22,7 @@ use self::process::with_context;
 use cluster::PrecommitLog;
 use node::drive::Block;
 
+pub(crate) use throwaway::throwaway_key;
 pub use throwaway::write_throwaway_key;
 
 const CHAIN: &str = "localnet-1";

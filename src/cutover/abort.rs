@@ -39,7 +39,10 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 
     let mut commands = Vec::new();
     if let Some((node, signer)) = request.signing_node() {
-        remote.ssh.run(&node.host, &["restore_key", &node.directory, &address(key)])?;
+        let left = remote.ssh.run(&node.host, &["restore_key", &node.directory, &address(key)])?;
+        if !left.is_empty() {
+            remote.note(format_args!("WARNING: {}:{left} may hold a copy of the key.", node.host));
+        }
         remote.ssh.run(&node.host, &["set_laddr", &node.directory, ""])?;
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
         commands.push(systemctl(remote, signer, "restart"));
@@ -153,7 +156,9 @@ fn check_no_other_signer(
     key: &PublicKey,
     shared: Option<&Horcrux>,
 ) -> Result<&'static str> {
-    remote.states(key).map_err(needs_state)?;
+    // The cutover has seen it sign.
+    let last = remote.states(key).map_err(needs_state)?.last();
+    last.ok_or_else(|| needs_state("the old signer's state has been reset".into()))?;
     let may_be_signing = match shared {
         Some(horcrux) => horcrux.0.iter().any(Member::has_shard),
         None => is_any_running(remote)?,

@@ -30,6 +30,7 @@ pub(super) struct Setup {
     pub(super) old_signer: OldSigner,
     /// The address for a node with its own key file, unless an earlier run has set it.
     pub(super) laddr: Option<Address>,
+    pub(super) is_rerun: bool,
 }
 
 pub(super) struct Checks<'c, 'r> {
@@ -75,7 +76,7 @@ impl Checks<'_, '_> {
             }
             self.wait_for_signature()?;
         }
-        Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr })
+        Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr, is_rerun: self.is_rerun })
     }
 
     pub(super) fn active(mut self, cluster: Cluster, goal: Goal) -> Result<Setup> {
@@ -99,7 +100,14 @@ impl Checks<'_, '_> {
         if request.signing_node().is_none() {
             old_signer.check_retired(self.remote)?;
         }
-        Ok(Setup { cluster, key: self.key, nodes, old_signer, laddr: None })
+        Ok(Setup {
+            cluster,
+            key: self.key,
+            nodes,
+            old_signer,
+            laddr: None,
+            is_rerun: self.is_rerun,
+        })
     }
 
     fn relays(&mut self, cluster: &Cluster) -> Result<Vec<Relay>> {

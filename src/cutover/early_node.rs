@@ -5,22 +5,26 @@
 //! and then waits for the cosigners. The watch lasts until it has asked, so a node that ignores its
 //! new setting is found while an abort is still possible.
 //!
-//! Nothing depends on this start. A node that exits is started again after the activation, and
-//! [`RestartedNode`](super::restarted_node::RestartedNode) checks it in either case.
+//! Its key file is swapped for a placeholder, so it keeps its state file and the watch can read that.
+//! [`RestartedNode`](super::restarted_node::RestartedNode) checks it again after the activation.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cosigner_net::node::Address;
 
 use super::Result;
+use super::cluster::address;
+use super::marker::Marker;
 use super::node::NodeFacts;
 use super::remote::Remote;
-use super::request::Signer;
-use super::restarted_node::SET_LADDR;
-use crate::types::{Algorithm, Hrs, PublicKey};
+use super::request::{Node, Signer};
+use super::restarted_node::{MAX_STARTS, SET_LADDR};
+use crate::localnet::throwaway_key;
+use crate::types::{Hrs, PublicKey};
 
 /// How long the watch may last for this node's sake, and how long the node may wait for the watch. A
-/// node gives up a vote after 150 s.
+/// node asks for each vote 50 times, at least 3 s apart.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +42,8 @@ pub(super) struct EarlyNode<'n> {
     laddr: String,
     /// Its last vote before this start.
     last: Option<Hrs>,
-    pid: Option<u32>,
+    is_rerun: bool,
+    pids: BTreeSet<u32>,
     started: Instant,
     phase: Phase,
 }
@@ -50,23 +55,40 @@ impl<'n> EarlyNode<'n> {
         (facts, signer): (&'n NodeFacts, &'n Signer),
         key: &'n PublicKey,
         laddr: &Address,
+        is_rerun: bool,
     ) -> Result<Option<Self>> {
+        let Node { host, directory } = &facts.node;
         // A node that exits leaves its Unix socket behind, and accepts only its known peer on Noise.
         let is_possible = matches!(laddr, Address::Tcp(_))
-            && key.algorithm() == Algorithm::Ed25519
             && remote.request.watch() <= MAX_WAIT
-            && remote.ssh.call(&signer.host, &["can_answer_key"])?.code == 0;
+            && remote.ssh.call(host, &["can_start_early", directory])?.code == 0;
         if !is_possible {
             return Ok(None);
         }
 
         let last = remote.states(key)?.last();
+        if remote.request.moves_key() {
+            let (_, placeholder) = throwaway_key().map_err(|error| error.to_string())?;
+            let placeholder = placeholder.replace('\n', "");
+            check_marker(remote)?;
+            remote.ssh.run(host, &["swap_key", directory, &address(key), &placeholder])?;
+        }
+
         remote.note(format_args!("Starting the node."));
+        check_marker(remote)?;
         // The first poll finds a start that has failed.
-        remote.ssh.call(&signer.host, &["start_unit", &signer.unit])?;
-        let pid = remote.unit_state(signer)?.main_pid();
-        let (laddr, started) = (laddr.to_string(), Instant::now());
-        Ok(Some(Self { facts, signer, key, laddr, last, pid, started, phase: Phase::Starting }))
+        remote.ssh.call(host, &["start_unit", &signer.unit])?;
+        Ok(Some(Self {
+            facts,
+            signer,
+            key,
+            laddr: laddr.to_string(),
+            last,
+            is_rerun,
+            pids: BTreeSet::new(),
+            started: Instant::now(),
+            phase: Phase::Starting,
+        }))
     }
 
     pub(super) fn is_starting(&self) -> bool {
@@ -89,41 +111,65 @@ impl<'n> EarlyNode<'n> {
             return Ok(());
         }
 
-        let unit = remote.unit_state(self.signer)?;
-        if !unit.is_running() || unit.main_pid() != self.pid {
-            return self.stop(remote);
+        self.check_running(remote)?;
+        if !self.is_starting() {
+            return Ok(());
         }
-
         // A node opens its RPC only once it has a signer.
-        let is_up = remote.node_report(self.facts)?.is_some();
-        let is_late = self.started.elapsed() >= MAX_WAIT;
-        if is_up || (is_late && remote.node_settings(&self.facts.node)?.laddr().is_empty()) {
-            self.stop(remote)?;
-            return Err(format!(
-                "the node has started without its new signer, so it was STOPPED. Make sure that it \
-                 gets priv_validator_laddr from its config.toml. {SET_LADDR}"
-            ));
+        if remote.node_report(self.facts)?.is_some() {
+            return self.fail(remote, "has started without its new signer");
         }
-        if is_late {
+        if self.started.elapsed() >= MAX_WAIT {
             self.phase = Phase::Running;
         }
         Ok(())
     }
 
-    /// Fails if the node has signed since its start.
+    /// The last check before the activation.
     pub(super) fn check(&mut self, remote: &mut Remote<'_>) -> Result<()> {
-        if remote.states(self.key)?.last() == self.last {
+        if remote.states(self.key)?.last() != self.last {
+            return self.fail(remote, "has signed with its own key file, or reset its state");
+        }
+        if remote.node_settings(&self.facts.node)?.laddr().is_empty() {
+            return self.fail(remote, "has lost its priv_validator_laddr");
+        }
+        if self.is_stopped() { Ok(()) } else { self.check_running(remote) }
+    }
+
+    /// A node also exits if the polls are too far apart, so a rerun starts it after the activation.
+    fn check_running(&mut self, remote: &mut Remote<'_>) -> Result<()> {
+        let state = remote.unit_state(self.signer)?;
+        self.pids.extend(state.main_pid());
+        if state.is_running() && self.pids.len() <= MAX_STARTS {
             return Ok(());
         }
+
+        self.stop(remote)?;
+        let Signer { host, unit, .. } = self.signer;
+        let error = format!("the node does not stay running. See `journalctl -u {unit}` on {host}");
+        if !self.is_rerun {
+            return Err(format!("{error}. A rerun activates the key even so"));
+        }
+        remote.note(format_args!("WARNING: {error}."));
+        Ok(())
+    }
+
+    fn fail(&mut self, remote: &mut Remote<'_>, problem: &str) -> Result<()> {
         self.stop(remote)?;
         Err(format!(
-            "the node has signed with its own key file, so it was STOPPED. Make sure that it gets \
-             priv_validator_laddr from its config.toml. {SET_LADDR}"
+            "the node {problem}, so it was STOPPED. Make sure that it gets priv_validator_laddr \
+             from its config.toml. {SET_LADDR}"
         ))
     }
 
     pub(super) fn stop(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         self.phase = Phase::Stopped;
+        check_marker(remote)?;
         remote.stop_node((&self.facts.node, self.signer), self.key)
     }
+}
+
+/// After an abort from another terminal, the node is the old signer again.
+fn check_marker(remote: &mut Remote<'_>) -> Result<()> {
+    remote.check_marker(&Marker::new(remote.request, false))
 }

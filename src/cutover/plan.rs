@@ -23,13 +23,13 @@ pub(super) enum Step {
     /// Points the node at its new signer. It then ignores its key file, even if it is started by
     /// mistake.
     SetLaddr,
-    /// Also copies the state file, which a node resets when it starts without its key.
-    MoveKey,
-    /// Starts the node if something can tell it its public key.
+    /// Starts the node with a placeholder key, if something can tell it its public key.
     StartNodeEarly,
     /// Reads the final state, and fails if anything is still signing.
     Watch,
     Activate,
+    /// Comes after the activation, because a node that starts without a key resets its state file.
+    MoveKey,
     /// Starts the node, unless it is running.
     StartNode,
     AwaitVote,
@@ -40,10 +40,10 @@ const STEPS: [Step; 10] = [
     Step::WriteMarker,
     Step::RetireSigners,
     Step::SetLaddr,
-    Step::MoveKey,
     Step::StartNodeEarly,
     Step::Watch,
     Step::Activate,
+    Step::MoveKey,
     Step::StartNode,
     Step::AwaitVote,
     Step::RemoveMarker,
@@ -116,14 +116,16 @@ mod tests {
                     Step::Watch => is_watched = self.is_retired && !is_node_unknown,
                     Step::SetLaddr => self.has_laddr = true,
                     Step::Activate => {
-                        assert!(
-                            is_watched && self.has_laddr == is_node && self.is_key_moved == is_node
-                        );
+                        assert!(is_watched && self.has_laddr == is_node && !self.is_key_moved);
                         interrupt(Self { approvals: 1, ..self });
                         self.approvals = 2;
                     }
-                    Step::MoveKey => self.is_key_moved = self.is_retired,
-                    Step::StartNodeEarly | Step::StartNode => {
+                    Step::MoveKey => self.is_key_moved = self.approvals == 2,
+                    Step::StartNodeEarly => {
+                        assert!(self.has_laddr && self.is_retired && self.approvals == 0);
+                        self.is_node_started = true;
+                    }
+                    Step::StartNode => {
                         assert!(self.has_laddr && self.is_key_moved);
                         self.is_node_started = true;
                     }

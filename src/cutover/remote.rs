@@ -129,8 +129,7 @@ impl Remote<'_> {
         key: &PublicKey,
     ) -> Result<()> {
         let (chain, settings) = (self.request.chain.as_str(), self.node_settings(node)?);
-        let words =
-            ["stop_node", &signer.unit, &node.directory, chain, settings.laddr(), &key.base64()];
+        let words = ["stop_node", &signer.unit, chain, settings.laddr(), &key.base64()];
         self.ssh.run(&node.host, &words).map(drop)
     }
 
@@ -156,11 +155,7 @@ impl Remote<'_> {
         let mut files = Vec::new();
         for signer @ Signer { host, .. } in signers {
             for (name, path) in states::paths(request.program, signer) {
-                let words = match request.signing_node() {
-                    Some((node, _)) => ["read_node_state", &node.directory],
-                    None => ["read_state", &path],
-                };
-                let content = self.ssh.run(host, &words)?;
+                let content = self.ssh.run(host, &["read_state", &path])?;
                 let file = StateFile::parse(name, content, request, key);
                 files.push(file.map_err(|error| format!("{host}: {path} {error}"))?);
             }

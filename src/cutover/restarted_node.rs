@@ -14,7 +14,7 @@ use super::states::States;
 use crate::types::{Hrs, PublicKey};
 
 /// A starting node exits if its signer is late, so one restart is no failure.
-const MAX_STARTS: usize = 3;
+pub(super) const MAX_STARTS: usize = 3;
 
 pub(super) const SET_LADDR: &str =
     "Set it there, and in whatever writes that file. See docs/networks.md";
@@ -25,7 +25,7 @@ pub(super) struct RestartedNode<'n> {
     key: &'n PublicKey,
     /// Its last own vote before this run started it.
     last: Option<Hrs>,
-    /// Whether `config.toml` had `priv_validator_laddr` then. Otherwise a flag may provide it.
+    /// Whether `config.toml` has had `priv_validator_laddr` in this run. Otherwise a flag may provide it.
     had_laddr: bool,
     /// Whether the last poll has found it missing. One poll may see a half-written file.
     is_laddr_missing: bool,
@@ -33,13 +33,14 @@ pub(super) struct RestartedNode<'n> {
 }
 
 impl<'n> RestartedNode<'n> {
-    /// Starts the node, unless it is running.
+    /// Starts the node, unless it is running. `is_laddr_new` if this run has set the address.
     pub(super) fn start(
         remote: &mut Remote<'_>,
         (node, signer): (&'n Node, &'n Signer),
         key: &'n PublicKey,
+        is_laddr_new: bool,
     ) -> Result<Self> {
-        let had_laddr = !remote.node_settings(node)?.laddr().is_empty();
+        let has_laddr = !remote.node_settings(node)?.laddr().is_empty();
         let mut states = remote.node_states(signer, key)?;
         let mut is_running = remote.unit_state(signer)?.is_running();
         // The node has signed with its own key while no run was watching.
@@ -51,13 +52,20 @@ impl<'n> RestartedNode<'n> {
         }
 
         if !is_running {
-            if !had_laddr {
+            if !has_laddr {
                 return Err(format!(
                     "the node was not started, because its config.toml has no \
                      priv_validator_laddr. {SET_LADDR}"
                 ));
             }
             remote.note(format_args!("Starting the node."));
+        }
+        let had_laddr = has_laddr || is_laddr_new;
+        if !had_laddr {
+            remote.note(format_args!(
+                "WARNING: the node's config.toml has no priv_validator_laddr. Unless its unit \
+                 provides that, the node will NOT VOTE after a restart."
+            ));
         }
         remote.ssh.run(&node.host, &["enable_unit", &signer.unit])?;
         let last = states.last();

@@ -46,7 +46,7 @@ impl<'s, 'r> Steps<'s, 'r> {
 
     pub(super) fn run(&mut self, step: Step) -> Result<()> {
         let request = self.remote.request;
-        let Setup { key, nodes, old_signer, laddr, .. } = self.setup;
+        let Setup { key, nodes, old_signer, laddr, is_rerun, .. } = self.setup;
 
         match (step, request.signing_node()) {
             (Step::WriteMarker, _) => {
@@ -62,18 +62,19 @@ impl<'s, 'r> Steps<'s, 'r> {
                 let words = ["set_laddr", &node.directory, &laddr.to_string()];
                 self.remote.ssh.run(&node.host, &words)?;
             }
-            (Step::MoveKey, Some((node, _))) if request.moves_key() => {
-                self.remote.ssh.run(&node.host, &["move_key", &node.directory, &address(key)])?;
-            }
             (Step::StartNodeEarly, Some((_, signer)))
                 if let Some((facts, laddr)) = nodes.first().zip(laddr.as_ref()) =>
             {
-                self.early_node = EarlyNode::start(self.remote, (facts, signer), key, laddr)?;
+                self.early_node =
+                    EarlyNode::start(self.remote, (facts, signer), key, laddr, *is_rerun)?;
             }
             (Step::Watch, _) => self.final_states = Some(self.watch()?),
             (Step::Activate, _) => self.activate()?,
+            (Step::MoveKey, Some((node, _))) if request.moves_key() && !self.is_node_running() => {
+                self.remote.ssh.run(&node.host, &["move_key", &node.directory, &address(key)])?;
+            }
             (Step::StartNode, Some(node)) => {
-                self.node = Some(RestartedNode::start(self.remote, node, key)?);
+                self.node = Some(RestartedNode::start(self.remote, node, key, laddr.is_some())?);
             }
             (Step::SetLaddr | Step::MoveKey | Step::StartNodeEarly | Step::StartNode, _) => {}
             (Step::AwaitVote, _) => self.await_vote()?,
@@ -82,21 +83,24 @@ impl<'s, 'r> Steps<'s, 'r> {
         Ok(())
     }
 
+    fn is_node_running(&self) -> bool {
+        self.early_node.as_ref().is_some_and(|node| !node.is_stopped())
+    }
+
     fn watch(&mut self) -> Result<FinalStates> {
         let request = self.remote.request;
         let Setup { key, old_signer, .. } = self.setup;
         let verdict = final_state::watch(self.remote, key, self.early_node.as_mut())?;
-        let mut running_node = self.early_node.as_mut().filter(|node| !node.is_stopped());
-        running_node.as_mut().map_or(Ok(()), |node| node.check(self.remote))?;
+        self.early_node.as_mut().map_or(Ok(()), |node| node.check(self.remote))?;
 
         match verdict {
-            Verdict::Stopped(states) if running_node.is_some() => Ok(states),
+            Verdict::Stopped(states) if self.is_node_running() => Ok(states),
             Verdict::Stopped(states) => old_signer.check_retired(self.remote).map(|()| states),
             Verdict::StillSigning(evidence) => {
                 if !matches!(self.advice, Advice::Active) {
                     *self.advice = Advice::Abort(request.clone().into());
                 }
-                running_node.map_or(Ok(()), |node| node.stop(self.remote))?;
+                self.early_node.as_mut().map_or(Ok(()), |node| node.stop(self.remote))?;
                 Err(format!(
                     "the old signer is STILL SIGNING: {evidence}. Find the signer that was not \
                      named or stopped, such as a standby"

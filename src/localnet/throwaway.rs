@@ -13,6 +13,13 @@ use crate::types::{Algorithm, PublicKey};
 
 /// Writes a new Ed25519 key file with permissions 0600. The file must not exist yet.
 pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
+    let (public, text) = throwaway_key()?;
+    write_new(path, text.as_bytes())?;
+    Ok(public)
+}
+
+/// Returns a new Ed25519 key, and the text of its file.
+pub(crate) fn throwaway_key() -> io::Result<(PublicKey, String)> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(io::Error::other)?;
     let key = SigningKey::from_bytes(&seed);
@@ -24,6 +31,5 @@ pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
         "pub_key": { "type": "tendermint/PubKeyEd25519", "value": STANDARD.encode(public.as_bytes()) },
         "priv_key": { "type": "tendermint/PrivKeyEd25519", "value": STANDARD.encode(key.to_keypair_bytes()) },
     });
-    write_new(path, format!("{file:#}\n").as_bytes())?;
-    Ok(public)
+    Ok((public, format!("{file:#}\n")))
 }

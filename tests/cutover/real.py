@@ -96,7 +96,7 @@ def chain_that_halts(lab: Lab) -> None:
 
     key = KEY.read_text()
     with subprocess.Popen(["cosigner", "cutover", *shlex.split(ARGUMENTS["node"])]) as first:
-        wait_until(lambda: '"0"' in STATE.read_text() and shell("ss -Hltn src 127.0.0.1:26657"), "the early start")
+        wait_until(lambda: (GAIA / "old-signer").exists() and shell("ss -Hltn src 127.0.0.1:26657"), "the early start")
         first.terminate()
     cut_over(f"{ARGUMENTS['node']} --abort")
     assert KEY.read_text() == key and KEY.owner() == "gaia" and not (GAIA / "old-signer").exists()
@@ -111,10 +111,12 @@ def standby_that_takes_over(lab: Lab) -> None:
     lab.add_unit(NODE, "gaiad", START_NODE)
     lab.start_cosigners("tcp://127.0.0.1:26659")
     lab.wait_for_vote()
-    lab.on(NODE, "mkdir .standby; cp -a .gaia/config .standby")
+    lab.on(NODE, "mkdir -p .standby/data; cp -a .gaia/config .standby; rm .standby/config/node_key.json")
+    ports = f"--p2p.laddr tcp://{NODE}:36656 --rpc.laddr tcp://127.0.0.1:36657"
     take_over = f"""
-        until [[ $(systemctl show --value -p ActiveState gaiad) == inactive ]]; do sleep 0.05; done
-        cp -a .gaia/data .standby; {START_NODE.replace(".gaia", ".standby")}"""
+        until [[ $(systemctl show --value -p UnitFileState gaiad) == disabled ]]; do sleep 0.05; done
+        cp .gaia/data/priv_validator_state.json .standby/data; chown -R gaia: .standby
+        {START_NODE.replace(".gaia", ".standby")} {ports}"""
     lab.add_unit(NODE, "standby", take_over)
 
     assert "STILL SIGNING" in cut_over(f"{ARGUMENTS['node']} --watch 60", 1)

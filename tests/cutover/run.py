@@ -294,7 +294,8 @@ def test_node_stays_stopped_until_activation_if_nothing_can_answer_it() -> None:
         for number in (11, 12, 13):
             world.write(f"10.0.0.{number}/begin.reply", '{"state": "pending", "message": ""}')
         world.run(1, "not active yet")
-        assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.cluster.laddr in world.read(CONFIG)
+        assert world.read(f"{world.units[0]}/ActiveState") == "inactive" and world.address in world.read(KEY)
+        assert world.cluster.laddr in world.read(CONFIG)
 
         # The key is suspended while the command is running.
         report(world)
@@ -322,37 +323,64 @@ def test_node_that_ignores_its_new_signer_is_found_while_an_abort_is_possible() 
         world.finish(keeps_key=True)
 
 
-def test_watch_waits_for_a_slow_node_but_not_for_one_that_exits() -> None:
+def test_watch_waits_for_a_slow_node_and_only_a_rerun_activates_after_its_exit() -> None:
     with staged("node") as world:
         world.write(f"{world.units[0]}/slow", "")
         after_start = at("start_unit", ": >rpc.reply")
         exit_late = at("answer_key", "! is_step 5 10.0.0.1 answer_key 12 || echo failed >units/gaiad/ActiveState")
-        functions = [step.function for step in label(world.run(after=after_start, before=exit_late))]
-
-        changes = [function for function in functions if function in CHANGES]
-        assert functions.count("answer_key") == 12
-        assert changes[4:] == ["start_unit", "stop_node", "begin", "begin", "enable_unit", "remove_marker"]
+        for code, last in (1, []), (0, ["begin", "begin", "move_key", "enable_unit", "remove_marker"]):
+            steps = label(world.run(code, "does not stay running", after=after_start, before=exit_late))
+            changes = [step.function for step in steps if step.function in CHANGES]
+            assert sum(step.function == "answer_key" for step in steps) == 12
+            assert changes[4:] == ["start_unit", "stop_node", *last]
         assert world.cluster.voter.activated_at == {"height": int(world.read("height")), "round": 0, "step": 3}
 
 
-def test_votes_after_the_move_of_the_key_are_not_lost_when_the_node_resets_its_state() -> None:
-    with staged("node") as world:
-        world.run(1, before=at("start_unit", "exit 255"))
-        world.edit(STATE, world.read("height"), "700")
-        world.write("height", "700")
-        world.run(1, after=at("start_unit", "exit 255"))
-        assert '"0"' in world.read(STATE)
+def test_node_that_has_asked_for_its_key_is_checked_again() -> None:
+    with staged("node") as first:
+        for error, fault in [
+            ("has lost its priv_validator_laddr", "/bin/sed -i /^priv_validator_laddr/d .gaia/config/config.toml"),
+            ("does not stay running", "echo failed >units/gaiad/ActiveState"),
+        ]:
+            world = World(first.cluster, first.chain, "node")
+            assert not any(" begin " in command for command in world.run(1, error, after=at("answer_key", fault)))
 
-        world.abort()
-        assert '"700"' in world.read(STATE) and world.read(f"{world.units[0]}/ActiveState") == "inactive"
+        world = World(first.cluster, first.chain, "node")
+        world.cluster.voter.is_running = lambda: False
+        world.run(1, "cannot vote", after=at("begin", f"/bin/sed -i /^priv_validator_laddr/d ../{CONFIG}"))
+
+
+def test_stalled_run_leaves_the_node_alone_after_an_abort() -> None:
+    with staged("node") as first:
+        for stalled_after in "stop_node", "can_start_early", "swap_key", "answer_key":
+            world = World(first.cluster, first.chain, "node")
+            abort = "rm .gaia/*.unfinished; rm -f units/gaiad/keyless"
+            functions = [step.function for step in label(world.run(1, "another run", after=at(stalled_after, abort)))]
+            assert not set(functions[functions.index(stalled_after) + 1 :]) & set(CHANGES)
+
+
+def test_node_never_starts_without_a_key_file_while_its_state_is_needed() -> None:
+    with staged("node") as world:
+        # The unit provides the key only while it is running.
+        commands = world.run(1, after=at("stop_node", "rm .gaia/config/*_key.json"), before=at("begin", "exit 255"))
+        assert not any(" start_unit " in command for command in commands)
+
+        state = world.read(STATE)
+        world.write(STATE, '{"height": "0", "round": 0, "step": 0}')
+        world.abort(1, "must not start without its state")
+        world.write(STATE, state)
+        world.write(KEY, "another key")
+        world.abort(1, "is not the validator's key")
+        (world.dir / KEY).unlink()
+        world.abort(0, "systemctl restart gaiad")
 
 
 def test_rerun_after_half_a_move_and_after_success() -> None:
     with staged("node") as world:
         # The script of 0.4.0 started the node after the activation, and moved its state file first.
         world.write(f"{NODE}/has-no-cosigner", "")
-        half = "mv .gaia/old-signer/*_key.json .gaia/config; rm .gaia/data/*.json; exit 255"
-        world.run(1, before=at("enable_unit", half))
+        half = "mkdir .gaia/old-signer; mv .gaia/data/*.json .gaia/old-signer; exit 255"
+        world.run(1, before=at("move_key", half))
         world.edit(CONFIG, world.cluster.laddr, "")
         world.arguments += " --check"
         world.changes_nothing(1, "its own key file")

@@ -28,13 +28,14 @@ PRECOMMITS = {
 }
 CHANGES = (
     *("write_marker", "disable_unit", "block_unit", "move_shard", "horcrux_elect", "restart_without", "set_laddr"),
-    *("stop_node", "move_key", "start_unit", "begin", "enable_unit", "remove_marker"),
+    *("stop_node", "swap_key", "start_unit", "begin", "move_key", "enable_unit", "remove_marker"),
     *("withdraw", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
 )
 STAND_INS = ("ssh", "systemctl", "systemd-path", "cosigner", "sudo", "runuser")
 NOT_INSTALLED = ("awk", "curl", "find", "grep", "ip", "jq", "pgrep", "sed", "ss")
 # Every key, shard and password contains this.
 SECRET = "S3CRET"
+KEY_TYPE = "tendermint/PrivKeyEd25519"
 COMETBFT_PRECOMMIT = '{"height": "%s", "round": 0, "step": 3}'
 
 
@@ -115,7 +116,7 @@ class World:
         status = {"node_info": {"network": self.chain}, "sync_info": {"latest_block_height": "HEIGHT"}}
         self.write(f"{host}/rpc.reply", json.dumps({"result": status | {"validator_info": {"address": self.address}}}))
         if self.kind == "node":
-            self.write(KEY, json.dumps({"address": self.address, "priv_key": SECRET}))
+            self.write(KEY, json.dumps({"address": self.address, "priv_key": {"type": KEY_TYPE, "value": SECRET}}))
             self.add_signer(NODE, "gaiad", ".gaia/data/priv_validator_state.json")
             pid = self.cluster.spawn("sleep", "600", log=self.dir / NODE / ".gaia/data/LOG", as_service=True)
             self.write(f"{NODE}/units/gaiad/MainPID", str(pid))
@@ -224,7 +225,8 @@ class World:
 
         if self.kind == "node":
             assert f'priv_validator_laddr = "{self.cluster.laddr}"' in self.read(CONFIG.replace(".gaia", "at-start"))
-            assert (self.dir / KEY.replace(".gaia", "at-start")).exists() == keeps_key
+            keys = self.dir.glob(KEY.replace(".gaia", "at-start"))
+            assert any(SECRET in key.read_text() for key in keys) == keeps_key
             assert height in self.read(STATE.replace(".gaia", "at-start"))
             assert self.address in self.read(KEY if keeps_key else KEY.replace("config", "old-signer"))
         return commands

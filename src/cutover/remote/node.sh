@@ -76,74 +76,74 @@ set_laddr() {
     replace "$1/config/config.toml" "$text"
 }
 
-can_answer_key() { cosigner relay answer-key --help >/dev/null; }
+# can_start_early DIR: without a key file, the node would create one and reset its state. The file's
+# type shows that the node can read our placeholder.
+can_start_early() {
+    local key=$1/config/priv_validator_key.json
+    [[ -f $key && $(head -c "$MAX_FILE_BYTES" -- "$key" | tr -d '\0') == *'"tendermint/PrivKeyEd25519"'* ]] &&
+        cosigner relay answer-key --help >/dev/null
+}
 
 # answer_key CHAIN LADDR KEY
 answer_key() { cosigner relay answer-key --chain-id "$1" --node "$2" --public-key "$3"; }
 
-# stop_node UNIT DIR CHAIN LADDR KEY: a node that is waiting for its signer exits only after 50 tries of
-# 3 s each. Every connection that ends uses up one of them at once.
+# stop_node UNIT CHAIN LADDR KEY: a node that is waiting for its signer exits only after 50 tries for
+# each vote, of 3 s each. A connection that ends uses up one of them at once.
 stop_node() {
     local stop
     disable_unit "$1" &
     stop=$!
     while sleep 0.05 && kill -0 "$stop" 2>/dev/null; do
-        [[ $4 != tcp://* ]] || answer_key "${@:3}" &>/dev/null || true
+        [[ $3 != tcp://* ]] || answer_key "${@:2}" &>/dev/null || true
     done
     wait "$stop"
-    copy_state "$2"
 }
 
-# Prints the file with the node's last vote. A node resets its state file when it creates a placeholder
-# key, and the script of 0.4.0 moved that file.
-last_state_file() {
-    local state=$1/data/priv_validator_state.json copy=$1/old-signer/priv_validator_state.json
-    if [[ -e $copy && (! -e $state || $(read_state "$state" 2>/dev/null) == *'"height":"0"'*) ]]; then
-        state=$copy
-    fi
-    printf %s "$state"
-}
-
-read_node_state() { read_state "$(last_state_file "$1")"; }
-
-# Makes the node's state file and its copy in old-signer/ both hold the last vote.
-copy_state() {
-    local last file
-    [[ -d $1/old-signer ]] || return 0
-    last=$(last_state_file "$1")
-    # A damaged file must not replace a good one.
-    read_state "$last" >/dev/null
-    for file in "$1"/{data,old-signer}/priv_validator_state.json; do
-        [[ $file -ef $last ]] || { cp -p -- "$last" "$file"; sync -- "$file" "${file%/*}/"; }
-    done
-}
-
-# move_key DIR ADDRESS: the state file stays, because a node does not start without one.
+# move_key DIR ADDRESS: the state file stays, because a node does not start without one. The node
+# resets it when it creates a placeholder key, so it is copied.
 move_key() {
-    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json file
-    if needs_key_file "$1" || ! has_key "$1" "$2"; then copy_state "$1"; return; fi
+    local key=$1/config/priv_validator_key.json state=$1/data/priv_validator_state.json
+    # The script of 0.4.0 moved the state file.
+    [[ -e $state || ! -e $1/old-signer/${state##*/} ]] || cp -p -- "$1/old-signer/${state##*/}" "$state"
+    if needs_key_file "$1" || ! has_key "$1" "$2"; then return; fi
 
     install -d -m 0700 -- "$1/old-signer"
-    copy_state "$1"
-    file=$(own_key_file "$1")
-    [[ ! -L $key || -L $file ]] || printf '%s\n' "$file" >"$moved.from"
-    move_aside "$file" "$moved"
+    cp -p --backup=numbered -- "$state" "$1/old-signer/"
+    move_aside "$(own_key_file "$1")" "$1/old-signer/${key##*/}"
     rm -f -- "$key"
 }
 
-# restore_key DIR ADDRESS: the node must be stopped, unless it still has its key.
+# swap_key DIR ADDRESS PLACEHOLDER: with a placeholder, the node leaves its state file as it is.
+swap_key() {
+    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json file new
+    if needs_key_file "$1" || ! has_key "$1" "$2"; then return; fi
+
+    new=$(mktemp -- "$key.XXXXXX")
+    printf %s "$3" >"$new"
+    cp -L --attributes-only --preserve=mode,ownership -- "$key" "$new"
+    sync -- "$new"
+
+    install -d -m 0700 -- "$1/old-signer"
+    file=$(own_key_file "$1")
+    [[ ! -L $key || -L $file ]] || printf '%s\n' "$file" >"$moved.from"
+    move_aside "$file" "$moved"
+    mv -T -- "$new" "$key"
+    sync -- "${key%/*}/"
+}
+
+# restore_key DIR ADDRESS: undoes swap_key. A missing key is no error, because the unit may provide it.
 restore_key() {
     local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json file
-    copy_state "$1"
     if ! has_key "$1" "$2" && [[ -e $moved || -e $moved.link ]]; then
         [[ ! -e $key ]] || mv -T --backup=numbered -- "$key" "$key.placeholder"
         file=$key
         [[ ! -e $moved.from ]] || { file=$(<"$moved.from"); ln -sfT -- "$file" "$key"; }
         move_back "$moved" "$file"
+        rm -f -- "$moved.from"
+        rmdir -- "${moved%/*}" 2>/dev/null || true
     fi
-    has_key "$1" "$2" || fail "$key is not the validator's key. Restore that file"
-    rm -f -- "$moved.from" "$1/old-signer/priv_validator_state.json"
-    rmdir -- "$1/old-signer" 2>/dev/null || true
+    [[ ! -e $key ]] || has_key "$1" "$2" || fail "$key is not the validator's key. Restore that file"
+    [[ ! -d ${moved%/*} ]] || locate "${moved%/*}"
 }
 
 # describe_node_key DIR ADDRESS

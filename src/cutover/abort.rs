@@ -10,7 +10,7 @@ use super::cluster::address;
 use super::horcrux::{self, Horcrux, Member, Rolling};
 use super::marker::Marker;
 use super::remote::Remote;
-use super::request::{Program, Signer};
+use super::request::{Node, Program, Signer};
 use super::unit::Unit;
 use super::watch::{Verdict, later_vote};
 use super::{Result, final_state};
@@ -37,12 +37,9 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
     let shared = horcrux.as_ref().filter(|horcrux| horcrux.serves_other_chains());
     let condition = check_no_other_signer(remote, key, shared)?;
 
-    let mut commands = Vec::new();
+    let (mut commands, mut warnings) = (Vec::new(), String::new());
     if let Some((node, signer)) = request.signing_node() {
-        let left = remote.ssh.run(&node.host, &["restore_key", &node.directory, &address(key)])?;
-        if !left.is_empty() {
-            remote.note(format_args!("WARNING: {}:{left} may hold a copy of the key.", node.host));
-        }
+        warnings = restore_node_files(remote, (node, signer), key)?;
         remote.ssh.run(&node.host, &["set_laddr", &node.directory, ""])?;
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
         commands.push(systemctl(remote, signer, "restart"));
@@ -82,6 +79,7 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 
     let mut text =
         format!("The cutover is aborted, and the key of chain {} stays staged.\n", request.chain);
+    text += &warnings;
     if !commands.is_empty() {
         text +=
             &format!("The validator may NOT BE VOTING. {condition} these commands, 15 s apart:\n");
@@ -122,7 +120,33 @@ fn stop_switched_node(remote: &mut Remote<'_>, key: &PublicKey) -> Result<()> {
     if has_key.code == 0 && remote.node_settings(node)?.laddr().is_empty() {
         return Ok(());
     }
-    remote.stop_node((node, signer), key)
+    remote.note(format_args!("Stopping the node."));
+    remote.stop_node((node, signer), key, None)
+}
+
+/// Returns the warnings for the report.
+fn restore_node_files(
+    remote: &mut Remote<'_>,
+    (Node { host, directory }, signer): (&Node, &Signer),
+    key: &PublicKey,
+) -> Result<String> {
+    // The node may be signing, so its own file is read last.
+    let highest = remote.states(key)?;
+    let own = remote.states_of(std::slice::from_ref(signer), key)?;
+    if let Some(file) = highest.0.first().filter(|_| highest.last() > own.last()) {
+        remote.ssh.run(host, &["restore_state", &signer.file, &file.content])?;
+    }
+
+    let files = remote.fields(host, &["restore_key", directory, &address(key)])?;
+    let missing = files.all("missing").map(|file| {
+        format!(
+            "WARNING: {host}:{file} is missing. Unless the node's unit provides it, restore it \
+             BEFORE the start, or the node resets its state and does not vote.\n"
+        )
+    });
+    let left =
+        files.all("left").map(|it| format!("WARNING: {host}:{it} may hold a copy of the key.\n"));
+    Ok(missing.chain(left).collect())
 }
 
 fn is_any_running(remote: &mut Remote<'_>) -> Result<bool> {

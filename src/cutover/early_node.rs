@@ -5,7 +5,8 @@
 //! and then waits for the cosigners. The watch lasts until it has asked, so a node that ignores its
 //! new setting is found while an abort is still possible.
 //!
-//! Its key file is swapped for a placeholder, so it keeps its state file and the watch can read that.
+//! Its key file is swapped for a placeholder, so it does not reset its state. In case its start
+//! program restores an earlier one, the state is also saved, and the higher of the two counts.
 //! [`RestartedNode`](super::restarted_node::RestartedNode) checks it again after the activation.
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use cosigner_net::node::Address;
 
 use super::Result;
 use super::cluster::address;
-use super::marker::Marker;
+use super::marker::{Marker, saved_state_path};
 use super::node::NodeFacts;
 use super::remote::Remote;
 use super::request::{Node, Signer};
@@ -66,7 +67,11 @@ impl<'n> EarlyNode<'n> {
             return Ok(None);
         }
 
-        let last = remote.states(key)?.last();
+        let states = remote.states(key)?;
+        for file in &states.0 {
+            check_marker(remote)?;
+            remote.ssh.run(host, &["save_state", &saved_state_path(&facts.node), &file.content])?;
+        }
         if remote.request.moves_key() {
             let (_, placeholder) = throwaway_key().map_err(|error| error.to_string())?;
             let placeholder = placeholder.replace('\n', "");
@@ -83,7 +88,7 @@ impl<'n> EarlyNode<'n> {
             signer,
             key,
             laddr: laddr.to_string(),
-            last,
+            last: states.last(),
             is_rerun,
             pids: BTreeSet::new(),
             started: Instant::now(),
@@ -119,16 +124,23 @@ impl<'n> EarlyNode<'n> {
         if remote.node_report(self.facts)?.is_some() {
             return self.fail(remote, "has started without its new signer");
         }
-        if self.started.elapsed() >= MAX_WAIT {
-            self.phase = Phase::Running;
+        if self.started.elapsed() < MAX_WAIT {
+            return Ok(());
         }
+
+        // A unit that keeps retrying a node looks like a slow node, but has no database open.
+        let words = ["data_user", &self.signer.unit, &self.facts.node.directory];
+        if remote.ssh.run(&self.signer.host, &words)?.is_empty() {
+            return self.on_exit(remote);
+        }
+        self.phase = Phase::Running;
         Ok(())
     }
 
     /// The last check before the activation.
     pub(super) fn check(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         if remote.states(self.key)?.last() != self.last {
-            return self.fail(remote, "has signed with its own key file, or reset its state");
+            return self.fail(remote, "has signed with its own key file");
         }
         if remote.node_settings(&self.facts.node)?.laddr().is_empty() {
             return self.fail(remote, "has lost its priv_validator_laddr");
@@ -136,14 +148,18 @@ impl<'n> EarlyNode<'n> {
         if self.is_stopped() { Ok(()) } else { self.check_running(remote) }
     }
 
-    /// A node also exits if the polls are too far apart, so a rerun starts it after the activation.
     fn check_running(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         let state = remote.unit_state(self.signer)?;
         self.pids.extend(state.main_pid());
         if state.is_running() && self.pids.len() <= MAX_STARTS {
-            return Ok(());
+            Ok(())
+        } else {
+            self.on_exit(remote)
         }
+    }
 
+    /// A node also exits if the polls are too far apart, so a rerun starts it after the activation.
+    fn on_exit(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         self.stop(remote)?;
         let Signer { host, unit, .. } = self.signer;
         let error = format!("the node does not stay running. See `journalctl -u {unit}` on {host}");
@@ -165,7 +181,8 @@ impl<'n> EarlyNode<'n> {
     pub(super) fn stop(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         self.phase = Phase::Stopped;
         check_marker(remote)?;
-        remote.stop_node((&self.facts.node, self.signer), self.key)
+        remote.note(format_args!("Stopping the node."));
+        remote.stop_node((&self.facts.node, self.signer), self.key, Some(&self.laddr))
     }
 }
 

@@ -15,6 +15,12 @@ pub(super) fn path(node: &Node) -> String {
     format!("{}/cosigner-cutover.unfinished", node.directory)
 }
 
+/// The file with the node's last vote, in case an early start lowers its state. It is removed with
+/// the marker.
+pub(super) fn saved_state_path(node: &Node) -> String {
+    format!("{}/cosigner-cutover.state", node.directory)
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Marker {
     arguments: String,

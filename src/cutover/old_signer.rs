@@ -43,7 +43,7 @@ impl OldSigner {
 
         remote.note(format_args!("Stopping and disabling the old signer."));
         if let Some(node) = remote.request.signing_node() {
-            return remote.stop_node(node, key);
+            return remote.stop_node(node, key, None);
         }
 
         let chain = remote.request.chain.as_str();

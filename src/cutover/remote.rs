@@ -71,7 +71,8 @@ impl Remote<'_> {
 
     pub(super) fn remove_marker(&mut self) -> Result<()> {
         for node in &self.request.nodes {
-            self.ssh.run(&node.host, &["remove_marker", &marker::path(node)])?;
+            let words = ["remove_marker", &marker::saved_state_path(node), &marker::path(node)];
+            self.ssh.run(&node.host, &words)?;
         }
         Ok(())
     }
@@ -122,15 +123,19 @@ impl Remote<'_> {
         Ok(States(file.into_iter().collect()))
     }
 
-    /// Stops and disables a node that has signed with its own key file.
+    /// Stops and disables a node that has signed with its own key file. It may be waiting for a signer
+    /// at `laddr`, by default at the address in its settings.
     pub(super) fn stop_node(
         &mut self,
         (node, signer): (&Node, &Signer),
         key: &PublicKey,
+        laddr: Option<&str>,
     ) -> Result<()> {
         let (chain, settings) = (self.request.chain.as_str(), self.node_settings(node)?);
-        let words = ["stop_node", &signer.unit, chain, settings.laddr(), &key.base64()];
-        self.ssh.run(&node.host, &words).map(drop)
+        let laddr = laddr.unwrap_or(settings.laddr());
+        self.ssh
+            .run(&node.host, &["stop_node", &signer.unit, chain, laddr, &key.base64()])
+            .map(drop)
     }
 
     pub(super) fn unit_state(&mut self, signer: &Signer) -> Result<Unit> {
@@ -147,7 +152,20 @@ impl Remote<'_> {
     }
 
     pub(super) fn states(&mut self, key: &PublicKey) -> Result<States> {
-        self.states_of(&self.request.signers, key)
+        let states = self.states_of(&self.request.signers, key)?;
+        Ok(self.saved_state(key)?.filter(|saved| saved.last() > states.last()).unwrap_or(states))
+    }
+
+    /// The state that a node had before it was started early.
+    fn saved_state(&mut self, key: &PublicKey) -> Result<Option<States>> {
+        let Some((node, _)) = self.request.signing_node() else { return Ok(None) };
+        let path = marker::saved_state_path(node);
+        let content = self.ssh.run(&node.host, &["read_saved_state", &path])?;
+        if content.is_empty() {
+            return Ok(None);
+        }
+        let file = StateFile::parse(states::STATE_NAME, content, self.request, key);
+        Ok(Some(States(vec![file.map_err(|error| format!("{}: {path} {error}", node.host))?])))
     }
 
     pub(super) fn states_of(&mut self, signers: &[Signer], key: &PublicKey) -> Result<States> {

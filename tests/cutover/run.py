@@ -327,12 +327,12 @@ def test_watch_waits_for_a_slow_node_and_only_a_rerun_activates_after_its_exit()
     with staged("node") as world:
         world.write(f"{world.units[0]}/slow", "")
         after_start = at("start_unit", ": >rpc.reply")
-        exit_late = at("answer_key", "! is_step 5 10.0.0.1 answer_key 12 || echo failed >units/gaiad/ActiveState")
+        exit_late = at("answer_key", "! is_step 6 10.0.0.1 answer_key 12 || echo failed >units/gaiad/ActiveState")
         for code, last in (1, []), (0, ["begin", "begin", "move_key", "enable_unit", "remove_marker"]):
             steps = label(world.run(code, "does not stay running", after=after_start, before=exit_late))
             changes = [step.function for step in steps if step.function in CHANGES]
             assert sum(step.function == "answer_key" for step in steps) == 12
-            assert changes[4:] == ["start_unit", "stop_node", *last]
+            assert changes[5:] == ["start_unit", "stop_node", *last]
         assert world.cluster.voter.activated_at == {"height": int(world.read("height")), "round": 0, "step": 3}
 
 
@@ -352,7 +352,7 @@ def test_node_that_has_asked_for_its_key_is_checked_again() -> None:
 
 def test_stalled_run_leaves_the_node_alone_after_an_abort() -> None:
     with staged("node") as first:
-        for stalled_after in "stop_node", "can_start_early", "swap_key", "answer_key":
+        for stalled_after in "stop_node", "can_start_early", "save_state", "swap_key", "answer_key":
             world = World(first.cluster, first.chain, "node")
             abort = "rm .gaia/*.unfinished; rm -f units/gaiad/keyless"
             functions = [step.function for step in label(world.run(1, "another run", after=at(stalled_after, abort)))]
@@ -372,7 +372,29 @@ def test_node_never_starts_without_a_key_file_while_its_state_is_needed() -> Non
         world.write(KEY, "another key")
         world.abort(1, "is not the validator's key")
         (world.dir / KEY).unlink()
-        world.abort(0, "systemctl restart gaiad")
+        world.abort(0, "restore it BEFORE the start")
+
+
+def test_state_that_the_early_start_lowers_is_not_lost() -> None:
+    with staged("node") as world:
+        lower = at("start_unit", f"/bin/sed -i s/$(<../height)/50/ ../{STATE}; exit 255")
+        world.run(1, after=lower)
+        assert '"50"' in world.read(STATE)
+        world.abort()
+        assert f'"{world.read("height")}"' in world.read(STATE)
+
+        world = World(world.cluster, world.chain, "node")
+        world.run(1, after=lower)
+        world.finish()
+
+
+def test_unit_that_keeps_retrying_its_node_prevents_the_activation() -> None:
+    with staged("node") as world:
+        world.write(f"{world.units[0]}/slow", "")
+        no_node = at("start_unit", ": >rpc.reply; rm units/gaiad/MainPID")
+        # The command gives up after a minute. Slow polls keep the processor free meanwhile.
+        commands = world.run(1, "does not stay running", before=at("answer_key", "sleep 10"), after=no_node)
+        assert not any(" begin " in command for command in commands)
 
 
 def test_rerun_after_half_a_move_and_after_success() -> None:
@@ -459,7 +481,7 @@ def linked_key(target: str, is_moved: bool) -> None:
         link(world, KEY, target)
         world.run(1, after=at("start_unit", "exit 255"))
         world.abort()
-        assert (world.dir / KEY).resolve() == world.dir / target and world.address in world.read(KEY)
+        assert os.readlink(world.dir / KEY).startswith("../") and world.address in world.read(target)
 
         world.add_unit(world.units[0])
         (world.dir / world.units[0] / "keyless").unlink()

@@ -28,8 +28,8 @@ PRECOMMITS = {
 }
 CHANGES = (
     *("write_marker", "disable_unit", "block_unit", "move_shard", "horcrux_elect", "restart_without", "set_laddr"),
-    *("stop_node", "swap_key", "start_unit", "begin", "move_key", "enable_unit", "remove_marker"),
-    *("withdraw", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
+    *("stop_node", "save_state", "swap_key", "start_unit", "begin", "move_key", "enable_unit", "remove_marker"),
+    *("withdraw", "restore_state", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
 )
 STAND_INS = ("ssh", "systemctl", "systemd-path", "cosigner", "sudo", "runuser")
 NOT_INSTALLED = ("awk", "curl", "find", "grep", "ip", "jq", "pgrep", "sed", "ss")
@@ -169,7 +169,7 @@ class World:
 
     def signer_files(self) -> dict[Path, bytes]:
         """What an abort must restore."""
-        patterns = "*/system/*/*", "*/units/*/UnitFileState", "**/*_shard.json", "**/config.*ml", "*/.gaia/*.unfinished"
+        patterns = "*/system/*/*", "*/units/*/UnitFileState", "**/*_shard.json", "**/config.*ml", "*/.gaia/cosigner-*"
         files = (file for pattern in (*patterns, KEY, "*/.gaia/old-signer/*") for file in self.dir.glob(pattern))
         return {file: file.read_bytes().strip() for file in files if "at-start" not in file.parts}
 
@@ -220,7 +220,7 @@ class World:
         commands = self.run(0, "have signed a vote")
         height = self.read("height")
         assert self.cluster.voter.activated_at == {"height": int(height), "round": 0, "step": 3}, height
-        assert not list(self.dir.glob("*/.gaia/*.unfinished"))
+        assert not list(self.dir.glob("*/.gaia/cosigner-*"))
         self.check_retired()
 
         if self.kind == "node":

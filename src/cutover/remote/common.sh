@@ -115,7 +115,7 @@ describe_machine() {
 }
 
 read_marker() { [[ ! -e $1 ]] || cat -- "$1"; }
-remove_marker() { rm -f -- "$1"; }
+remove_marker() { rm -f -- "$@"; }
 
 write_marker() {
     local copy

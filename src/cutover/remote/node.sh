@@ -42,6 +42,7 @@ check_node_files() {
 check_key_can_move() {
     local key=$1/config/priv_validator_key.json config home line other others=()
     ! needs_key_file "$1" || return 0
+    [[ -w $1/config/ ]] || fail "$1/config is read-only. Pass --keep-key, or cut over by hand"
     for config in {"$1"/..,/root,/home/*,/var/lib,/opt,/srv}/{*,.[!.]*}/confi[g]; do
         [[ -d $config && ! $config -ef $1/config ]] || continue
         home=${config%/*} other=config/priv_validator_key.json
@@ -115,7 +116,7 @@ move_key() {
 
 # swap_key DIR ADDRESS PLACEHOLDER: with a placeholder, the node leaves its state file as it is.
 swap_key() {
-    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json file new
+    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json new
     if needs_key_file "$1" || ! has_key "$1" "$2"; then return; fi
 
     new=$(mktemp -- "$key.XXXXXX")
@@ -124,27 +125,32 @@ swap_key() {
     sync -- "$new"
 
     install -d -m 0700 -- "$1/old-signer"
-    file=$(own_key_file "$1")
-    [[ ! -L $key || -L $file ]] || printf '%s\n' "$file" >"$moved.from"
-    move_aside "$file" "$moved"
+    [[ ! -L $key ]] || { readlink -- "$key" >"$moved.symlink"; sync -- "$moved.symlink"; }
+    move_aside "$(own_key_file "$1")" "$moved"
     mv -T -- "$new" "$key"
     sync -- "${key%/*}/"
 }
 
 # restore_key DIR ADDRESS: undoes swap_key. A missing key is no error, because the unit may provide it.
 restore_key() {
-    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json file
-    if ! has_key "$1" "$2" && [[ -e $moved || -e $moved.link ]]; then
+    local key=$1/config/priv_validator_key.json moved=$1/old-signer/priv_validator_key.json
+    if ! has_key "$1" "$2" && [[ -e $moved || -e $moved.symlink ]]; then
         [[ ! -e $key ]] || mv -T --backup=numbered -- "$key" "$key.placeholder"
-        file=$key
-        [[ ! -e $moved.from ]] || { file=$(<"$moved.from"); ln -sfT -- "$file" "$key"; }
-        move_back "$moved" "$file"
-        rm -f -- "$moved.from"
-        rmdir -- "${moved%/*}" 2>/dev/null || true
+        [[ ! -e $moved.symlink ]] || ln -sfT -- "$(<"$moved.symlink")" "$key"
+        [[ -e $key || ! -e $moved ]] || mv -T -- "$moved" "$(realpath -m -- "$key")"
+        sync -- "${key%/*}/"
     fi
     [[ ! -e $key ]] || has_key "$1" "$2" || fail "$key is not the validator's key. Restore that file"
-    [[ ! -d ${moved%/*} ]] || locate "${moved%/*}"
+
+    rm -f -- "$moved.symlink" "$moved.link"
+    rmdir -- "${moved%/*}" 2>/dev/null || true
+    [[ -e $key ]] || printf 'missing %s\n' "$(locate "$key")"
+    [[ ! -d ${moved%/*} ]] || printf 'left %s\n' "$(locate "${moved%/*}")"
 }
+
+save_state() { write_marker "$@"; }
+read_saved_state() { [[ ! -e $1 ]] || read_state "$1"; }
+restore_state() { replace "$@"; }
 
 # describe_node_key DIR ADDRESS
 describe_node_key() {

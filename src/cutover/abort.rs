@@ -8,7 +8,7 @@ use cosigner_monitor::BlockVote;
 
 use super::cluster::address;
 use super::horcrux::{self, Horcrux, Member, Rolling};
-use super::marker::Marker;
+use super::marker::{Marker, saved_state_path};
 use super::remote::Remote;
 use super::request::{Node, Program, Signer};
 use super::unit::Unit;
@@ -39,7 +39,8 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 
     let (mut commands, mut warnings) = (Vec::new(), String::new());
     if let Some((node, signer)) = request.signing_node() {
-        warnings = restore_node_files(remote, (node, signer), key)?;
+        check_state_is_current(remote, (node, signer), key)?;
+        warnings = restore_key(remote, node, key)?;
         remote.ssh.run(&node.host, &["set_laddr", &node.directory, ""])?;
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
         commands.push(systemctl(remote, signer, "restart"));
@@ -124,19 +125,29 @@ fn stop_switched_node(remote: &mut Remote<'_>, key: &PublicKey) -> Result<()> {
     remote.stop_node((node, signer), key, None)
 }
 
-/// Returns the warnings for the report.
-fn restore_node_files(
+/// The node would sign heights again that its own file no longer covers.
+fn check_state_is_current(
     remote: &mut Remote<'_>,
-    (Node { host, directory }, signer): (&Node, &Signer),
+    (node, signer): (&Node, &Signer),
     key: &PublicKey,
-) -> Result<String> {
+) -> Result<()> {
     // The node may be signing, so its own file is read last.
     let highest = remote.states(key)?;
-    let own = remote.states_of(std::slice::from_ref(signer), key)?;
-    if let Some(file) = highest.0.first().filter(|_| highest.last() > own.last()) {
-        remote.ssh.run(host, &["restore_state", &signer.file, &file.content])?;
+    if highest.last() <= remote.states_of(std::slice::from_ref(signer), key)?.last() {
+        return Ok(());
     }
+    Err(format!(
+        "{}: the node's start has lowered its state, so it could DOUBLE-SIGN. Fix its unit, and then \
+         copy the content of {} into {}",
+        node.host,
+        saved_state_path(node),
+        signer.file
+    ))
+}
 
+/// Returns the warnings for the report.
+fn restore_key(remote: &mut Remote<'_>, node: &Node, key: &PublicKey) -> Result<String> {
+    let Node { host, directory } = node;
     let files = remote.fields(host, &["restore_key", directory, &address(key)])?;
     let missing = files.all("missing").map(|file| {
         format!(

@@ -151,14 +151,24 @@ impl Remote<'_> {
         Ok(Unit { name: signer.unit.clone(), properties })
     }
 
+    /// For a node that was started early, the higher of its own state and the saved one.
     pub(super) fn states(&mut self, key: &PublicKey) -> Result<States> {
-        let states = self.states_of(&self.request.signers, key)?;
-        Ok(self.saved_state(key)?.filter(|saved| saved.last() > states.last()).unwrap_or(states))
+        let states = self.states_of(&self.request.signers, key);
+        let Some((node, _)) =
+            self.request.signing_node().filter(|(it, _)| self.ssh.is_open(&it.host))
+        else {
+            return states;
+        };
+        let Some(saved) = self.saved_state(node, key)? else { return states };
+
+        let path = marker::saved_state_path(node);
+        let states =
+            states.map_err(|error| format!("{error}. Its earlier content is in {path}"))?;
+        Ok(if saved.last() > states.last() { saved } else { states })
     }
 
     /// The state that a node had before it was started early.
-    fn saved_state(&mut self, key: &PublicKey) -> Result<Option<States>> {
-        let Some((node, _)) = self.request.signing_node() else { return Ok(None) };
+    fn saved_state(&mut self, node: &Node, key: &PublicKey) -> Result<Option<States>> {
         let path = marker::saved_state_path(node);
         let content = self.ssh.run(&node.host, &["read_saved_state", &path])?;
         if content.is_empty() {

@@ -175,6 +175,7 @@ MISTAKES: list[tuple[str, str, Callable[[World], None]]] = [
     ("node", "add priv_validator_laddr", lambda w: w.edit(CONFIG, "priv_validator_laddr", "#")),
     ("node", "has a remote signer", lambda w: w.edit(CONFIG, '""', '"unix://kms.sock"')),
     ("node", "already exists", lambda w: w.write(f"{NODE}/.gaia/old-signer/key", "")),
+    ("node", "cutover.state already exists", lambda w: w.write(f"{NODE}/.gaia/cosigner-cutover.state", "")),
     ("node", "of chain test-1", lambda w: w.edit(f"{w.units[0]}/sign", "}", ', "signbytes": "0102"}')),
     ("node", "has not signed", lambda w: w.write(f"{w.units[0]}/sign", "")),
     ("tmkms", "10.0.0.55: failed", lambda w: w.retype("10.0.0.5", "10.0.0.55")),
@@ -380,6 +381,10 @@ def test_state_that_the_early_start_lowers_is_not_lost() -> None:
         lower = at("start_unit", f"/bin/sed -i s/$(<../height)/50/ ../{STATE}; exit 255")
         world.run(1, after=lower)
         assert '"50"' in world.read(STATE)
+        world.abort(1, "has lowered its state")
+        (world.dir / STATE).unlink()
+        world.abort(1, "earlier content is in .gaia/cosigner-cutover.state")
+        world.write(STATE, world.read(f"{NODE}/.gaia/cosigner-cutover.state"))
         world.abort()
         assert f'"{world.read("height")}"' in world.read(STATE)
 

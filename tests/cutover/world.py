@@ -29,7 +29,7 @@ PRECOMMITS = {
 CHANGES = (
     *("write_marker", "disable_unit", "block_unit", "move_shard", "horcrux_elect", "restart_without", "set_laddr"),
     *("stop_node", "save_state", "swap_key", "start_unit", "begin", "move_key", "enable_unit", "remove_marker"),
-    *("withdraw", "restore_state", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
+    *("withdraw", "restore_key", "restore_shard", "enable_without_start", "unblock_unit"),
 )
 STAND_INS = ("ssh", "systemctl", "systemd-path", "cosigner", "sudo", "runuser")
 NOT_INSTALLED = ("awk", "curl", "find", "grep", "ip", "jq", "pgrep", "sed", "ss")

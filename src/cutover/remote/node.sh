@@ -27,15 +27,18 @@ needs_key_file() {
 # serve other signers too, so only the link counts as the node's.
 own_key_file() {
     local key=$1/config/priv_validator_key.json target
-    target=$(realpath -- "$key")
+    target=$(realpath -m -- "$key")
     if [[ $target == "$(realpath -- "$1")/"* ]]; then printf %s "$target"; else printf %s "$key"; fi
 }
 
 # check_node_files DIR ADDRESS
 check_node_files() {
+    local left
     check_replaceable "$1/config/config.toml"
     has_key "$1" "$2" || fail "the key in $1 is not the cosigners' key, $2"
-    [[ ! -e $1/old-signer ]] || fail "$1/old-signer already exists. Move it elsewhere"
+    for left in "$1"/{old-signer,cosigner-cutover.state}; do
+        [[ ! -e $left ]] || fail "$left already exists. Move it elsewhere"
+    done
 }
 
 # Another chain's node would create a new key at its next start, and stop voting.
@@ -137,10 +140,10 @@ restore_key() {
     if ! has_key "$1" "$2" && [[ -e $moved || -e $moved.symlink ]]; then
         [[ ! -e $key ]] || mv -T --backup=numbered -- "$key" "$key.placeholder"
         [[ ! -e $moved.symlink ]] || ln -sfT -- "$(<"$moved.symlink")" "$key"
-        [[ -e $key || ! -e $moved ]] || mv -T -- "$moved" "$(realpath -m -- "$key")"
+        [[ -e $key || ! -e $moved ]] || mv -T -- "$moved" "$(own_key_file "$1")"
         sync -- "${key%/*}/"
     fi
-    [[ ! -e $key ]] || has_key "$1" "$2" || fail "$key is not the validator's key. Restore that file"
+    [[ ! -e $key ]] || has_key "$1" "$2" || fail "$key is not the validator's key. Restore it, and see ${moved%/*}"
 
     rm -f -- "$moved.symlink" "$moved.link"
     rmdir -- "${moved%/*}" 2>/dev/null || true
@@ -150,7 +153,6 @@ restore_key() {
 
 save_state() { write_marker "$@"; }
 read_saved_state() { [[ ! -e $1 ]] || read_state "$1"; }
-restore_state() { replace "$@"; }
 
 # describe_node_key DIR ADDRESS
 describe_node_key() {

@@ -4,6 +4,8 @@
 //! other signer is seen to have taken over. Nothing is started: the operator gets the commands for the
 //! units that may run.
 
+use std::cmp::Ordering;
+
 use cosigner_monitor::BlockVote;
 
 use super::cluster::address;
@@ -39,7 +41,7 @@ pub(super) fn abort(remote: &mut Remote<'_>, key: &PublicKey) -> Result<String> 
 
     let (mut commands, mut warnings) = (Vec::new(), String::new());
     if let Some((node, signer)) = request.signing_node() {
-        check_state_is_current(remote, (node, signer), key)?;
+        check_state_is_unchanged(remote, (node, signer), key)?;
         warnings = restore_key(remote, node, key)?;
         remote.ssh.run(&node.host, &["set_laddr", &node.directory, ""])?;
         remote.ssh.run(&node.host, &["enable_without_start", &signer.unit])?;
@@ -114,35 +116,41 @@ pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
     Ok(format!("No cutover is unfinished, and no approval is pending.\n{advice}\n"))
 }
 
-/// A node that has started early is running, but is not the old signer.
+/// A node that has started early is waiting for the cosigners, or its start has restored its files.
 fn stop_switched_node(remote: &mut Remote<'_>, key: &PublicKey) -> Result<()> {
     let Some((node, signer)) = remote.request.signing_node() else { return Ok(()) };
     let has_key = remote.ssh.call(&node.host, &["has_key", &node.directory, &address(key)])?;
-    if has_key.code == 0 && remote.node_settings(node)?.laddr().is_empty() {
+    let is_unchanged = has_key.code == 0 && remote.node_settings(node)?.laddr().is_empty();
+    if is_unchanged && remote.saved_state(node, key)?.is_none() {
         return Ok(());
     }
     remote.note(format_args!("Stopping the node."));
     remote.stop_node((node, signer), key, None)
 }
 
-/// The node would sign heights again that its own file no longer covers.
-fn check_state_is_current(
+/// The abort ends with another start, so the early one must have left the state alone. A node that has
+/// signed since may have begun from a lower state.
+fn check_state_is_unchanged(
     remote: &mut Remote<'_>,
     (node, signer): (&Node, &Signer),
     key: &PublicKey,
 ) -> Result<()> {
-    // The node may be signing, so its own file is read last.
-    let highest = remote.states(key)?;
-    if highest.last() <= remote.states_of(std::slice::from_ref(signer), key)?.last() {
-        return Ok(());
+    let Some(saved) = remote.saved_state(node, key)? else { return Ok(()) };
+    let own = remote.states_of(std::slice::from_ref(signer), key)?;
+
+    let (Signer { host, file, .. }, path) = (signer, saved_state_path(node));
+    match own.last().cmp(&saved.last()) {
+        Ordering::Equal => Ok(()),
+        Ordering::Less => Err(format!(
+            "{host}: the node's start has lowered its state, so it could DOUBLE-SIGN. Fix its unit, \
+             and then copy the content of {path} into {file}"
+        )),
+        Ordering::Greater => Err(format!(
+            "{host}: the node has signed with its own key since the cutover started it, and would \
+             DOUBLE-SIGN if its start also replaces {file}. Make sure that it does not, and then \
+             delete {path}"
+        )),
     }
-    Err(format!(
-        "{}: the node's start has lowered its state, so it could DOUBLE-SIGN. Fix its unit, and then \
-         copy the content of {} into {}",
-        node.host,
-        saved_state_path(node),
-        signer.file
-    ))
 }
 
 /// Returns the warnings for the report.

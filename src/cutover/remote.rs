@@ -168,7 +168,7 @@ impl Remote<'_> {
     }
 
     /// The state that a node had before it was started early.
-    fn saved_state(&mut self, node: &Node, key: &PublicKey) -> Result<Option<States>> {
+    pub(super) fn saved_state(&mut self, node: &Node, key: &PublicKey) -> Result<Option<States>> {
         let path = marker::saved_state_path(node);
         let content = self.ssh.run(&node.host, &["read_saved_state", &path])?;
         if content.is_empty() {

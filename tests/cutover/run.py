@@ -393,6 +393,21 @@ def test_state_that_the_early_start_lowers_is_not_lost() -> None:
         world.finish()
 
 
+def test_abort_stops_and_refuses_a_node_that_has_signed_since_its_early_start() -> None:
+    with staged("node") as world:
+        files = {path: world.read(path) for path in (KEY, CONFIG)}
+        world.write(f"{world.units[0]}/ignores-laddr", "")
+        world.run(1, after=at("start_unit", "exit 255"))
+        for path, text in files.items():
+            world.write(path, text)
+
+        for _ in range(2):
+            world.abort(1, "would DOUBLE-SIGN")
+            assert world.read(f"{world.units[0]}/ActiveState") == "inactive"
+        (world.dir / NODE / ".gaia/cosigner-cutover.state").unlink()
+        world.abort(0, "systemctl restart gaiad")
+
+
 def test_unit_that_keeps_retrying_its_node_prevents_the_activation() -> None:
     with staged("node") as world:
         world.write(f"{world.units[0]}/slow", "")

@@ -119,8 +119,7 @@ pub(super) fn without_marker(remote: &mut Remote<'_>) -> Result<String> {
 /// A node that has started early is waiting for the cosigners, or its start has restored its files.
 fn stop_switched_node(remote: &mut Remote<'_>, key: &PublicKey) -> Result<()> {
     let Some((node, signer)) = remote.request.signing_node() else { return Ok(()) };
-    let has_key = remote.ssh.call(&node.host, &["has_key", &node.directory, &address(key)])?;
-    let is_unchanged = has_key.code == 0 && remote.node_settings(node)?.laddr().is_empty();
+    let is_unchanged = remote.has_key(node, key)? && remote.node_settings(node)?.laddr().is_empty();
     if is_unchanged && remote.saved_state(node, key)?.is_none() {
         return Ok(());
     }

@@ -7,9 +7,8 @@
 //!
 //! Its key file is swapped for a placeholder, so it does not reset its state. In case its start
 //! program restores an earlier one, the state is also saved, and the higher of the two counts.
-//! [`RestartedNode`](super::restarted_node::RestartedNode) checks it again after the activation.
+//! [`RestartedNode`](super::restarted_node::RestartedNode) checks the node again after the activation.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cosigner_net::node::Address;
@@ -20,12 +19,13 @@ use super::marker::{Marker, saved_state_path};
 use super::node::NodeFacts;
 use super::remote::Remote;
 use super::request::{Node, Signer};
-use super::restarted_node::{MAX_STARTS, SET_LADDR};
+use super::restarted_node::SET_LADDR;
+use super::unit::{Starts, exit_message};
 use crate::localnet::throwaway_key;
 use crate::types::{Hrs, PublicKey};
 
-/// How long the watch may last for this node's sake, and how long the node may wait for the watch. A
-/// node asks for each vote 50 times, at least 3 s apart.
+/// Limits how long the watch waits for the node, and how long the node waits for the watch. A node
+/// asks for each vote 50 times, at least 3 s apart.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) struct EarlyNode<'n> {
     /// Its last vote before this start.
     last: Option<Hrs>,
     is_rerun: bool,
-    pids: BTreeSet<u32>,
+    starts: Starts,
     started: Instant,
     phase: Phase,
 }
@@ -90,7 +90,7 @@ impl<'n> EarlyNode<'n> {
             laddr: laddr.to_string(),
             last: states.last(),
             is_rerun,
-            pids: BTreeSet::new(),
+            starts: Starts::default(),
             started: Instant::now(),
             phase: Phase::Starting,
         }))
@@ -150,19 +150,13 @@ impl<'n> EarlyNode<'n> {
 
     fn check_running(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         let state = remote.unit_state(self.signer)?;
-        self.pids.extend(state.main_pid());
-        if state.is_running() && self.pids.len() <= MAX_STARTS {
-            Ok(())
-        } else {
-            self.on_exit(remote)
-        }
+        self.starts.check(&state, &self.signer.host).or_else(|_| self.on_exit(remote))
     }
 
     /// A node also exits if the polls are too far apart, so a rerun starts it after the activation.
     fn on_exit(&mut self, remote: &mut Remote<'_>) -> Result<()> {
         self.stop(remote)?;
-        let Signer { host, unit, .. } = self.signer;
-        let error = format!("the node does not stay running. See `journalctl -u {unit}` on {host}");
+        let error = exit_message(&self.signer.unit, &self.signer.host);
         if !self.is_rerun {
             return Err(format!("{error}. A rerun activates the key even so"));
         }

@@ -4,7 +4,7 @@ use std::fmt::Arguments;
 use std::path::Path;
 
 use super::Result;
-use super::cluster::{BeginResult, Cluster, Cosigner};
+use super::cluster::{BeginResult, Cluster, Cosigner, address};
 use super::machine::Machine;
 use super::marker::{self, Marker};
 use super::node::{NodeFacts, NodeReport, NodeSettings};
@@ -123,8 +123,13 @@ impl Remote<'_> {
         Ok(States(file.into_iter().collect()))
     }
 
-    /// Stops and disables a node that has signed with its own key file. It may be waiting for a signer
-    /// at `laddr`, by default at the address in its settings.
+    /// Whether the node's key file holds the validator's key.
+    pub(super) fn has_key(&mut self, node: &Node, key: &PublicKey) -> Result<bool> {
+        Ok(self.ssh.call(&node.host, &["has_key", &node.directory, &address(key)])?.code == 0)
+    }
+
+    /// Stops and disables the node of `--node-unit`. It may be waiting for a signer at `laddr`, by
+    /// default at the address in its settings.
     pub(super) fn stop_node(
         &mut self,
         (node, signer): (&Node, &Signer),

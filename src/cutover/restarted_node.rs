@@ -4,17 +4,12 @@
 //! votes beside the active key. Its state file shows those votes, and the watermarks must cover them
 //! before the node asks the cosigners for the same heights.
 
-use std::collections::BTreeSet;
-
 use super::Result;
-use super::cluster::address;
 use super::remote::Remote;
 use super::request::{Node, Signer};
 use super::states::States;
+use super::unit::Starts;
 use crate::types::{Hrs, PublicKey};
-
-/// A starting node exits if its signer is late, so one restart is no failure.
-pub(super) const MAX_STARTS: usize = 3;
 
 pub(super) const SET_LADDR: &str =
     "Set it there, and in whatever writes that file. See docs/networks.md";
@@ -29,7 +24,7 @@ pub(super) struct RestartedNode<'n> {
     had_laddr: bool,
     /// Whether the last poll has found it missing. One poll may see a half-written file.
     is_laddr_missing: bool,
-    pids: BTreeSet<u32>,
+    starts: Starts,
 }
 
 impl<'n> RestartedNode<'n> {
@@ -76,13 +71,12 @@ impl<'n> RestartedNode<'n> {
             last,
             had_laddr,
             is_laddr_missing: false,
-            pids: BTreeSet::new(),
+            starts: Starts::default(),
         })
     }
 
     /// Fails if the node is not going to vote through the cosigners.
     pub(super) fn check(&mut self, remote: &mut Remote<'_>) -> Result<()> {
-        let (Node { host, directory }, unit) = (self.node, &self.signer.unit);
         let last = remote.node_states(self.signer, self.key)?.last();
         if last.is_some() && last != self.last {
             self.stop(remote)?;
@@ -94,8 +88,7 @@ impl<'n> RestartedNode<'n> {
 
         let is_missing = self.had_laddr && remote.node_settings(self.node)?.laddr().is_empty();
         if std::mem::replace(&mut self.is_laddr_missing, is_missing) && is_missing {
-            let has_key =
-                remote.ssh.call(host, &["has_key", directory, &address(self.key)])?.code == 0;
+            let has_key = remote.has_key(self.node, self.key)?;
             if has_key {
                 self.stop(remote)?;
             }
@@ -107,14 +100,7 @@ impl<'n> RestartedNode<'n> {
             ));
         }
 
-        let state = remote.unit_state(self.signer)?;
-        self.pids.extend(state.main_pid());
-        if !state.is_running() || self.pids.len() > MAX_STARTS {
-            return Err(format!(
-                "the node does not stay running. See `journalctl -u {unit}` on {host}"
-            ));
-        }
-        Ok(())
+        self.starts.check(&remote.unit_state(self.signer)?, &self.signer.host)
     }
 
     fn stop(&self, remote: &mut Remote<'_>) -> Result<()> {

@@ -5,6 +5,28 @@ use std::collections::BTreeSet;
 use super::Result;
 use super::reply::Fields;
 
+/// A starting node exits if its signer is late, so one restart is no failure.
+const MAX_STARTS: usize = 3;
+
+/// The main processes that a node's unit has been seen with.
+#[derive(Default)]
+pub(super) struct Starts(BTreeSet<u32>);
+
+impl Starts {
+    /// Fails if the node has exited, or keeps restarting.
+    pub(super) fn check(&mut self, unit: &Unit, host: &str) -> Result<()> {
+        self.0.extend(unit.main_pid());
+        if unit.is_running() && self.0.len() <= MAX_STARTS {
+            return Ok(());
+        }
+        Err(exit_message(&unit.name, host))
+    }
+}
+
+pub(super) fn exit_message(unit: &str, host: &str) -> String {
+    format!("the node does not stay running. See `journalctl -u {unit}` on {host}")
+}
+
 /// The output of `unit_state` or `describe_unit`.
 #[derive(Clone, Debug)]
 pub(super) struct Unit {

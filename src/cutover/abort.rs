@@ -4,8 +4,6 @@
 //! other signer is seen to have taken over. Nothing is started: the operator gets the commands for the
 //! units that may run.
 
-use std::cmp::Ordering;
-
 use cosigner_monitor::BlockVote;
 
 use super::cluster::address;
@@ -138,17 +136,20 @@ fn check_state_is_unchanged(
     let own = remote.states_of(std::slice::from_ref(signer), key)?;
 
     let (Signer { host, file, .. }, path) = (signer, saved_state_path(node));
-    match own.last().cmp(&saved.last()) {
-        Ordering::Equal => Ok(()),
-        Ordering::Less => Err(format!(
+    if own == saved {
+        Ok(())
+    } else if own.last() < saved.last() {
+        Err(format!(
             "{host}: the node's start has lowered its state, so it could DOUBLE-SIGN. Fix its unit, \
-             and then copy the content of {path} into {file}"
-        )),
-        Ordering::Greater => Err(format!(
+             and copy the content of {path} into {file}. The node may have signed above that state, \
+             so start it only once the chain has passed the height at which it stopped"
+        ))
+    } else {
+        Err(format!(
             "{host}: the node has signed with its own key since the cutover started it, and would \
-             DOUBLE-SIGN if its start also replaces {file}. Make sure that it does not, and then \
-             delete {path}"
-        )),
+             DOUBLE-SIGN if its start also replaces {file}. Rule that out without starting the \
+             node, and then delete {path}"
+        ))
     }
 }
 

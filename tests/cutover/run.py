@@ -404,7 +404,11 @@ def test_abort_stops_and_refuses_a_node_that_has_signed_since_its_early_start() 
         for _ in range(2):
             world.abort(1, "would DOUBLE-SIGN")
             assert world.read(f"{world.units[0]}/ActiveState") == "inactive"
-        (world.dir / NODE / ".gaia/cosigner-cutover.state").unlink()
+        # Another file at the same step can hold another vote.
+        saved = world.dir / NODE / ".gaia/cosigner-cutover.state"
+        saved.write_text(json.dumps(dict(reversed(json.loads(world.read(STATE)).items()))))
+        world.abort(1, "would DOUBLE-SIGN")
+        saved.unlink()
         world.abort(0, "systemctl restart gaiad")
 
 

@@ -142,7 +142,8 @@ fn check_state_is_unchanged(
         Err(format!(
             "{host}: the node's start has lowered its state, so it could DOUBLE-SIGN. Fix its unit, \
              and copy the content of {path} into {file}. The node may have signed above that state, \
-             so start it only once the chain has passed the height at which it stopped"
+             so whatever the next abort prints, first wait for a new block. If the chain has halted, \
+             check in the node's log that it has not signed since the cutover started it"
         ))
     } else {
         Err(format!(

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use group::ff::{Field as _, PrimeField as _};
 use rand_core::TryCryptoRng;
-use sha2::{Digest as _, Sha256};
+use sha2::{Digest as _, Sha256, Sha512};
 use zeroize::Zeroizing;
 
 use super::curve::identifier;
@@ -171,7 +171,8 @@ impl<C: Curve> PlanIn<C> {
             return Err(DkgError::NotRandom);
         }
 
-        let proof = prove::<C>(me, polynomial.first().unwrap_or(&C::Scalar::ZERO), rng)?;
+        let proof =
+            prove::<C>(&self.context, me, polynomial.first().unwrap_or(&C::Scalar::ZERO), rng)?;
         let dealing = DealingIn { commitments, proof };
         if !self.dealers().contains(&me) || self.find_fault(me, &dealing).is_some() {
             return Err(DkgError::NotADealer(me));
@@ -396,12 +397,27 @@ fn random_scalar<C: Curve>(rng: &mut impl TryCryptoRng) -> Result<C::Scalar, Dkg
 /// Proves knowledge of a secret, with a Schnorr signature R ‖ z over the dealer's ID and the
 /// secret's public value. This stops a dealer from deriving its commitment from those of the other
 /// dealers in order to control the sum.
+///
+/// The proof names its dealer but not its run, because a replay achieves nothing. Only the same
+/// member ID can reuse it. Each receiver also needs a matching part from that dealer itself, which
+/// is released only for this run's [transcript](TranscriptIn::hash). A dealer that has t such parts
+/// knows the secret.
 fn prove<C: Curve>(
+    context: &[u8; 32],
     dealer: MemberId,
     secret: &C::Scalar,
     rng: &mut impl TryCryptoRng,
 ) -> Result<(C::Bytes, [u8; 32]), DkgError> {
-    let nonce = Zeroizing::new(random_scalar::<C>(rng)?);
+    // A predictable nonce would reveal the secret, so it is hedged as in RFC 9591 §4.1.
+    let mut wide = Zeroizing::new([0; 64]);
+    Sha512::new_with_prefix(b"cosigner: nonce of a dealer's proof, 1")
+        .chain_update(Zeroizing::new(random_scalar::<C>(rng)?.to_repr()).as_slice())
+        .chain_update(Zeroizing::new(secret.to_repr()).as_slice())
+        .chain_update(context)
+        .chain_update(dealer.get().to_be_bytes())
+        .finalize_into((&mut *wide).into());
+    let nonce = Zeroizing::new(C::reduce(&wide));
+
     let [public, commitment] = [secret, &nonce].map(|scalar| C::encode(&C::mul_base(scalar)));
     let response = *nonce + *secret * C::proof_challenge(dealer, &public, &commitment);
     Ok((commitment, response.to_repr()))

@@ -157,6 +157,21 @@ fn dkg_plan_rejects_wrong_receivers_and_invalid_dealers() {
 }
 
 #[test]
+fn dealers_proof_gets_another_nonce_even_if_the_random_bytes_repeat() {
+    let from = dealt(2, 3);
+    let nonce_commitment = |dealers: &[u64], dealer: u64| {
+        let plan = reshare(&from, dealers, 2, &[1, 2, 3]);
+        let share = Some(&from.shares[&id(dealer)]);
+        let (dealing, _) = plan.deal(id(dealer), share, &mut SeededRng::new(1)).unwrap();
+        dealing.to_bytes()[64..96].to_vec()
+    };
+
+    assert_eq!(nonce_commitment(&[1, 2], 1), nonce_commitment(&[1, 2], 1));
+    // The dealt secret differs. Two proofs with one nonce would reveal the share.
+    assert_ne!(nonce_commitment(&[1, 2], 1), nonce_commitment(&[1, 3], 1));
+}
+
+#[test]
 fn dkg_dealing_requires_a_valid_dealer_and_a_working_rng() {
     let first = dealt(2, 3);
     let plan = reshare(&first, &[1, 2], 2, &[1, 2, 3]);

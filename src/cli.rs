@@ -27,7 +27,7 @@ use std::time::Duration;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use cosigner_engine::VERSION;
 use cosigner_home::failure::Failure;
-use cosigner_home::{Home, hide_memory};
+use cosigner_home::{Home, protect_memory};
 use cosigner_monitor::write_exit_message;
 
 use common::script::{self, Outcome};
@@ -132,7 +132,8 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Parses the command line, runs the command, and prints its error if it fails.
 pub fn main() -> ExitCode {
-    hide_memory();
+    // Only `start` reports a limit that forbids locking, which is usual in a login session.
+    let _ = protect_memory();
     // Make every file that this process creates private to its owner, including sled's files.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
 

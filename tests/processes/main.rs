@@ -39,6 +39,7 @@ mod cli {
     pub mod init;
     pub mod installed;
     pub mod localnet;
+    pub mod memory;
     pub mod peer_id;
     pub mod places;
     pub mod settings;

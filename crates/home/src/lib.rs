@@ -23,4 +23,4 @@ pub mod state;
 pub mod store;
 
 pub use home::*;
-pub use memory::hide_memory;
+pub use memory::protect_memory;

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use clap::ArgMatches;
 use cosigner_home::destination::{Destination, reopen, unwritable};
 use cosigner_home::failure::Failure;
-use cosigner_home::{Home, hide_memory};
+use cosigner_home::{Home, protect_memory};
 use rustix::fs::{Access, OFlags, access};
 use rustix::process::{Gid, Uid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -61,8 +61,7 @@ pub(in crate::cli) fn become_owner(home: &Home, matches: &ArgMatches) -> Result<
         .and_then(|()| set_thread_res_uid(user, user, user))
         .map_err(|error| Failure::failed(format!("cannot become the home's owner: {error}")))?;
 
-    // Changing the user resets whether the process may be dumped.
-    hide_memory();
+    let _ = protect_memory();
     Ok(())
 }
 

@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use cosigner_daemon::commands::launch;
 use cosigner_daemon::{Origin, survive_hangup};
-use cosigner_home::Home;
 use cosigner_home::config::{LogFormat, LogLevel, Settings};
 use cosigner_home::keystore::KeystoreError;
+use cosigner_home::{Home, protect_memory};
 use cosigner_monitor::{LogError, LogStyle, init_log};
-use rustix::io::Errno;
-use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
 };
@@ -124,7 +122,7 @@ fn set_up_process(settings: &Settings) -> Result<(), Failure> {
         warn!("{warning}");
     }
 
-    if let Err(error) = lock_memory() {
+    if let Err(error) = protect_memory() {
         warn!(
             why = %error,
             "could not lock memory, so the share or key may be swapped to disk. Set \
@@ -157,23 +155,4 @@ fn raise_open_file_limit() -> Result<(), u64> {
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(target), ..limit });
     }
     if target < MIN_OPEN_FILES { Err(target) } else { Ok(()) }
-}
-
-/// Keeps the memory of this process out of swap. Pages are locked on first use, so locking does not
-/// increase memory usage.
-fn lock_memory() -> Result<(), Errno> {
-    let lock = || mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
-    let limit = getrlimit(Resource::Memlock);
-    let unlimited = Rlimit { current: None, maximum: None };
-    if limit.current.is_none() || setrlimit(Resource::Memlock, unlimited).is_ok() {
-        return lock();
-    }
-
-    // Under a finite limit, allocations would fail once the locked memory reaches it, and the
-    // process would die. With a limit of 0, locking succeeds only with CAP_IPC_LOCK, which exempts
-    // the process from the limit.
-    setrlimit(Resource::Memlock, Rlimit { current: Some(0), maximum: limit.maximum })?;
-    let locked = lock();
-    setrlimit(Resource::Memlock, limit)?;
-    locked
 }

@@ -21,11 +21,11 @@
 //! | value, encrypted, and its tag | the value's length + 16 |
 
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
+use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use cosigner_core::types::{Reader, text_of};
 use hkdf::Hkdf;
 use sha2::Sha256;
-use zeroize::Zeroizing;
+use zeroize::{ZeroizeOnDrop, Zeroizing};
 
 use super::KeystoreError;
 use super::share_file::{check_passphrase, stretch_passphrase};
@@ -54,6 +54,9 @@ pub enum SecretKind {
 
 #[derive(Clone)]
 pub(super) struct RecordCipher(ChaCha20Poly1305);
+
+/// The cipher wipes its key only with a feature, and this does not compile without it.
+const _: fn(&ChaCha20Poly1305) -> &dyn ZeroizeOnDrop = |cipher| cipher;
 
 impl RecordCipher {
     /// Creates a key, and the head from which the same secret derives it again.
@@ -131,7 +134,7 @@ impl RecordCipher {
                 stretch_passphrase(passphrase_line(secret)?, salt).map_err(unusable_secret)?
             }
         };
-        Ok(Self(ChaCha20Poly1305::new(&Key::from(*key))))
+        Ok(Self(ChaCha20Poly1305::new((&*key).into())))
     }
 
     pub(super) fn encrypt(&self, location: &[u8], value: &[u8]) -> Result<Vec<u8>, KeystoreError> {

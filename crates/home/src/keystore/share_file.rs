@@ -20,7 +20,7 @@
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
+use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use cosigner_core::types::{ChainId, MemberId, Reader, SetupHash, strip_bom};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -239,7 +239,7 @@ fn split_body(body: &[u8]) -> Option<Parts<'_>> {
 }
 
 pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
-    Ok(ChaCha20Poly1305::new(&Key::from(*stretch_passphrase(passphrase, salt)?)))
+    Ok(ChaCha20Poly1305::new((&*stretch_passphrase(passphrase, salt)?).into()))
 }
 
 /// Derives a key with a memory-hard function, so that passphrases cannot be guessed quickly.

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use chacha20poly1305::aead::{AeadInOut as _, KeyInit as _};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
+use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 
 use super::super::sealed::{FrameError, Open, Seal, take_nonce};
 use super::keys::FrameKey;
@@ -24,7 +24,7 @@ pub struct FrameCipher {
 
 impl FrameCipher {
     pub(super) fn new(key: &FrameKey) -> Self {
-        Self { cipher: ChaCha20Poly1305::new(&Key::from(**key)), nonce: 0 }
+        Self { cipher: ChaCha20Poly1305::new((&**key).into()), nonce: 0 }
     }
 
     fn take_nonce(&mut self) -> Result<Nonce, FrameError> {

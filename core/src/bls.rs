@@ -16,6 +16,7 @@ use crate::frost::deal::prove::TEST_MESSAGE;
 use crate::frost::deal::{DealError, DealtIn};
 use crate::frost::{Curve, FrostError, PointFault, PointKind, ShareIn, weight};
 use crate::types::{Algorithm, BlsKey, BlsSecret, ClusterKey, MemberId, PublicKey, Signature};
+use crate::wipe::with_wiped_stack;
 
 /// The bit length of the group order.
 const SCALAR_BITS: usize = 255;
@@ -30,7 +31,7 @@ pub struct Bls12381;
 
 /// One cosigner's secret share, and the public shares of all members.
 pub(crate) struct Shares {
-    own: BlsSecret,
+    own: Option<BlsSecret>,
     public: BTreeMap<MemberId, BlsKey>,
 }
 
@@ -43,13 +44,19 @@ impl Shares {
             |(member, bytes): (&MemberId, &Vec<u8>)| Some((*member, BlsKey::decode(bytes)?));
         let public = cluster_key.verifying_shares.iter().map(decode).collect::<Option<_>>();
         Ok(Self {
-            own: secret(own)?,
+            own: Some(secret(own)?),
             public: public.ok_or(not_on_curve(PointKind::VerifyingShare))?,
         })
     }
 
-    pub(crate) fn sign(&self, message: &[u8]) -> SignatureShare {
-        SignatureShare(self.own.sign(message))
+    /// `None` if this cosigner is no longer a holder.
+    pub(crate) fn sign(&self, message: &[u8]) -> Option<SignatureShare> {
+        let own = self.own.as_ref()?;
+        Some(with_wiped_stack(|| SignatureShare(own.sign(message))))
+    }
+
+    pub(crate) fn without_secret(&self) -> Self {
+        Self { own: None, public: self.public.clone() }
     }
 
     pub(crate) fn accepts(&self, member: MemberId, message: &[u8], share: &SignatureShare) -> bool {

@@ -17,6 +17,7 @@ use crate::types::{
     Algorithm, ChainId, ClusterKey, InvalidKey, KeyId, MemberId, PublicKey, SetupHash, Signature,
     Threshold, Verifier,
 };
+use crate::wipe::with_wiped_stack;
 
 /// The key of a chain: its public part, and this cosigner's share if the key is split.
 pub struct ChainKey {
@@ -44,6 +45,7 @@ impl Deref for ChainKey {
 }
 
 /// The public part of a [`ChainKey`], which all cosigners know.
+#[derive(Clone)]
 pub struct PublicPart {
     /// The chain it signs for.
     pub chain: ChainId,
@@ -74,7 +76,8 @@ pub(crate) struct FrostShares {
     /// Every member's public share.
     verifying_shares: BTreeMap<MemberId, VerifyingShare>,
     /// This cosigner's secret share.
-    pub(crate) share: SigningShare,
+    /// `None` if this cosigner is no longer a holder.
+    pub(crate) share: Option<SigningShare>,
 }
 
 /// The public data of a whole key.
@@ -160,13 +163,13 @@ impl ChainKey {
             |source| ChainKeyError::Encoding { chain: cluster_key.chain.clone(), source };
 
         let share = share.into();
-        let private = match cluster_key.public_key.algorithm() {
+        let private = with_wiped_stack(|| match cluster_key.public_key.algorithm() {
             Algorithm::Bls12381 => share
                 .to_curve_share()
                 .and_then(|own| bls::Shares::new(cluster_key, &own))
                 .map(PrivatePart::Bls),
             _ => FrostShares::new(cluster_key, &share).map(Box::new).map(PrivatePart::Frost),
-        };
+        });
         let private = private.map_err(encoding_error)?;
 
         let verifier = Verifier::new(&cluster_key.public_key)
@@ -219,6 +222,21 @@ impl ChainKey {
             vote_encoding: VoteEncoding::default(),
         };
         Ok(Self { public, message_limit, private: PrivatePart::Whole })
+    }
+
+    /// The same key without this cosigner's share, for a cosigner that is no longer a holder.
+    #[must_use]
+    pub fn without_share(&self) -> Self {
+        let private = match &self.private {
+            PrivatePart::Whole => PrivatePart::Whole,
+            PrivatePart::Bls(shares) => PrivatePart::Bls(shares.without_secret()),
+            PrivatePart::Frost(shares) => PrivatePart::Frost(Box::new(FrostShares {
+                verifying_key: shares.verifying_key,
+                verifying_shares: shares.verifying_shares.clone(),
+                share: None,
+            })),
+        };
+        Self { public: self.public.clone(), message_limit: self.message_limit, private }
     }
 
     /// Sets the privval dialect of this chain's nodes.
@@ -330,6 +348,6 @@ impl FrostShares {
         };
         let verifying_shares =
             cluster_key.verifying_shares.iter().map(decode).collect::<Result<_, FrostError>>()?;
-        Ok(Self { verifying_key, verifying_shares, share: share.to_curve_share()? })
+        Ok(Self { verifying_key, verifying_shares, share: Some(share.to_curve_share()?) })
     }
 }

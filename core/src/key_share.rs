@@ -9,6 +9,7 @@ use crate::bls::{self, Bls12381};
 use crate::frost::deal::{DealError, DealtIn, deal_in};
 use crate::frost::{self, Curve, Ed25519, FrostError, PublicShareIn, ShareIn, threshold_in};
 use crate::types::{Algorithm, MemberId, PublicKey, Threshold};
+use crate::wipe::with_wiped_stack;
 
 /// A cosigner's secret share. It is wiped when dropped, and is neither `Clone` nor `Debug`.
 pub struct KeyShare {
@@ -19,8 +20,10 @@ pub struct KeyShare {
 
 impl<C: Curve> From<&ShareIn<C>> for KeyShare {
     fn from(share: &ShareIn<C>) -> Self {
-        let public = share.verifying_share().to_bytes().as_ref().to_vec();
-        Self { algorithm: C::ALGORITHM, bytes: Box::new(share.to_bytes()), public }
+        with_wiped_stack(|| {
+            let public = share.verifying_share().to_bytes().as_ref().to_vec();
+            Self { algorithm: C::ALGORITHM, bytes: Box::new(share.to_bytes()), public }
+        })
     }
 }
 
@@ -33,11 +36,17 @@ impl<C: Curve> From<ShareIn<C>> for KeyShare {
 impl KeyShare {
     /// Decodes a share from 32 little-endian bytes.
     pub fn from_bytes(algorithm: Algorithm, bytes: &[u8; 32]) -> Result<Self, FrostError> {
-        match algorithm {
+        with_wiped_stack(|| match algorithm {
             Algorithm::Ed25519 => ShareIn::<Ed25519>::from_bytes(bytes).map(Self::from),
             Algorithm::Bls12381 => ShareIn::<Bls12381>::from_bytes(bytes).map(Self::from),
             other => Err(FrostError::NotEd25519(other)),
-        }
+        })
+    }
+
+    /// Copies the share. This is not `Clone`, so that no derived `Clone` copies one by accident.
+    pub fn duplicate(&self) -> Self {
+        let bytes = with_wiped_stack(|| self.bytes.clone());
+        Self { algorithm: self.algorithm, bytes, public: self.public.clone() }
     }
 
     /// The algorithm of the key.
@@ -45,7 +54,12 @@ impl KeyShare {
         self.algorithm
     }
 
-    /// The share's 32 bytes, wiped when dropped.
+    /// The share's 32 bytes. Unlike [`Self::to_bytes`], this leaves no copy on the stack.
+    pub fn expose_secret(&self) -> &[u8; 32] {
+        &self.bytes
+    }
+
+    /// A copy of the share's 32 bytes, wiped when dropped.
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         (*self.bytes).clone()
     }

@@ -22,3 +22,4 @@ pub mod state_current;
 pub mod types;
 pub mod verified;
 pub mod watermark;
+pub mod wipe;

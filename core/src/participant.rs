@@ -418,6 +418,15 @@ impl Participant {
         true
     }
 
+    /// Drops this cosigner's shares of a chain's key, and returns the key without them.
+    pub fn drop_shares(&mut self, chain: &ChainId) -> Option<Arc<ChainKey>> {
+        let state = self.chains.get_mut(chain)?;
+        for key in std::iter::once(&mut state.key).chain(&mut state.other_generations) {
+            *key = Arc::new(key.without_share());
+        }
+        Some(Arc::clone(&state.key))
+    }
+
     /// For each chain, the members that may have signed with its key, as far as this cosigner
     /// knows.
     pub(crate) fn signers(&self) -> impl Iterator<Item = KnownSigners> {

@@ -147,7 +147,8 @@ mod tests {
         let key = ChainKey::new(MemberId::FIRST, &cluster_key, SetupHash([0; 32]), own).unwrap();
         let package = key.package(&commitments, &key.sign_bytes(&prevote(5))).unwrap();
         let share = |(member, nonces)| {
-            let share = dealt.shares.get(&member).unwrap_or(&key.split().unwrap().share);
+            let share =
+                dealt.shares.get(&member).unwrap_or(key.split().unwrap().share.as_ref().unwrap());
             (member, sign(nonces, member, share, &package).unwrap())
         };
         let shares = nonces.into_iter().map(share).collect();

@@ -88,6 +88,7 @@ mod membership {
     pub mod members;
     pub mod renewal;
     pub mod reshare;
+    pub mod retired_shares;
 }
 
 /// Status, findings, metrics, reload and drain.

@@ -15,6 +15,7 @@ use rand_core::TryCryptoRng;
 use zeroize::Zeroizing;
 
 use super::{FrostError, PointFault, PointKind, RawCommitment, hash};
+use crate::wipe::with_wiped_signing_stack;
 
 /// A per-process secret that is hashed into every nonce, so that a later failure of the system's
 /// random number generator cannot reveal a share (RFC 9591 §4.1). Wiped when dropped.
@@ -87,9 +88,12 @@ pub fn commit(
     hedge: &HedgeSecret,
     rng: &mut impl TryCryptoRng,
 ) -> Result<(Nonces, NonceCommitment), FrostError> {
-    let hiding = random(rng)?;
-    let binding = random(rng)?;
-    Ok(Nonces::generate((&hiding, &*hedge.next()), (&binding, &*hedge.next())))
+    // A used nonce and its signature share reveal the key share.
+    with_wiped_signing_stack(|| {
+        let hiding = random(rng)?;
+        let binding = random(rng)?;
+        Ok(Nonces::generate((&hiding, &*hedge.next()), (&binding, &*hedge.next())))
+    })
 }
 
 impl HedgeSecret {

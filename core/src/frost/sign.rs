@@ -1,9 +1,8 @@
 //! Round two: one cosigner's signature share (RFC 9591 §5.2).
 
-use zeroize::Zeroizing;
-
 use super::{FrostError, Nonces, RawShare, SigningPackage, SigningShare};
 use crate::types::MemberId;
+use crate::wipe::with_wiped_signing_stack;
 
 /// Computes `me`'s signature share for the package. Consumes the nonces even if it fails (I4).
 ///
@@ -32,9 +31,8 @@ pub fn sign(
         });
     }
 
-    let mut z = Zeroizing::new(nonces.binding() * signer.binding_factor());
-    *z += nonces.hiding();
-    let key_part = Zeroizing::new(share.scalar() * signer.weight());
-    *z += &*key_part;
-    Ok(RawShare(z.to_bytes()))
+    Ok(with_wiped_signing_stack(|| {
+        let nonce = nonces.binding() * signer.binding_factor() + nonces.hiding();
+        RawShare((nonce + share.scalar() * signer.weight()).to_bytes())
+    }))
 }

@@ -146,7 +146,9 @@ impl RawWork {
         let Self { caller, session, key, allowed, sets, .. } = self;
         if let Some(bls_shares) = key.bls() {
             log_shares(&key.chain, session, &allowed, &[0]);
-            let body = RawAnswerBody::BlsShare(bls_shares.sign(allowed.as_bytes()));
+            let share = bls_shares.sign(allowed.as_bytes());
+            let body =
+                share.map_or(RawAnswerBody::Failed(Failure::Malformed), RawAnswerBody::BlsShare);
             return RawReadyResponse::new(caller, session, Vec::new(), body);
         }
 

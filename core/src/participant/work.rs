@@ -112,9 +112,8 @@ impl Work {
                     extension.as_deref(),
                     non_rp.as_ref().map(RawAllowed::as_bytes),
                 ];
-                Payload::BlsShares(
-                    parts.into_iter().flatten().map(|message| bls_shares.sign(message)).collect(),
-                )
+                let shares = parts.into_iter().flatten().map(|message| bls_shares.sign(message));
+                Payload::BlsShares(shares.collect::<Option<_>>().ok_or(FrostError::NoSigners)?)
             }
             None => Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?),
         };
@@ -150,7 +149,8 @@ impl SpentNonces {
 
         // `check_share_request` has refused requests for shares of a whole key.
         let package = key.package(&commitments, message)?;
-        let share = sign(self.nonces, me, &key.split()?.share, &package)?;
+        let secret = key.split()?.share.as_ref().ok_or(FrostError::NoSigners)?;
+        let share = sign(self.nonces, me, secret, &package)?;
         Ok((SetShare { set: self.set.id, part: self.set.part, share }, package))
     }
 }

@@ -8,6 +8,7 @@
 //! Durability depends on a drive that honours `fdatasync`.
 
 mod batch;
+mod buffers;
 mod directory;
 #[cfg(test)]
 mod power_cut;
@@ -24,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use sled::Db;
 
+use buffers::FreeBuffersOnDrop;
 use writer::Writer;
 
 pub use batch::Batch;
@@ -58,6 +60,8 @@ struct Shared {
     // Declared first, so that the thread is joined before the database handle is dropped.
     writer: Writer,
     db: Db,
+    // Declared last, so that it follows the database's own cleanup.
+    _buffers: FreeBuffersOnDrop,
 }
 
 impl Store {
@@ -118,7 +122,7 @@ impl Store {
             .map_err(|source| StoreError::io("sync the database file in", path, source))?;
 
         let writer = Writer::start(db.clone(), file, path, sync)?;
-        Ok(Self { shared: Arc::new(Shared { writer, db }) })
+        Ok(Self { shared: Arc::new(Shared { writer, db, _buffers: FreeBuffersOnDrop }) })
     }
 
     /// Returns the value of a key.

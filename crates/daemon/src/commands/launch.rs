@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use cosigner_core::wipe::with_wiped_stack;
 use cosigner_home::config::{ConfigError, Overrides, Settings};
 use cosigner_home::failure::Failure;
 use cosigner_home::keystore::{KeystoreError, remove_spare};
@@ -43,7 +44,7 @@ fn start(
     let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
     set_up_process(&settings)?;
 
-    let loaded = load_when_free(home, &settings, lock_timeout)?;
+    let loaded = with_wiped_stack(|| load_when_free(home, &settings, lock_timeout))?;
     // This is safe only after loading, which shows that keys/ is intact and locks the home
     // directory.
     if let Err(error) = remove_spare(&home.keys()) {

@@ -115,7 +115,14 @@ impl<C> Envelope<C> {
 /// `custody` has its own messages, and must distinguish a refusal from a peer that is offline.
 impl Peers for PeerCaller {
     async fn call(&self, to: MemberId, call: &custody::Call) -> Result<CallReply, CallError> {
-        let reply = self.send(to, call, STEP_TIMEOUT).await?;
+        // Both cosigners' buffers keep a reply until its connection closes, and a dealer's parts
+        // reveal the share that it has dealt.
+        let mut caller = self.clone();
+        if matches!(call, custody::Call::Part { .. }) {
+            caller.channels = self.channels.as_ref().map(RaftChannels::with_own_connections);
+        }
+
+        let reply = caller.send(to, call, STEP_TIMEOUT).await?;
         serde_json::from_slice(&reply).map_err(|_| CallError::no_answer("sent a malformed answer"))
     }
 }

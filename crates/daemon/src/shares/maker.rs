@@ -16,7 +16,9 @@ use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Stored};
+use cosigner_core::wipe::with_wiped_stack;
 use cosigner_engine::call::CallError;
+use cosigner_engine::chain::RpcUrls;
 use cosigner_engine::custody::{
     Bytes, Generation, ImportExtras, LocalKeyState, Member, ShareStore, SigningHistory,
 };
@@ -458,9 +460,7 @@ impl HomeShareStore {
                 let shares = home.open()?;
                 let output = change(&shares)?;
                 let input = match served {
-                    Some(facts) => {
-                        generations_input(&shares, me, &facts, &changed_chain).transpose()?
-                    }
+                    Some(facts) => generations_input(&shares, me, &facts, &changed_chain)?,
                     // The peers learn of the key at once, although this process does not serve the
                     // chain.
                     None => unserved_input(home, &shares, me, &changed_chain)?,
@@ -486,7 +486,8 @@ impl HomeShareStore {
         let home = self.home.clone();
         let known = Arc::clone(&self.known);
         run_blocking(move || {
-            action(&home, &mut known.lock().unwrap_or_else(PoisonError::into_inner))
+            let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+            with_wiped_stack(|| action(&home, &mut known))
         })
         .await
     }
@@ -518,17 +519,17 @@ fn unserved_input(
 
 /// The engine input with the current shares of a served chain.
 ///
-/// Returns `None` if this cosigner no longer has a share. Until it stops, the engine then leaves
-/// the chain to the peers, because its shares do not match theirs.
+/// A cosigner that is no longer a holder leaves the chain to its peers. It returns `None` until it
+/// has deleted its shares, because the peers may still need them.
 fn generations_input(
     shares: &KeyShares<'_>,
     me: MemberId,
     facts: &KeyFacts,
     chain: &ChainId,
-) -> Option<Result<Input, CallError>> {
-    let ChainShares { listed, held, generations, unsettled } = match shares.chain_shares(chain) {
-        Ok(chain_shares) => chain_shares?,
-        Err(reason) => return Some(Err(reason)),
+) -> Result<Option<Input>, CallError> {
+    let Some(ChainShares { listed, held, generations, unsettled }) = shares.chain_shares(chain)?
+    else {
+        return Ok((!shares.has_share(chain)?).then(|| Input::SharesDeleted(chain.clone())));
     };
 
     let input = || {
@@ -537,7 +538,7 @@ fn generations_input(
         let others = other_generations(me, &key, generations)?;
         Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
     };
-    Some(input().map_err(CallError::failed))
+    input().map(Some).map_err(CallError::failed)
 }
 
 /// Builds the keys of all held generations except the active one, which is `key`.

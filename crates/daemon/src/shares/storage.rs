@@ -131,6 +131,10 @@ impl KeyShares<'_> {
         known_shares(&self.keystore, cluster, chain).map_err(CallError::failed)
     }
 
+    pub(crate) fn has_share(&self, chain: &ChainId) -> Result<bool, CallError> {
+        Ok(self.keystore.has_share(chain)?)
+    }
+
     /// The shares of a chain's key. Returns `None` if only other cosigners hold shares of it.
     pub(crate) fn chain_shares(&self, chain: &ChainId) -> Result<Option<ChainShares>, CallError> {
         let cluster = self.home.cluster()?;

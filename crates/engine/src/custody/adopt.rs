@@ -163,7 +163,7 @@ impl Shard {
         let public =
             PublicShard { verifying_share, threshold, ..PublicShard::new(public_key, past) };
         let chain = chain.clone();
-        let share = Some(Secret::new(&share.to_bytes()));
+        let share = Some(Secret::new(share.expose_secret()));
         Self { chain, member, share, public, own: None }
     }
 

@@ -11,6 +11,7 @@ use cosigner_core::frost::dkg::{DealingIn, DkgError, DkgFault, PlanIn, SharePart
 use cosigner_core::frost::{Curve, Ed25519, PublicShareIn};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId, Threshold};
+use cosigner_core::wipe::with_wiped_stack;
 use getrandom::SysRng;
 use sha2::{Digest as _, Sha256};
 
@@ -87,11 +88,13 @@ impl Ceremony {
 
         let is_bls = existing_key
             .map_or(proposal.is_bls, |key| key.public_key.algorithm() == Algorithm::Bls12381);
-        let dealings: Box<dyn Dealings> = if is_bls {
-            Box::new(CurveDealings::<Bls12381>::new(me, proposal, existing_key, share)?)
-        } else {
-            Box::new(CurveDealings::<Ed25519>::new(me, proposal, existing_key, share)?)
-        };
+        let dealings = with_wiped_stack(|| -> Result<Box<dyn Dealings>, CustodyError> {
+            Ok(if is_bls {
+                Box::new(CurveDealings::<Bls12381>::new(me, proposal, existing_key, share)?)
+            } else {
+                Box::new(CurveDealings::<Ed25519>::new(me, proposal, existing_key, share)?)
+            })
+        })?;
 
         let past = imported.map(|(_, past)| past);
         Ok(Self { run: proposal.run.clone(), chain, holders, past, dealings })

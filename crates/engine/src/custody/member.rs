@@ -21,6 +21,7 @@ use cosigner_core::frost::dkg::DkgError;
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
 use cosigner_core::watermark::Record;
+use cosigner_core::wipe::with_wiped_stack;
 use futures_util::future::join_all;
 
 use super::adopt::{ImportExtras, PendingShard, SigningHistory};
@@ -406,7 +407,8 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
     ) -> Result<T, CustodyError> {
         let mut newest = lock(&self.ceremony);
         let ceremony = newest.as_mut().filter(|ceremony| ceremony.run == *run);
-        action(ceremony.ok_or(CustodyError::NoSuchRun)?)
+        let ceremony = ceremony.ok_or(CustodyError::NoSuchRun)?;
+        with_wiped_stack(|| action(ceremony))
     }
 
     /// Checks that this cosigner may store a share for `holders`. If the holders change or the

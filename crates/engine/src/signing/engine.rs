@@ -239,6 +239,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Generations { key, others, unsettled } => {
                 self.set_generations(&key, others, unsettled);
             }
+            Input::SharesDeleted(chain) => self.drop_shares(chain),
             Input::Hold(chain, hold) => cx.participant.set_hold(&chain, hold),
             Input::Command { ticket, chain, command } => {
                 self.commands.execute(cx, &mut self.key_states, ticket, chain, command);
@@ -725,6 +726,15 @@ impl<R: TryCryptoRng> Engine<R> {
         } else {
             error!(chain = %key.chain, "rejected the new shares: they belong to a different key, \
                 or could sign independently of the current shares");
+        }
+    }
+
+    /// Replaces every reference to the chain's key, so that its shares are wiped.
+    fn drop_shares(&mut self, chain: ChainId) {
+        let cx = &mut self.cx;
+        if let Some(key) = cx.participant.drop_shares(&chain) {
+            cx.coordinator.set_key(Arc::clone(&key));
+            cx.keys.insert(chain, key);
         }
     }
 

@@ -113,7 +113,7 @@ pub(super) fn seal(
     bytes.extend(key.generation.to_be_bytes());
     bytes.extend(cluster.key_hash(&key.chain)?.0);
     bytes.extend(key.public_key.as_bytes());
-    bytes.extend(share.to_bytes().iter());
+    bytes.extend_from_slice(share.expose_secret());
     Some(bytes)
 }
 
@@ -132,9 +132,8 @@ impl HeldShare {
             _ => return None,
         };
 
-        let share =
-            KeyShare::from_bytes(public_key.algorithm(), &Zeroizing::new(rest.take()?)).ok()?;
-        rest.0.is_empty().then_some(Self { share, threshold, generation, public_key, key_hash })
+        let share = KeyShare::from_bytes(public_key.algorithm(), rest.0.try_into().ok()?).ok()?;
+        Some(Self { share, threshold, generation, public_key, key_hash })
     }
 
     /// Names the first difference between the list's key and the seal.

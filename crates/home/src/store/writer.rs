@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, JoinHandle};
 
+use cosigner_core::wipe::with_wiped_stack;
 use sled::Db;
 
 use super::{Batch, StoreError, SyncFile};
@@ -60,7 +61,7 @@ impl Writer {
         let disk = Disk { db, file, path: path.to_owned(), sync, poison: poison.clone() };
         let thread = thread::Builder::new()
             .name("store".to_owned())
-            .spawn(move || disk.run(&work))
+            .spawn(move || with_wiped_stack(|| disk.run(&work)))
             .map_err(|error| StoreError::io("start the writer thread for", path, error))?;
         Ok(Self { queue: Some(queue), thread: Some(thread), poison })
     }

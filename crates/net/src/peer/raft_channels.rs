@@ -77,6 +77,12 @@ impl RaftChannels {
         Ok(Self { setup, clients: Arc::default() })
     }
 
+    /// Channels to the same peers that open new connections, and close them when they are dropped.
+    #[must_use]
+    pub fn with_own_connections(&self) -> Self {
+        Self { setup: Arc::clone(&self.setup), clients: Arc::default() }
+    }
+
     /// The IDs of all members except this cosigner.
     pub fn others(&self) -> Vec<MemberId> {
         let cluster = self.setup.cluster.borrow();

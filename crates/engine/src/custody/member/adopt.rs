@@ -220,6 +220,6 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
         let kept = shards.get(chain);
         let kept = kept.filter(|kept| proposed.get(&self.me) == Some(&kept.public));
         let share = kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::ShardChanged)?;
-        Ok(KeyShare::from_bytes(share.algorithm(), &share.to_bytes())?)
+        Ok(share.duplicate())
     }
 }

@@ -155,6 +155,8 @@ pub enum Input {
         /// signed before the holders changed.
         unsettled: Option<BTreeSet<MemberId>>,
     },
+    /// This cosigner is no longer a holder of the chain's key, and has deleted its shares.
+    SharesDeleted(ChainId),
     /// The chain check, which searches the chain for votes of another signer, has changed its
     /// restrictions on what this key may sign.
     Hold(ChainId, Hold),

@@ -125,9 +125,9 @@ pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> 
 
 /// This cosigner's share as a Horcrux shard.
 pub(super) fn shard_file(me: MemberId, held: &HeldShare) -> Zeroizing<Vec<u8>> {
-    let share = held.share.to_bytes();
+    let share = held.share.expose_secret();
     let pub_key = BASE64.encode([PROTOBUF_PREFIX.as_slice(), held.public_key.as_bytes()].concat());
-    let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));
+    let private_shard = Zeroizing::new(BASE64.encode(share));
     let id = me.get().into();
     let file = ShardFile { pub_key: &pub_key, private_shard: &private_shard, id };
     // Serializing strings and integers cannot fail.

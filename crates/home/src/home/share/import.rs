@@ -280,8 +280,7 @@ fn plan<'h>(
         (None, None) => InitialWatermark::Unknown,
     };
 
-    let share =
-        KeyShare::from_bytes(share.algorithm(), &share.to_bytes()).map_err(Failure::refused)?;
+    let share = share.duplicate();
     // An exported share has no watermark, and its tables show whether its chain was renamed.
     let new_tables = with_first_id(settings, &key.chain, &key.public_key, &locked.list)?;
     let settings = if initial_watermark.is_some() { new_tables.as_str() } else { settings };

@@ -85,6 +85,7 @@ impl ShareStore for HomeShareStore {
                 is_proven,
                 min_generation,
                 serves: has_chain_loaded,
+                lacks_required_rpc: false,
             })
         })
         .await
@@ -188,9 +189,13 @@ impl ShareStore for HomeShareStore {
         Ok(String::new())
     }
 
-    async fn take_settings(&self, _: &ChainId, settings: String) -> Result<(), CallError> {
+    async fn take_settings(
+        &self,
+        _: &ChainId,
+        settings: String,
+    ) -> Result<Option<String>, CallError> {
         assert_eq!(settings, "");
-        Ok(())
+        Ok(None)
     }
 }
 

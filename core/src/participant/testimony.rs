@@ -41,6 +41,11 @@ impl Participant {
         }
     }
 
+    /// See [`Hold::lacks_required_rpc`].
+    pub fn lacks_required_rpc(&self, chain: &ChainId) -> bool {
+        self.chains.get(chain).is_some_and(|state| state.hold.lacks_required_rpc)
+    }
+
     /// Why the chain check delays a node's request, if it does.
     pub fn delays(&self, chain: &ChainId, hrs: Hrs) -> Option<Withheld> {
         let state = self.chains.get(chain)?;

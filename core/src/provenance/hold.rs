@@ -21,6 +21,8 @@ pub struct Hold {
     /// `Some` if the settings forbid signing until the first search of the chain for another
     /// signer's votes has succeeded.
     pub required: Option<FirstCheck>,
+    /// The settings require that search, but name no RPC for it.
+    pub lacks_required_rpc: bool,
 }
 
 /// The key's epochs (the versions of its ceiling and handover) at the time when its first chain
@@ -52,6 +54,9 @@ pub enum Withheld {
     /// See [`Hold::required`].
     #[error("the chain check has not succeeded yet")]
     Unchecked,
+    /// See [`Hold::lacks_required_rpc`].
+    #[error("the chain check is required, but there is no RPC")]
+    NoRpc,
 }
 
 impl Hold {
@@ -67,15 +72,18 @@ impl Hold {
         }
 
         let reason = unexplained.or(is_unchecked.then_some(Withheld::Unchecked));
+        let reason = reason.or(self.lacks_required_rpc.then_some(Withheld::NoRpc));
         reason.filter(|_| record.state().permits(KeyUse::Vote(height)))
     }
 
     /// Why a node's request must not go to any coordinator yet, because the peers may not know the
     /// reason and would sign. Unlike `withholds`, this also covers the steps up to a vote that is
-    /// in doubt.
+    /// in doubt. A cosigner without an RPC passes requests on, because its peers check the chain
+    /// themselves.
     pub fn delays(&self, record: &Record, hrs: Hrs) -> Option<Withheld> {
         let in_doubt = self.in_doubt.filter(|vote| hrs <= *vote);
         self.withholds(record, hrs.height)
+            .filter(|reason| *reason != Withheld::NoRpc)
             .or(in_doubt.map(|vote| Withheld::Unexplained(vote.height)))
     }
 

@@ -142,6 +142,10 @@ impl WatchedChain {
             observations: Mutex::default(),
         };
 
+        // In the required mode, the engine reports that it cannot sign.
+        if settings.needs_own_rpc && matches!(chain.mode, ChainCheck::On | ChainCheck::Warn) {
+            chain.observations().unchecked = Some("its `rpc` is only a placeholder".to_owned());
+        }
         chain.load_sightings(record);
         record.into_iter().for_each(|record| chain.note_record(record));
         Ok(Arc::new(chain))
@@ -168,11 +172,19 @@ impl WatchedChain {
         }
 
         let held_height = self.gate.held();
-        let required = (self.mode == ChainCheck::Required).then(|| self.gate.first_check());
+        let lacks_required_rpc = self.lacks_required_rpc();
+        let is_required = self.mode == ChainCheck::Required && !lacks_required_rpc;
+        let required = is_required.then(|| self.gate.first_check());
         let in_doubt = self.observations().in_doubt.iter().max().copied();
         let sightings = self.sightings.borrow();
         let unexplained = sightings.highest_unexplained();
-        Hold { unexplained, highest_seen: sightings.highest(), in_doubt, held_height, required }
+        let highest_seen = sightings.highest();
+        Hold { unexplained, highest_seen, in_doubt, held_height, required, lacks_required_rpc }
+    }
+
+    /// Whether this cosigner signs nothing until its operator has set `rpc`.
+    pub(crate) fn lacks_required_rpc(&self) -> bool {
+        self.mode == ChainCheck::Required && self.reader.is_none()
     }
 
     /// Sends the engine a changed hold. The lock keeps the messages in order.

@@ -128,6 +128,10 @@ impl ChainOptions {
         self.bech32_prefix.is_some() || !self.validators.is_empty() || !self.rpc.is_empty()
     }
 
+    pub(in crate::cli) fn may_have_rpc_secret(&self) -> bool {
+        self.rpc.iter().any(RpcUrl::may_have_secret)
+    }
+
     pub(in crate::cli) fn rpc(&self) -> Result<Option<RpcUrls>, Failure> {
         given_urls(&self.rpc)
     }

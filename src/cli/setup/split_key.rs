@@ -123,6 +123,9 @@ pub(in crate::cli) fn run(args: &Args) -> Result<Outcome, Failure> {
     let sources: Vec<KeyInput<'_>> =
         sources.map(|(chain, file)| KeyInput { chain, file }).collect();
     sources.iter().try_for_each(|source| source.chain.check(&args.join))?;
+    if sources.iter().any(|source| source.chain.options.may_have_rpc_secret()) {
+        crate::cli::warn(&[RPC_SECRET_WARNING.to_owned()]);
+    }
 
     match (&args.members, sources.as_slice()) {
         (Some(list), sources) => members::run(args, sources, list),
@@ -131,6 +134,9 @@ pub(in crate::cli) fn run(args: &Args) -> Result<Outcome, Failure> {
         (None, _) => Err(Failure::usage("--keys needs --members")),
     }
 }
+
+const RPC_SECRET_WARNING: &str = "every cosigner gets the whole RPC URL, including any password or \
+    API key. If they have different operators, omit it, and let each set `rpc`";
 
 /// A key file, and the options of its chain.
 #[derive(Clone, Copy)]

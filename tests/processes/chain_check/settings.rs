@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -13,8 +14,15 @@ use support::cli::{output_of, run, run_ok};
 use support::cluster::{CHAIN, Cluster, ClusterSpec, command, edit};
 use support::findings::{get, wait_finding};
 use support::holders;
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
 use support::rig::Rig;
 use support::rpc::set_rpc;
+use support::votes::signs;
+use support::wait::{self, TIMEOUT};
+
+use crate::membership::changes::{
+    CHANGE_TIMEOUT, JoinProcess, wait_change_complete, wait_nodes_added,
+};
 
 /// Nothing listens on port 1.
 const URL_WITH_SECRETS: &str = "http://user:s3cret@127.0.0.1:1/s3cret?key=s3cret";
@@ -25,7 +33,7 @@ fn has_rpc(cluster: &Cluster, id: usize) -> bool {
 }
 
 #[test]
-fn rpc_url_reaches_dkg_keys_and_new_cosigners_without_leaking_secrets() {
+fn rpc_credentials_stay_on_the_cosigners_that_were_given_them() {
     let mut cluster = Cluster::new(ClusterSpec::without_key(3));
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.wait_peers_connected();
@@ -35,12 +43,38 @@ fn rpc_url_reaches_dkg_keys_and_new_cosigners_without_leaking_secrets() {
     cluster.wait_all_ready();
     cluster.wait_peers_connected();
 
+    let with_rpc = |cluster: &Cluster| {
+        Vec::from_iter(cluster.ids().into_iter().filter(|id| has_rpc(cluster, *id)))
+    };
+    assert_eq!(with_rpc(&cluster), [2]);
+    assert!(outputs[0].contains("cosigner 3: chain") && outputs[0].contains("was not copied"));
+
+    // A playbook repeats the command on every cosigner.
+    outputs.push(run_ok(cluster.home(3), &keygen, ""));
+    assert!(cluster.status(3)["chains"][0]["rpc"].is_object(), "it has reloaded");
+    cluster.wait_all_ready();
+    cluster.wait_peers_connected();
+
     let (new, address) = holders::admit(&mut cluster);
     outputs.push(holders::all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
-    assert!(cluster.ids().into_iter().all(|id| has_rpc(&cluster, id)));
+    assert_eq!(with_rpc(&cluster), [2, 3]);
 
-    outputs.push(wait_finding(&cluster, 1, "rpc_silent"));
-    assert!(outputs[2].contains("http://127.0.0.1:1/…"), "{}", outputs[2]);
+    let failing = wait_finding(&cluster, 1, "rpc_silent");
+    assert!(failing.contains("http://127.0.0.1:1/…"), "{failing}");
+    let status = || output_of(&cluster, new, &["status"]);
+    wait::until(TIMEOUT, status, || {
+        status().contains("cosigner 4 is signing without having checked")
+    });
+
+    // An error about a peer's file does not quote its secrets either.
+    let valid = fs::read_to_string(cluster.home(3).join("cosigner.toml")).unwrap();
+    cluster.add_validator_at(&[3], URL_WITH_SECRETS);
+    let other = ["keygen", "--chain-id", "other-1", "--threshold", "3", "--bech32-prefix", "osmo"];
+    let (code, refusal) = run(cluster.home(1), &other, "");
+    assert!(code == 1 && refusal.contains("node address"), "{refusal}");
+    edit(&cluster, 3, |_| valid);
+
+    outputs.extend([failing, refusal]);
     for id in cluster.ids() {
         outputs.extend([
             cluster.log(id),
@@ -62,6 +96,67 @@ fn new_cosigner_inherits_a_required_chain_check() {
     let (new, _) = holders::join(&mut rig.cluster, &rig.mock_node.address());
     assert_eq!(rig.status(new)["settings"]["chain_check"], "\"required\"");
     rig.sign(4);
+}
+
+#[test]
+fn new_cosigner_signs_nothing_until_it_has_its_own_required_rpc() {
+    let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
+    let private = rig.url.replace("//", "//user:s3cret@");
+    let lines = format!("[[chain]]\nchain_check = \"required\"\nrpc = \"{private}\"");
+    for id in rig.cluster.ids() {
+        edit(&rig.cluster, id, |text| text.replace("[[chain]]", &lines));
+    }
+    let mut rig = rig.started();
+    let cluster = &mut rig.cluster;
+    cluster.wait_peers_connected();
+
+    // A second new cosigner would need the first one's share, so the change waits for its `rpc`.
+    let new = [cluster.add_machine(), cluster.add_machine()];
+    let mut machines = new.map(|id| (JoinProcess::spawn(cluster, cluster.home(id)), id));
+    machines.sort_by_key(|(joining, _)| joining.request.clone());
+    let codes = machines.each_ref().map(|(joining, _)| joining.code.as_str()).join("\n");
+    let [(four, first), (five, second)] = machines.each_ref().map(|(it, id)| (&it.request, *id));
+    run_ok(cluster.home(1), &["propose", "--add", four, "--add", five], &codes);
+    [2, 3].iter().for_each(|id| drop(run_ok(cluster.home(*id), &["approve"], &codes)));
+    machines.into_iter().for_each(|(joining, id)| joining.start(cluster, id));
+
+    let status = |cluster: &Cluster| output_of(cluster, 1, &["status"]);
+    let asks_for_rpc = |member: usize, cluster: &Cluster| {
+        let text = format!("cosigner {member} cannot sign, because its chain check is required");
+        wait::until(CHANGE_TIMEOUT, || status(cluster), || status(cluster).contains(&text));
+    };
+    let set_own_rpc = |cluster: &Cluster, id| {
+        edit(cluster, id, |text| {
+            assert!(!text.contains("s3cret"), "{text}");
+            text.replace("http://set-your-own-rpc.invalid", &rig.url)
+        });
+        holders::reload(cluster, id);
+    };
+    asks_for_rpc(4, cluster);
+    let is_waiting = || status(cluster).contains("needed for the next step");
+    wait::until(TIMEOUT, || status(cluster), is_waiting);
+    signs(&mut rig.mock_node, 4);
+
+    set_own_rpc(cluster, first);
+    wait_change_complete(cluster, &cluster.ids());
+    wait_nodes_added(cluster, second);
+    asks_for_rpc(5, cluster);
+
+    // It passes the node's requests on, even if no other cosigner has a connection.
+    let mut own_node = MockNode::listen();
+    own_node.verify_with(cluster.public_key());
+    cluster.add_validator_at(&[second], &own_node.address());
+    holders::reload(cluster, second);
+    signs(&mut own_node, 5);
+
+    cluster.kill(1);
+    cluster.kill(2);
+    let outcome =
+        own_node.ask(&NodeRequest::new(Kind::Precommit, 6, [1; 32]), Duration::from_secs(3));
+    assert!(!matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
+
+    set_own_rpc(cluster, second);
+    signs(&mut own_node, 6);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use support::staged::has_staged_key;
 use support::votes::{signs, started, while_voting};
 use support::{disk, ports, wait};
 
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
+pub const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running `cosigner join` on a new machine, and what it has printed.
 pub struct JoinProcess {

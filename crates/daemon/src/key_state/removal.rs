@@ -35,9 +35,10 @@ impl RunningHost {
         info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {
-            Err(reason) => Err(CallError::Rejected(format!(
-                "cosigner.toml was updated, but the reload failed: {reason}"
-            ))),
+            // Peers see this error, and the reason may include the output of a PKCS#11 module.
+            Err(_) => Err(CallError::rejected(
+                "cosigner.toml was updated, but the reload failed. Run `cosigner reload` to see why",
+            )),
             Ok(_) => Ok(()),
         }
     }

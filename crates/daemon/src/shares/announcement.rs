@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use cosigner_core::types::MemberId;
 use cosigner_engine::call::CallError;
+use cosigner_engine::chain::RpcUrls;
 use cosigner_engine::peer_call;
-use cosigner_home::config::{NewChain, Overrides, Settings};
+use cosigner_home::config::{ChainSettings, NewChain, Overrides, Settings};
 use cosigner_home::{Home, read_noise_identity, settings_with_chain};
 use cosigner_net::node::Address;
 use futures_util::StreamExt as _;
@@ -57,7 +58,9 @@ impl AnnounceKey {
         share_store: &HomeShareStore,
         peers: &PeerCaller,
     ) -> Vec<(MemberId, String)> {
-        let mut replies: Vec<_> = peers.ask_each(peers.others(), self).collect().await;
+        let rpc = self.0.rpc.as_ref().map(RpcUrls::for_peers);
+        let public = Self(GenerateKey { rpc, ..self.0.clone() });
+        let mut replies: Vec<_> = peers.ask_each(peers.others(), &public).collect().await;
         replies.push((peers.me, self.clone().answer(share_store).await));
         replies.sort_by_key(|(member, _)| *member);
 
@@ -97,6 +100,12 @@ fn check(home: &Home, wanted: &NewChain) -> Result<bool, CallError> {
     Ok(true)
 }
 
+/// Whether a chain has these URLs, as far as they are shared. Each operator sets the others.
+fn has_rpc(chain: &ChainSettings, wanted: &RpcUrls) -> bool {
+    let shared = wanted.for_peers();
+    chain.rpc.is_some() && shared == RpcUrls::placeholder() || chain.rpc_for_peers() == Some(shared)
+}
+
 fn has_settings(home: &Home, settings: &Settings, wanted: &NewChain) -> bool {
     let has_node = |address: &Address| {
         let address = address.clone().within(home.root());
@@ -106,6 +115,6 @@ fn has_settings(home: &Home, settings: &Settings, wanted: &NewChain) -> bool {
     settings.chains.iter().any(|chain| {
         chain.id == wanted.chain
             && wanted.prefix.as_ref().is_none_or(|prefix| *prefix == chain.bech32_prefix)
-            && (wanted.rpc.is_none() || wanted.rpc == chain.rpc)
+            && wanted.rpc.as_ref().is_none_or(|urls| has_rpc(chain, urls))
     }) && wanted.validators.iter().all(has_node)
 }

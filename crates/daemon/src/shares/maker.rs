@@ -25,8 +25,8 @@ use cosigner_engine::custody::{
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::KnownSigners;
 use cosigner_engine::signing::{ChainKey, ChainKeyError, Input, KeyCommand, UnservedKey};
-use cosigner_home::config::NewChain;
-use cosigner_home::{HeldGeneration, KnownShares, MemberChange, generation_of};
+use cosigner_home::config::{NewChain, with_own_rpc};
+use cosigner_home::{HeldGeneration, Home, KnownShares, MemberChange, generation_of};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
@@ -47,6 +47,10 @@ const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state
 /// How long an import waits for this cosigner's state recovery. All peers are online by then.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+const SET_OWN_RPC: &str = "`rpc` was not copied, because it may contain another operator's \
+    credentials. Replace the placeholder in cosigner.toml with your own URL, and run `cosigner \
+    reload`";
 
 const NO_SHARE: &str = "it has no share of this key";
 
@@ -81,6 +85,8 @@ impl ShareStore for HomeShareStore {
         let chain = chain.clone();
         let is_proven = self.status().await?.snapshot.recovery.is_none();
         let serves = self.serves(&chain);
+        let lacks_required_rpc =
+            self.chains.get(&chain).is_some_and(|facts| facts.watched.lacks_required_rpc());
 
         self.blocking(move |home, known| {
             let cluster = home.home.cluster()?;
@@ -109,6 +115,7 @@ impl ShareStore for HomeShareStore {
                 is_proven,
                 min_generation,
                 serves,
+                lacks_required_rpc,
             })
         })
         .await
@@ -285,13 +292,25 @@ impl ShareStore for HomeShareStore {
         self.blocking(move |home, _| home.settings_of(&chain)).await
     }
 
-    async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), CallError> {
+    async fn take_settings(
+        &self,
+        chain: &ChainId,
+        lines: String,
+    ) -> Result<Option<String>, CallError> {
         // If this process serves the chain, the operator already knows its settings, so keep them.
         if self.serves(chain) {
-            return Ok(());
+            return Ok(None);
         }
-        let chain = chain.clone();
-        self.blocking(move |home, _| home.adopt_settings_of(&chain, &lines)).await
+
+        let name = chain.clone();
+        let adopt = move |home: &RunningHome, _: &mut SharesCache| {
+            home.adopt_settings_of(&name, &lines)?;
+            home.needs_own_rpc(&name)
+        };
+        Ok(self.blocking(adopt).await?.then(|| {
+            warn!(%chain, "{SET_OWN_RPC}");
+            format!("chain {chain}: {SET_OWN_RPC}")
+        }))
     }
 
     async fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
@@ -314,6 +333,22 @@ impl HomeShareStore {
 
     pub(super) fn serves(&self, chain: &ChainId) -> bool {
         self.chains.contains_key(chain)
+    }
+
+    /// Replaces the placeholder in a chain's `rpc`, if it has one.
+    pub(super) async fn set_own_rpc(
+        &self,
+        chain: &ChainId,
+        urls: RpcUrls,
+    ) -> Result<(), CallError> {
+        let chain = chain.clone();
+        self.blocking(move |home, _| {
+            let edit = |home: &Home, text: &str| {
+                Ok(with_own_rpc(text, &home.cosigner_toml(), &chain, &urls)?)
+            };
+            home.settings.edit(edit).map(drop)
+        })
+        .await
     }
 
     /// What the operator has supplied with this key, if it is being imported.

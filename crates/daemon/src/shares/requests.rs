@@ -144,10 +144,12 @@ impl ShareRequest for GenerateKey {
         };
         let key = match maker.new_key(&chain, (threshold, algorithm), &report_step).await {
             Err(error @ (CustodyError::HasKey(_) | CustodyError::Members(_))) => {
-                report_key(
-                    replies,
-                    &served_key(maker, &chain).await.filter(is_wanted).ok_or(error)?,
-                );
+                let key = served_key(maker, &chain).await.filter(is_wanted).ok_or(error)?;
+                // The cosigner that has generated the key may have withheld these URLs.
+                if let Some(urls) = rpc {
+                    maker.share_store().set_own_rpc(&chain, urls).await?;
+                }
+                report_key(replies, &key);
                 return Ok(());
             }
             key => key?,
@@ -157,7 +159,7 @@ impl ShareRequest for GenerateKey {
         // `rpc`, but the operator must add the other settings.
         if let Some(urls) = &rpc {
             let holders = key.verifying_shares.keys();
-            maker.offer_settings(&chain, holders, &rpc_line(urls), &report_step).await;
+            maker.offer_settings(&chain, holders, &rpc_line(&urls.for_peers()), &report_step).await;
         }
         for (member, problem) in announcement.send(maker.share_store(), &requests.peers).await {
             report_step(format!("WARNING: check the settings of cosigner {member}: {problem}"));

@@ -1,6 +1,5 @@
 //! The URL of an RPC. It may hold a password or an API key, so only its origin is ever shown.
 
-use std::cmp::Reverse;
 use std::fmt;
 use std::str::FromStr;
 
@@ -16,8 +15,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const MAX_URL_BYTES: usize = 500;
 const MAX_URLS: usize = 6;
 
-/// Shorter parts of a URL are too common to be redacted from other text.
-const MIN_SECRET_BYTES: usize = 4;
+/// Stands in for URLs that a peer has withheld. An earlier release takes it for an unreachable RPC,
+/// and so keeps `chain_check = "required"`, which it would refuse without `rpc`.
+const PLACEHOLDER_HOST: &str = "set-your-own-rpc.invalid";
 
 /// `http[s]://[user:password@]host[:port][/path][?query]`. `tcp://` means `http://`, as in the
 /// settings of a node.
@@ -64,22 +64,20 @@ impl RpcUrl {
         Some(format!("Basic {}", STANDARD.encode(decoded)))
     }
 
-    /// Removes this URL's secrets from a server's message, which may quote the request.
-    pub fn redact(&self, text: &str) -> String {
-        let token = self.authorization();
-        let parts = self.credentials.iter().chain([&self.path]).chain(&self.query);
-        let words = parts.flat_map(|part| part.split([':', '/', '&', '=']));
-        let decoded =
-            words.flat_map(|word| [word.into(), percent_decode_str(word).decode_utf8_lossy()]);
-        let secrets =
-            decoded.chain(token.iter().flat_map(|header| header.split(' ').nth(1)).map(Into::into));
+    /// Whether the URL may contain a password or an API key.
+    pub const fn may_have_secret(&self) -> bool {
+        self.credentials.is_some() || !self.path.is_empty() || self.query.is_some()
+    }
 
-        // Longest first, because a password that contains the user name would no longer match once
-        // the name is removed.
-        let mut secrets: Vec<_> =
-            secrets.filter(|secret| secret.len() >= MIN_SECRET_BYTES).collect();
-        secrets.sort_by_key(|secret| Reverse(secret.len()));
-        secrets.into_iter().fold(text.to_owned(), |text, secret| text.replace(&*secret, "…"))
+    fn placeholder() -> Self {
+        Self {
+            text: format!("http://{PLACEHOLDER_HOST}"),
+            is_https: false,
+            authority: PLACEHOLDER_HOST.to_owned(),
+            credentials: None,
+            path: String::new(),
+            query: None,
+        }
     }
 
     fn origin(&self) -> String {
@@ -169,6 +167,24 @@ impl RpcUrls {
         self.0.iter()
     }
 
+    /// The value of `rpc` that asks an operator to set their own.
+    pub fn placeholder() -> Self {
+        RpcUrl::placeholder().into()
+    }
+
+    /// The URLs that another operator may have. If there is none, the placeholder.
+    #[must_use]
+    pub fn for_peers(&self) -> Self {
+        let public = self.iter().filter(|url| !url.may_have_secret()).cloned().collect();
+        Self::new(public).unwrap_or_else(|_| Self::placeholder())
+    }
+
+    /// `None` if there is only the [placeholder](Self::placeholder).
+    pub fn without_placeholder(mut self) -> Option<Self> {
+        self.0.retain(|url| url.authority != PLACEHOLDER_HOST);
+        Self::new(self.0).ok()
+    }
+
     /// The value of `rpc` in `cosigner.toml`, with each URL as `show` returns it. One URL is a
     /// string, which every release reads.
     pub fn to_toml(&self, show: impl Fn(&RpcUrl) -> String) -> String {
@@ -249,17 +265,23 @@ mod tests {
     }
 
     #[test]
-    fn password_that_contains_the_user_name_is_redacted_whole() {
-        let rpc = url("https://operator:operator-s3cret@rpc.example");
-        assert_eq!(rpc.redact("operator gave operator-s3cret"), "… gave …");
+    fn peers_get_only_urls_that_cannot_have_a_secret() {
+        let urls = |texts: &[&str]| RpcUrls::new(texts.iter().copied().map(url).collect()).unwrap();
+        let private = ["http://u:p@n:1", "http://key@n:1", "https://n/key", "https://n/?key"];
+        let public = ["http://n:1", "https://n/"];
+
+        assert_eq!(urls(&[&private[..], &public].concat()).for_peers(), urls(&public));
+        assert_eq!(urls(&public).without_placeholder(), Some(urls(&public)));
+
+        let placeholder = urls(&private).for_peers();
+        assert_eq!(placeholder, urls(&["http://set-your-own-rpc.invalid"]));
+        assert_eq!(placeholder.without_placeholder(), None);
     }
 
     #[test]
     fn url_secrets_are_redacted_in_output_and_errors() {
         let valid = url("https://user:s3cret@rpc.example/s3cret-path?key=s3cret%21");
         assert_eq!(format!("{valid} {valid:?}"), "https://rpc.example/… https://rpc.example/…");
-        let echoed = valid.redact(&format!("{} {:?}", valid.expose(), valid.authorization()));
-        assert!(!echoed.contains("s3cret") && !echoed.contains("dXNlcj"), "{echoed}");
 
         let long = format!("http://n:1/s3cret{}", "x".repeat(MAX_URL_BYTES));
         for invalid in [

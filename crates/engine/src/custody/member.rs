@@ -127,12 +127,13 @@ pub trait ShareStore: Send + Sync {
     /// The chain's settings that peers may copy, as lines of `cosigner.toml`.
     fn settings(&self, chain: &ChainId) -> impl Future<Output = Result<String, CallError>> + Send;
 
-    /// Copies a peer's settings if the chain is new here.
+    /// Copies a peer's settings if the chain is new here. Returns what the operator still has to do,
+    /// if anything.
     fn take_settings(
         &self,
         chain: &ChainId,
         settings: String,
-    ) -> impl Future<Output = Result<(), CallError>> + Send;
+    ) -> impl Future<Output = Result<Option<String>, CallError>> + Send;
 }
 
 /// The state of one chain's key on this cosigner.
@@ -148,8 +149,9 @@ pub struct LocalKeyState {
     pub is_proven: bool,
     /// It refuses to sign with generations before this number.
     pub min_generation: u32,
-    /// Whether this process signs for the chain.
+    /// Whether this process signs for the chain, or will once its operator has set a required `rpc`.
     pub serves: bool,
+    pub lacks_required_rpc: bool,
 }
 
 /// A cosigner as a participant in runs, and as their leader.
@@ -243,7 +245,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
                 .share_store
                 .take_settings(&chain, lines)
                 .await
-                .map(|()| CallReply::Done)
+                .map(done_reply)
                 .map_err(CustodyError::ShareStore),
         };
 
@@ -260,7 +262,7 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
             is_settled: local.is_settled,
             is_proven: local.is_proven,
             min_generation: local.min_generation,
-            serves: local.serves,
+            serves: local.serves && !local.lacks_required_rpc,
         })
     }
 

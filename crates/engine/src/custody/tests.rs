@@ -376,6 +376,7 @@ impl ShareStore for Disk {
             is_proven: !state.is_unproven,
             min_generation: state.min_generation,
             serves: !state.is_idle,
+            lacks_required_rpc: false,
         })
     }
 
@@ -498,9 +499,13 @@ impl ShareStore for Disk {
         Ok(String::new())
     }
 
-    async fn take_settings(&self, _: &ChainId, settings: String) -> Result<(), CallError> {
+    async fn take_settings(
+        &self,
+        _: &ChainId,
+        settings: String,
+    ) -> Result<Option<String>, CallError> {
         assert_eq!(settings, "");
-        Ok(())
+        Ok(None)
     }
 
     async fn settle(&self, _: &ChainId) -> Result<(), CallError> {

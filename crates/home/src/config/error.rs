@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use cosigner_core::types::ChainId;
+use cosigner_engine::chain::RpcUrl;
 
 /// Why `cosigner.toml` or `cluster.toml` was refused. Every variant results in exit code 2.
 #[derive(Debug, thiserror::Error)]
@@ -11,7 +12,7 @@ pub enum ConfigError {
     #[error("{file}: not found; {}", missing_file_hint(file), file = file.display())]
     Missing { file: PathBuf },
     /// Invalid TOML, an unknown key, or a value that has the wrong type or is not allowed.
-    #[error("{file}:{line}: {message}", file = file.display())]
+    #[error("{file}:{line}: {}", without_url_secrets(message), file = file.display())]
     Text {
         file: PathBuf,
         /// The 1-based line number.
@@ -24,8 +25,17 @@ pub enum ConfigError {
     )]
     NoChain { file: PathBuf },
     /// Any other problem. The message starts with the file and line, where they apply.
-    #[error("{0}")]
+    #[error("{}", without_url_secrets(.0))]
     Refused(String),
+}
+
+/// A message may quote a URL that was pasted into the wrong setting, and may be sent to a peer.
+fn without_url_secrets(message: &str) -> String {
+    let hide = |part: &str| match part.parse::<RpcUrl>() {
+        Ok(url) if url.may_have_secret() => url.to_string(),
+        _ => part.to_owned(),
+    };
+    message.split('"').map(hide).collect::<Vec<_>>().join("\"")
 }
 
 cosigner_engine::fail_calls_with!(ConfigError);

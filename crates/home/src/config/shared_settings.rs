@@ -1,16 +1,18 @@
 //! The settings that a cosigner inherits from another one when it gets its first share of a chain.
-//! They describe the chain and its nodes. None of them widens what may be signed.
+//! They describe the chain and its nodes. None of them widens what may be signed, and none holds a
+//! credential, because any peer can ask for them.
 
 use std::path::Path;
 
 use cosigner_core::types::ChainId;
+use cosigner_engine::chain::RpcUrls;
 use zeroize::Zeroizing;
 
 use super::edit::{Assignment, IfSet, with_chain_settings};
 use super::new_home::rpc_line;
 use super::settings::RawChain;
 use super::text::quoted;
-use super::{ConfigError, Settings, effective_settings};
+use super::{ChainSettings, ConfigError, Settings, effective_settings};
 
 fn shared_names() -> impl Iterator<Item = &'static str> {
     RawChain::SETTINGS.iter().filter(|setting| setting.is_inherited).map(|setting| setting.name)
@@ -28,13 +30,9 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
         is_shared.then(|| format!("{name} = {}\n", setting.value))
     });
 
-    // The effective settings hide the credentials of a URL, which the new cosigner needs.
-    let rpc = settings
-        .chains
-        .iter()
-        .find(|configured| configured.id == *chain)
-        .and_then(|configured| configured.rpc.as_ref());
-    Ok(lines.chain(rpc.map(rpc_line)).collect())
+    let configured = settings.chains.iter().find(|configured| configured.id == *chain);
+    let rpc = configured.and_then(ChainSettings::rpc_for_peers);
+    Ok(lines.chain(rpc.as_ref().map(rpc_line)).collect())
 }
 
 /// The file with the inherited `lines` that it does not set itself. `None` if there is nothing to
@@ -46,12 +44,41 @@ pub fn with_shared_settings(
     lines: &str,
 ) -> Result<Option<Zeroizing<String>>, ConfigError> {
     let offered: toml::Table = lines.parse().unwrap_or_default();
-    let assignment = |name| Some(Assignment::new(name, offered.get(name)?.to_string()));
+    let assignment = |name| {
+        let value = offered.get(name)?;
+        // A peer of an earlier release sends its credentials.
+        let urls = value.clone().try_into::<RpcUrls>().ok().filter(|_| name == "rpc");
+        Some(urls.map_or_else(
+            || Assignment::new(name, value.to_string()),
+            |urls| rpc_assignment(&urls.for_peers()),
+        ))
+    };
     let assignments: Vec<Assignment> = shared_names().filter_map(assignment).collect();
 
     let merged = with_chain_settings(text, chain, &assignments, IfSet::Keep)?;
     Settings::parse(&merged, file, file.parent().unwrap_or(file))?;
     Ok((*merged != text).then_some(merged))
+}
+
+/// Whether the chain's `rpc` is only the placeholder for URLs that a peer has withheld.
+pub fn needs_own_rpc(text: &str, file: &Path, chain: &ChainId) -> Result<bool, ConfigError> {
+    let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
+    Ok(settings.chains.iter().any(|configured| configured.id == *chain && configured.needs_own_rpc))
+}
+
+/// The file with `urls` instead of the chain's placeholder. `None` if it has none.
+pub fn with_own_rpc(
+    text: &str,
+    file: &Path,
+    chain: &ChainId,
+    urls: &RpcUrls,
+) -> Result<Option<Zeroizing<String>>, ConfigError> {
+    let replace = || with_chain_settings(text, chain, &[rpc_assignment(urls)], IfSet::Replace);
+    needs_own_rpc(text, file, chain)?.then(replace).transpose()
+}
+
+fn rpc_assignment(urls: &RpcUrls) -> Assignment {
+    Assignment::new("rpc", urls.to_toml(|url| url.expose().to_owned()))
 }
 
 #[cfg(test)]
@@ -64,7 +91,7 @@ mod tests {
     fn new_cosigner_inherits_only_the_shared_chain_settings() {
         let file = Path::new("/h/cosigner.toml");
         let chain = ChainId::new("c").unwrap();
-        let shared = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\nrpc = [\"https://u:p@a.example/key\", \"http://b:1\"]\n";
+        let shared = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\nrpc = [\"https://a.example\", \"http://b:1\"]\n";
         let others = format!("{NEW}height_jump = {{ most = 9 }}\n{shared}");
 
         let offered = shared_settings(&others, file, &chain).unwrap();
@@ -82,6 +109,34 @@ mod tests {
             assert_eq!(with_shared_settings(text, file, &chain, lines).unwrap(), None);
         }
         assert!(with_shared_settings(NEW, file, &chain, "privval_version = \"v9\"\n").is_err());
+    }
+
+    #[test]
+    fn rpc_credentials_are_neither_offered_nor_stored_and_the_mode_stays() {
+        let file = Path::new("/h/cosigner.toml");
+        let chain = ChainId::new("c").unwrap();
+        let private = "rpc = \"https://u:p@a.example\"\nchain_check = \"required\"\n";
+
+        let offered = shared_settings(&format!("{NEW}{private}"), file, &chain).unwrap();
+        assert_eq!(
+            offered,
+            "chain_check = \"required\"\nrpc = \"http://set-your-own-rpc.invalid\"\n"
+        );
+
+        for lines in [offered.as_str(), private] {
+            let merged = with_shared_settings(NEW, file, &chain, lines).unwrap().unwrap();
+            assert!(!merged.contains("a.example") && needs_own_rpc(&merged, file, &chain).unwrap());
+            // The next new cosigner may inherit from this one.
+            assert_eq!(shared_settings(&merged, file, &chain).unwrap(), offered);
+
+            let own = RpcUrls::new(vec!["https://own.example/key".parse().unwrap()]).unwrap();
+            let completed = with_own_rpc(&merged, file, &chain, &own).unwrap().unwrap();
+            assert!(completed.contains("own.example/key") && !completed.contains(".invalid"));
+            assert_eq!(
+                with_own_rpc(&completed, file, &chain, &RpcUrls::placeholder()).unwrap(),
+                None
+            );
+        }
     }
 
     /// Peers of other releases compare these names and values as text.

@@ -266,7 +266,7 @@ fn parse_response(
         let target =
             header(&response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
         let target = target.map_or("another path".to_owned(), |target| target.to_string());
-        return Err(RpcError::Failed(url.redact(&format!("the RPC redirects to {target}"))));
+        return Err(RpcError::Failed(format!("the RPC redirects to {target}")));
     }
 
     let date = header(&response, &DATE).and_then(|value| httpdate::parse_http_date(value).ok());
@@ -301,13 +301,19 @@ fn error_in(body: &Value) -> Option<&Value> {
 
 fn node_error(url: &RpcUrl, route: &str, error: &Value) -> RpcError {
     let text = error.to_string();
-    let shown = || printable(&url.redact(&text), MAX_TEXT_BYTES);
+    let code = error.get("code").and_then(Value::as_i64);
+    // The message reaches the peers' status pages, and may quote the request in any encoding.
+    let shown = || match (url.may_have_secret(), code) {
+        (false, _) => printable(&text, MAX_TEXT_BYTES),
+        (true, Some(code)) => format!("error {code}"),
+        (true, None) => "an error without a code".to_owned(),
+    };
 
     if PRUNED_MARKERS.iter().any(|part| text.contains(part)) {
         RpcError::Pruned
     } else if text.contains(LAGGING_MARKER) {
         RpcError::Lagging
-    } else if error.get("code").and_then(Value::as_i64) == Some(METHOD_NOT_FOUND) {
+    } else if code == Some(METHOD_NOT_FOUND) {
         RpcError::Unsupported(format!("the RPC does not offer {route} ({})", shown()))
     } else {
         RpcError::Failed(shown())

@@ -23,7 +23,8 @@ use crate::cli::{Failure, Outcome, note, print};
 /// Once all cosigners have approved, this command creates the home directory with the member list
 /// and the certificates. It also copies `identity.json` and the `[[validator]]` addresses, where
 /// they are the same on all cosigners. Then start the cosigner. It receives its shares and the
-/// chain settings, and starts signing.
+/// chain settings, and starts signing. RPC URLs with a user, path or query are not copied, so you may
+/// have to set `rpc`.
 ///
 /// If this command is interrupted, run it again. The join request and the verification code stay
 /// the same. When run as root, it makes the user `cosigner` the owner of /var/lib/cosigner.
@@ -92,6 +93,7 @@ pub(in crate::cli) fn run(
         "This machine is now cosigner {me}. Start it to receive its shares: systemctl enable --now \
          cosigner\n\
          Once `cosigner status` shows no pending change, run `cosigner backup` on each cosigner.\n\
+         The others' RPC credentials are not copied. If `cosigner status` asks for it, set `rpc`.\n\
          keys/ is not encrypted on this machine, even if it is on the others. To encrypt it, see \
          `cosigner keys encrypt --help`.\n"
     ))

@@ -70,14 +70,17 @@ impl ActiveConfig {
         }
     }
 
-    /// Whether `cosigner.toml` has a chain that this process does not serve. The cosigner adds a
-    /// chain there when it receives the chain's key.
+    /// Whether `cosigner.toml` has a chain that this process does not serve, or an `rpc` that it is
+    /// waiting for. The cosigner writes both when it receives the chain's key.
     pub(super) fn has_new_share(&self) -> bool {
         let current = self.home.settings_in(&self.text, &Overrides::default());
         let (Ok(current), Ok(next)) = (current, self.home.settings(&Overrides::default())) else {
             return false;
         };
-        next.chains.iter().any(|chain| current.chains.iter().all(|served| served.id != chain.id))
+        next.chains.iter().any(|chain| {
+            let served = current.chains.iter().find(|served| served.id == chain.id);
+            served.is_none_or(|served| served.needs_own_rpc && chain.rpc.is_some())
+        })
     }
 
     /// Whether `text` differs from the active settings, apart from the tables of one chain.

@@ -294,6 +294,14 @@ impl ChangeKeeper {
             Ok(()) => attempts.has_succeeded = true,
             // A new member had to restart before the next one can get its share.
             Err(CustodyError::NotServing(_)) if !restart_messages.is_empty() => {}
+            // No shares were created, so waiting leaves nothing behind.
+            Err(CustodyError::NotServing(idle)) => {
+                let subject = members_and_verb(&idle, "is", "are");
+                return waiting_status(
+                    format!("{subject} needed for the next step, but not signing yet"),
+                    "run `cosigner status` there. The change continues once that is fixed",
+                );
+            }
             // A peer has approved, but passes that on to its share maker only at its next poll.
             Err(error) if error.waits_for_others().is_some() => {
                 return waiting_status(error.to_string(), "wait a moment");

@@ -299,10 +299,11 @@ impl<P: Peers, V: ShareStore> Member<P, V> {
         for &member in members {
             let call = Call::Settings { chain: chain.clone(), lines: lines.to_owned() };
             let reply = self.ask(member, call).await.map_err(|error| error.to_string());
-            if let Ok(CallReply::Refused(reason)) | Err(reason) = reply {
-                progress(format!(
+            match reply {
+                Ok(CallReply::Refused(reason)) | Err(reason) => progress(format!(
                     "cosigner {member} is using the default settings for the chain: {reason}"
-                ));
+                )),
+                Ok(reply) => report_follow_ups([(member, reply)].into(), progress),
             }
         }
     }
@@ -414,7 +415,7 @@ impl ClusterView {
     }
 
     /// If enough current holders are signing for the chain, enough of the next holders must be too.
-    /// A cosigner that has just joined signs only after a restart.
+    /// A cosigner that has just joined signs only after a restart, and may need its own `rpc`.
     fn check_serving(&self, current: &Holders, next: &Holders) -> Result<(), CustodyError> {
         let serves =
             |holder: &&MemberId| self.holdings.get(holder).is_some_and(|holding| holding.serves);

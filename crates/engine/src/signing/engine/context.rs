@@ -32,6 +32,10 @@ const SLOW_DISK_DELAY: Duration = Duration::from_millis(150);
 const STALE_SHARE_REASON: &str = "its share does not match the other cosigners' shares: run \
     `cosigner reshare` on another cosigner";
 
+/// Status text for a new cosigner whose peers have withheld their RPC URLs.
+const NO_RPC_REASON: &str = "its chain check is required, and its `rpc` is only a placeholder: set \
+    `rpc` in its cosigner.toml, and run `cosigner reload`";
+
 /// Status text for a cosigner whose settings and member list predate the split of its key.
 const STALE_WHOLE_KEY_REASON: &str = "it still uses the whole key, which has since been split: destroy the \
     whole key's file. Then restore the cosigner.toml, cluster.toml and keys/ that contain the \
@@ -386,6 +390,8 @@ impl Context {
             STALE_SHARE_REASON
         } else if self.is_inactive_only_here(chain) {
             return Some(inactive_only_here(chain, self.participant.record(chain)?.state()));
+        } else if self.participant.lacks_required_rpc(chain) {
+            NO_RPC_REASON
         } else {
             return None;
         };
@@ -410,12 +416,15 @@ impl Context {
     }
 
     /// Whether this cosigner's key is usable, as far as it knows. Its shares must not be stale, and
-    /// the key must not be inactive only here. For a whole key, the backend and the watermark file
-    /// must also work.
+    /// the key must not be inactive only here or lack a required RPC. For a whole key, the backend
+    /// and the watermark file must also work.
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
         let is_stale =
             self.participant.is_key_retired(chain) || self.coordinator.has_stale_shares(chain);
-        if is_stale || self.is_inactive_only_here(chain) {
+        if is_stale
+            || self.is_inactive_only_here(chain)
+            || self.participant.lacks_required_rpc(chain)
+        {
             return false;
         }
 

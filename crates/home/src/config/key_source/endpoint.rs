@@ -9,6 +9,8 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         Some(("http", rest)) => (false, rest),
         _ if url.contains('@') => return Err(credentials_error()),
         _ => {
+            // A query may hold a token.
+            let url = url.split('?').next().unwrap_or_default();
             return Err(ValueError::new(format!(
                 "{url:?} is not a URL; use https://host or https://host:port (http:// is allowed \
                  only for a loopback address)"

@@ -38,7 +38,16 @@ pub struct ChainSettings {
     pub bech32_prefix: Bech32Prefix,
     /// The RPC URLs that the chain check reads blocks from.
     pub rpc: Option<RpcUrls>,
+    /// The file has only the placeholder for URLs that a peer has withheld.
+    pub needs_own_rpc: bool,
     pub chain_check: ChainCheck,
+}
+
+impl ChainSettings {
+    /// The value of `rpc` that another operator may have.
+    pub fn rpc_for_peers(&self) -> Option<RpcUrls> {
+        self.rpc.as_ref().map(RpcUrls::for_peers).or(self.needs_own_rpc.then(RpcUrls::placeholder))
+    }
 }
 
 settings! {
@@ -392,6 +401,7 @@ fn parse_chain(
         )));
     }
 
+    let rpc = raw.rpc.clone().and_then(RpcUrls::without_placeholder);
     Ok(ChainSettings {
         id,
         key,
@@ -402,7 +412,8 @@ fn parse_chain(
         height_jump: raw.height_jump(),
         bech32_prefix: raw.bech32_prefix(),
         chain_check: raw.chain_check(),
-        rpc: raw.rpc,
+        needs_own_rpc: raw.rpc.is_some() && rpc.is_none(),
+        rpc,
         first_id: raw.first_id.map(|first| first.0),
     })
 }

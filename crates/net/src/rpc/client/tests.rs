@@ -169,7 +169,7 @@ async fn invalid_response_is_reported_without_url_secrets() {
         (|_| Reply::new(200, "<html>"), "not a JSON object"),
         (|_| Reply::new(200, r#"{"result":{}}"#), "latest_block_height"),
         (|_| Reply::result(&status("d")), "a different chain (d)"),
-        (|path| Reply::error(&format!("busy with {path}")), "busy with /…/status"),
+        (|path| Reply::error(&format!("busy with {}", path.to_uppercase())), "error -32603"),
         (|path| Reply::new(404, path), "does not offer /status (HTTP 404"),
         (|_| Reply::new(301, ""), "redirects to https://rpc.example/…"),
     ];
@@ -178,7 +178,7 @@ async fn invalid_response_is_reported_without_url_secrets() {
         let mock = Mock::serve(move |path| Reply { headers: moved.to_owned(), ..reply(path) });
         let error =
             reader(&[format!("{}/s3cret", mock.url())]).status().await.unwrap_err().to_string();
-        assert!(error.contains(expected) && !error.contains("s3cret"), "{error}");
+        assert!(error.contains(expected) && !error.to_lowercase().contains("s3cret"), "{error}");
     }
 }
 

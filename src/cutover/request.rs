@@ -80,12 +80,16 @@ impl Request {
     ) -> String {
         let sudo = if self.uses_sudo { "sudo " } else { "" };
         let join = |words: Vec<String>| {
-            format!("{sudo}{}", words.iter().map(|word| quote(word)).collect::<Vec<_>>().join(" "))
+            format!("{sudo}{}", words.iter().map(shell_quote).collect::<Vec<_>>().join(" "))
         };
         let script = commands.into_iter().map(join).collect::<Vec<_>>().join(" && ");
         // The other machine's shell removes one level of quotes.
-        let is_plain = script.split(' ').all(|word| quote(word) == word);
-        format!("ssh {} {}", quote(host), if is_plain { script } else { shell_quote(&script) })
+        let is_plain = script.split(' ').all(|word| shell_quote(word) == word);
+        format!(
+            "ssh {} {}",
+            shell_quote(host),
+            if is_plain { script } else { shell_quote(&script) }
+        )
     }
 
     /// The command line that makes this request.
@@ -113,16 +117,7 @@ impl Request {
         }
         words.extend(self.keeps_key.then_some("--keep-key"));
         words.extend(self.uses_sudo.then_some("--sudo"));
-        words.into_iter().map(quote).collect::<Vec<_>>().join(" ")
-    }
-}
-
-/// Like [`shell_quote`], but leaves `user@host` and `unit@instance` as they are.
-pub(super) fn quote(word: &str) -> String {
-    if word.split('@').all(|part| shell_quote(part) == part) {
-        word.to_owned()
-    } else {
-        shell_quote(word)
+        words.into_iter().map(shell_quote).collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -134,7 +134,7 @@ pub fn printable(text: &str, limit: usize) -> String {
 /// Quotes a word for a POSIX shell, if necessary.
 pub fn shell_quote(word: &(impl ToString + ?Sized)) -> String {
     let word = word.to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:".contains(c);
+    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word;
     }

@@ -33,8 +33,8 @@ pub(in crate::cli) fn copy_step(out: &Path, cosigners: &[Cosigner], warning: &st
     let line = |(cosigner, host): (&Cosigner, &str)| {
         let home = shell_quote(&home_of(out, cosigner.id).display());
         let user =
-            if host.contains(':') { format!("'root@[{host}]'") } else { format!("root@{host}") };
-        format!("\n  scp -rp {home} {user}:{PACKAGED_HOME}")
+            if host.contains(':') { format!("root@[{host}]") } else { format!("root@{host}") };
+        format!("\n  scp -rp {home} {}:{PACKAGED_HOME}", shell_quote(&user))
     };
     let lines: String = cosigners.iter().zip(hosts(cosigners)).map(line).collect();
     let home = |cosigner: &Cosigner| shell_quote(&home_of(out, cosigner.id).display());

@@ -16,6 +16,8 @@ use rustix::fs::{fgetxattr, getxattr};
 use rustix::io::Errno;
 use rustix::process::{getegid, geteuid, getgroups};
 
+use crate::types::shell_quote;
+
 /// The extended attribute in which Linux stores a file's ACL (`linux/posix_acl_xattr.h`).
 const ACL_XATTR: &str = "system.posix_acl_access";
 /// The maximum size of an ACL. A file with a larger one counts as exposed.
@@ -180,7 +182,7 @@ pub fn user_name(user: u32) -> String {
         let name = fields.next()?;
         (fields.nth(1)?.parse() == Ok(user)).then(|| name.to_owned())
     });
-    name.unwrap_or_else(|| format!("'#{user}'"))
+    shell_quote(&name.unwrap_or_else(|| format!("#{user}")))
 }
 
 /// Reads a system file. A missing file counts as empty, because a container may have no user

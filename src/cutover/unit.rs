@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::Result;
 use super::reply::Fields;
+use crate::fs::shell_quote;
 
 /// A starting node exits if its signer is late, so one restart is no failure.
 const MAX_STARTS: usize = 3;
@@ -24,7 +25,7 @@ impl Starts {
 }
 
 pub(super) fn exit_message(unit: &str, host: &str) -> String {
-    format!("the node does not stay running. See `journalctl -u {unit}` on {host}")
+    format!("the node does not stay running. See `journalctl -u {}` on {host}", shell_quote(unit))
 }
 
 /// The output of `unit_state` or `describe_unit`.

@@ -42,6 +42,7 @@ mod cli {
     pub mod memory;
     pub mod peer_id;
     pub mod places;
+    pub mod printed_commands;
     pub mod settings;
     pub mod split_key;
     pub mod start_refusals;

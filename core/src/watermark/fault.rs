@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::types::{ChainId, Hrs, KeyId};
+use crate::types::{ChainId, Hrs, KeyId, shell_quote};
 
 /// The end of every remedy that sets a height. It warns of another signer, because the lost record
 /// may have said that the key is handed over or staged.
@@ -42,7 +42,7 @@ pub enum Fault {
     /// Other users have access to the file, see [`exposed`](crate::access::exposed).
     #[error(
         "its permissions are {mode:04o}, which gives other users access. Run `chmod 600 {}`",
-        path.display()
+        shell_quote(&path.display())
     )]
     Mode {
         /// The file.

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use cosigner_core::fs::shell_quote;
 use sled::Db;
 
 use buffers::FreeBuffersOnDrop;
@@ -273,7 +274,7 @@ pub enum StoreError {
     #[error(
         "{} has permissions {mode:04o}, but at most 0700 is allowed; run: chmod 700 {}",
         path.display(),
-        path.display()
+        shell_quote(&path.display())
     )]
     LooseMode { path: PathBuf, mode: u32 },
     #[error(

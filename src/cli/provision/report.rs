@@ -232,13 +232,14 @@ pub(in crate::cli) fn trial_steps(
          - Check the cluster: cosigner status --home {}\n\
          {warning}\n",
         listen_address(&new.key, "127.0.0.1", signer),
-        new.out.join("cosigner-1").display()
+        shell_quote(&new.out.join("cosigner-1").display())
     )
 }
 
 pub(in crate::cli) fn start_lines(out: &Path, cosigners: &[Cosigner]) -> String {
     let line = |cosigner: &Cosigner| {
-        format!("    cosigner start --home {}\n", home_of(out, cosigner.id).display())
+        let home = shell_quote(&home_of(out, cosigner.id).display());
+        format!("    cosigner start --home {home}\n")
     };
     cosigners.iter().map(line).collect()
 }

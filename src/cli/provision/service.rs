@@ -30,6 +30,7 @@ pub(in crate::cli) fn backup_step(out: &Path, cosigners: &[Cosigner]) -> String 
 
 /// `warning` says why no copy may remain.
 pub(in crate::cli) fn copy_step(out: &Path, cosigners: &[Cosigner], warning: &str) -> String {
+    let out = &local_operand(out);
     let line = |(cosigner, host): (&Cosigner, &str)| {
         let home = shell_quote(&home_of(out, cosigner.id).display());
         let user =
@@ -44,6 +45,13 @@ pub(in crate::cli) fn copy_step(out: &Path, cosigners: &[Cosigner], warning: &st
          Then delete them here. {warning}\n  rm -r {}",
         homes.join(" ")
     )
+}
+
+/// Even in quotes, `scp` takes `a:b` for a path on the host `a`, and `-a` for an option.
+fn local_operand(path: &Path) -> PathBuf {
+    let text = path.to_string_lossy();
+    let has_host = text.split('/').next().is_some_and(|first| first.contains(':'));
+    if has_host || text.starts_with('-') { Path::new(".").join(path) } else { path.to_owned() }
 }
 
 /// `scp` and `init` leave the files to root, and the service cannot read those.
@@ -95,6 +103,13 @@ mod tests {
         assert!(step.contains("'my out/cosigner-1' 'root@[fd00::1]':/var/lib/cosigner"), "{step}");
         assert!(step.contains("'my out/cosigner-2' root@b.example:/var/lib/cosigner"), "{step}");
         assert!(step.ends_with("rm -r 'my out/cosigner-1' 'my out/cosigner-2'"), "{step}");
+    }
+
+    #[test]
+    fn local_path_never_looks_like_a_host_or_an_option() {
+        for (path, expected) in [("a:b", "./a:b"), ("-a", "./-a"), ("/a:b", "/a:b"), ("a", "a")] {
+            assert_eq!(local_operand(Path::new(path)).as_os_str(), expected);
+        }
     }
 
     #[test]

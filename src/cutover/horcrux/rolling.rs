@@ -15,6 +15,7 @@ use crate::cutover::node::NodeFacts;
 use crate::cutover::remote::Remote;
 use crate::cutover::reply::Fields;
 use crate::cutover::request::Signer;
+use crate::fs::shell_quote;
 
 /// A chain without a vote in this time is idle, and nothing waits for it.
 const MAX_VOTE_AGE_SECS: i64 = 30;
@@ -257,8 +258,9 @@ impl<'h, 'r> Rolling<'h, 'r> {
                 let Signer { host, unit, .. } = &member.signer;
                 return Err(format!(
                     "{host}: Horcrux has recorded no vote of chain {chain} for {} s. Check its shard, \
-                     and see `journalctl -u {unit}` there",
-                    VOTE_TIMEOUT.as_secs()
+                     and see `journalctl -u {}` there",
+                    VOTE_TIMEOUT.as_secs(),
+                    shell_quote(unit)
                 ));
             }
             self.remote.ssh.pause()?;

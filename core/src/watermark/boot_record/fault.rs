@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{BootId, Tag};
+use crate::types::shell_quote;
 
 /// Why the boot record does not prove that the disk is current.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +75,7 @@ pub enum BootRecordError {
     #[error(
         "the permissions of {} are {mode:04o}, which gives other users access. Run \
          `chmod {allowed:o} {}`",
-        path.display(), path.display()
+        path.display(), shell_quote(&path.display())
     )]
     Mode {
         /// The directory, or the file.

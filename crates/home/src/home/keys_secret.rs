@@ -3,6 +3,7 @@
 use std::env;
 use std::path::Path;
 
+use cosigner_core::fs::shell_quote;
 use zeroize::Zeroizing;
 
 use super::{Home, LoadError};
@@ -72,8 +73,8 @@ pub fn read_keys_secret(
                      provides it if the unit has LoadCredentialEncrypted={name} and \
                      /etc/credstore.encrypted/{name} exists. To run a command manually, use: \
                      systemd-run --pipe --wait --uid=cosigner \
-                     --property=LoadCredentialEncrypted={name}:/etc/credstore.encrypted/{name} \
-                     cosigner …"
+                     --property=LoadCredentialEncrypted={} cosigner …",
+                    shell_quote(&format!("{name}:/etc/credstore.encrypted/{name}"))
                 ))
             };
             let directory = env::var_os(CREDENTIALS).ok_or_else(missing)?;

@@ -13,6 +13,7 @@ use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;
 use crate::cli::common::hooks::HOOKS;
 use crate::cli::{Failure, Outcome};
+use crate::fs::shell_quote;
 use crate::types::ChainId;
 
 /// Export this cosigner's share of a key to a passphrase-protected file
@@ -81,9 +82,10 @@ fn export_encrypted(
     output.print(&format!(
         "Wrote the share of cosigner {me} for chain {chain} to {out}.\n\
          On the other machine, stop the cosigner and run:\n    \
-         cosigner share import {out} --state-height H\n\
+         cosigner share import {} --state-height H\n\
          H is a height that the chain has not reached. Only one machine may ever run as \
          cosigner {me}.\n",
+        shell_quote(&out.display()),
         out = out.display()
     ))?;
     Ok(Outcome::Changed)

@@ -18,6 +18,7 @@ use crate::cli::keys::live_import::{report_import, submit};
 use crate::cli::keys::origin::OriginArgs;
 use crate::cli::provision::ChainOptions;
 use crate::cli::{Failure, Outcome};
+use crate::fs::shell_quote;
 use crate::types::{ChainId, Height};
 use crate::watermark::Record;
 
@@ -132,6 +133,6 @@ fn report_stopped(home: &Home, imported: &[ImportedShare]) -> Result<Outcome, Fa
         "{text}Next:  cosigner config check --home {}\n\
          Then start the cosigner, and delete the share file once it is running.\n\
          If other cosigners do not have the chain yet, stop each in turn and import its share.\n",
-        home.root().display()
+        shell_quote(&home.root().display())
     ))
 }

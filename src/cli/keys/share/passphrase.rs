@@ -10,6 +10,7 @@ use zeroize::Zeroizing;
 use crate::access::exposed;
 use crate::cli::Failure;
 use crate::cli::common::files;
+use crate::fs::shell_quote;
 use crate::types::text_of;
 
 const MAX_PASSPHRASE_BYTES: usize = 1024;
@@ -98,7 +99,8 @@ fn read_passphrase_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
         && let Some(mode) = exposed(&file).map_err(failed)?
     {
         return Err(Failure::refused(format!(
-            "{shown} is accessible to other users (permissions {mode:04o}). Run: chmod 0600 {shown}"
+            "{shown} is accessible to other users (permissions {mode:04o}). Run: chmod 0600 {}",
+            shell_quote(&shown)
         )));
     }
 

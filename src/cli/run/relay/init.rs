@@ -199,9 +199,10 @@ fn next_steps(args: &Args, path: &Path, config: &Config) -> String {
         let file = if args.config.is_some() { config_flag.as_str() } else { "" };
         return format!(
             "1. Give the relay's address to the command that adds the key, such as `cosigner \
-             split-key`:\n\n    --validator {address}\n\n\
+             split-key`:\n\n    --validator {}\n\n\
              2. Give the cosigners' peer ID to the relay. `split-key` and `cosigner peer-id` print \
              it:\n\n    cosigner relay init --chain-id {}{file} --signer PEERID\n",
+            shell_quote(&address),
             shell_quote(chain.as_str())
         );
     }

@@ -6,6 +6,7 @@ use aws_config::profile::{Profile, ProfileSet};
 use aws_config::sts::AssumeRoleProvider;
 use aws_credential_types::Credentials;
 use aws_credential_types::provider::ProvideCredentials as _;
+use cosigner_core::fs::shell_quote;
 
 use super::fault::{causes, one_line};
 use super::process;
@@ -83,7 +84,8 @@ impl ProfileChain<'_> {
             return Err(format!(
                 "profile {name:?} uses `aws login` (login_session), which is not supported. Use an \
                  instance role, access keys or SSO. Alternatively, use another profile with \
-                 `credential_process = aws configure export-credentials --profile {name}`"
+                 `credential_process = aws configure export-credentials --profile {}`",
+                shell_quote(name)
             ));
         };
 

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use cosigner_core::added_key::{AddedBy, KeyOrigin};
+use cosigner_core::fs::shell_quote;
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{ChainId, Cluster, KeyId, MemberId};
 use cosigner_core::watermark::peek;
@@ -268,9 +269,10 @@ fn standalone_failure(home: &Home) -> Failure {
     Failure::usage(format!(
         "{home} belongs to a standalone signer, not to a cluster. To add a chain, stop the signer \
          and add a [[chain]] table with the key and a [[validator]] table to {}. Then run \
-         `cosigner state init --home {home} --chain-id CHAIN --height H` with a height that the \
+         `cosigner state init --home {} --chain-id CHAIN --height H` with a height that the \
          chain has not reached. If the key has never signed, use --never-signed instead of \
          --height. To use a second home directory instead, see docs/chains.md#add-a-whole-key",
-        settings.display()
+        settings.display(),
+        shell_quote(&home)
     ))
 }

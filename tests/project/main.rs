@@ -16,3 +16,4 @@ mod offered;
 mod pages;
 mod security_page;
 mod settings_page;
+mod units;

@@ -114,6 +114,7 @@ pub(crate) fn reversed(bytes: &[u8; 32]) -> Zeroizing<[u8; 32]> {
     reversed
 }
 
+#[expect(clippy::disallowed_methods, reason = "secret exit: the same share, for the BLS library")]
 fn secret(share: &ShareIn<Bls12381>) -> Result<BlsSecret, FrostError> {
     BlsSecret::from_bytes(&*reversed(&share.to_bytes())).ok_or(FrostError::ShareNotCanonical)
 }

@@ -151,6 +151,7 @@ impl ChainKey {
     /// # Errors
     /// [`ChainKeyError`] if the entry is not a valid split key, or the share belongs to another
     /// cosigner.
+    #[expect(clippy::disallowed_methods, reason = "secret exit: the key keeps its share private")]
     pub fn new(
         me: MemberId,
         cluster_key: &ClusterKey,
@@ -341,6 +342,7 @@ impl ChainKey {
 }
 
 impl FrostShares {
+    #[expect(clippy::disallowed_methods, reason = "secret exit: the key keeps its share private")]
     fn new(cluster_key: &ClusterKey, share: &KeyShare) -> Result<Self, FrostError> {
         let verifying_key = VerifyingKey::from_public_key(&cluster_key.public_key)?;
         let decode = |(member, bytes): (&MemberId, &Vec<u8>)| {

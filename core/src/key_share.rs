@@ -19,6 +19,7 @@ pub struct KeyShare {
 }
 
 impl<C: Curve> From<&ShareIn<C>> for KeyShare {
+    #[expect(clippy::disallowed_methods, reason = "secret exit: the same share, for any curve")]
     fn from(share: &ShareIn<C>) -> Self {
         with_wiped_stack(|| {
             let public = share.verifying_share().to_bytes().as_ref().to_vec();
@@ -110,6 +111,7 @@ pub fn combine(
     shares: &BTreeMap<MemberId, KeyShare>,
     key: &PublicKey,
 ) -> Option<Zeroizing<[u8; 32]>> {
+    #[expect(clippy::disallowed_methods, reason = "secret exit: `combine` is forbidden in turn")]
     fn scalar<C: Curve>(
         shares: &BTreeMap<MemberId, KeyShare>,
         key: &PublicKey,

@@ -15,6 +15,7 @@
 //! module.
 
 #![allow(clippy::disallowed_methods)]
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
 
 mod boot_record;
 #[cfg(test)]

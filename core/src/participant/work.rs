@@ -150,6 +150,10 @@ impl SpentNonces {
         // `check_share_request` has refused requests for shares of a whole key.
         let package = key.package(&commitments, message)?;
         let secret = key.split()?.share.as_ref().ok_or(FrostError::NoSigners)?;
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "secret exit: released only after the watermark (I3)"
+        )]
         let share = sign(self.nonces, me, secret, &package)?;
         Ok((SetShare { set: self.set.id, part: self.set.part, share }, package))
     }

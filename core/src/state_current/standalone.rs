@@ -47,6 +47,7 @@ pub struct StandaloneDisk {
 impl StandaloneDisk {
     /// The verdict. Only the served chains count, because the others sign nothing.
     pub fn verdict(&self) -> DiskVerdict {
+        #[expect(clippy::disallowed_methods, reason = "receipt source: only judged, not returned")]
         match self.start() {
             Err(stale) => DiskVerdict::RolledBack(Rollback::Watermarks(stale)),
             Ok(_) if self.served.keys().eq(&self.started) => DiskVerdict::Current,
@@ -58,12 +59,14 @@ impl StandaloneDisk {
     ///
     /// # Errors
     /// The served chains whose files are stale.
+    #[expect(clippy::disallowed_methods, reason = "receipt source: forbidden in turn")]
     pub fn start(&self) -> Result<StateCurrent, BTreeMap<ChainId, Unproven>> {
         StateCurrent::standalone(&self.served, &self.required(), &self.counts())
     }
 
     /// What `state raise` may assume about the file of a key, provided that it is not damaged.
     pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
+        #[expect(clippy::disallowed_methods, reason = "receipt source: only judged, not returned")]
         if self.start().is_err_and(|stale| stale.contains_key(chain)) {
             FileCondition::RolledBack
         } else if self.is_in_boot_record(&file_name(chain, key)) {

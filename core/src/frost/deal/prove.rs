@@ -49,6 +49,10 @@ impl DealtIn<Ed25519> {
         for (member, secret) in nonces {
             let unknown = || FrostError::NotASigner { member, signers: signers.to_vec() };
             let share = self.shares.get(&member).ok_or_else(unknown)?;
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "secret exit: the dealer signs a test message"
+            )]
             shares.insert(member, sign(secret, member, share, &package)?);
         }
 

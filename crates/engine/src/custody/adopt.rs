@@ -163,6 +163,10 @@ impl Shard {
         let public =
             PublicShard { verifying_share, threshold, ..PublicShard::new(public_key, past) };
         let chain = chain.clone();
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "secret exit: a shard, for the local cosigner"
+        )]
         let share = Some(Secret::new(share.expose_secret()));
         Self { chain, member, share, public, own: None }
     }

@@ -109,6 +109,7 @@ impl<C: Curve> CurveDealings<C> {
         share: Option<&KeyShare>,
     ) -> Result<Self, CustodyError> {
         let chain = proposal.chain.clone();
+        #[expect(clippy::disallowed_methods, reason = "secret exit: dealt in an approved reshare")]
         let share = share.map(KeyShare::to_curve_share).transpose()?;
         let Holders { members: receivers, threshold } = Holders::from_proposal(proposal)?;
 
@@ -179,6 +180,7 @@ impl<C: Curve> Dealings for CurveDealings<C> {
         Ok((Bytes(transcript.hash().to_vec()), self.plan.dealers()))
     }
 
+    #[expect(clippy::disallowed_methods, reason = "secret exit: a part, only for its receiver")]
     fn part(&self, member: MemberId, transcript: &Bytes) -> Result<Secret, CustodyError> {
         if self.agreed()?.0 != *transcript {
             return Err(CustodyError::DifferentDealings);

@@ -608,6 +608,7 @@ impl StateRecovery {
     }
 
     /// Writes the boot record once everything that the recovery changes is on disk.
+    #[expect(clippy::disallowed_methods, reason = "receipt source: state recovery has ended")]
     fn prove_if_written(&mut self, cx: &mut Context) {
         if let Phase::Adopting(adoption, _) = &self.phase
             && let Some(state_current) = adoption.complete()

@@ -113,6 +113,7 @@ pub(super) fn seal(
     bytes.extend(key.generation.to_be_bytes());
     bytes.extend(cluster.key_hash(&key.chain)?.0);
     bytes.extend(key.public_key.as_bytes());
+    #[expect(clippy::disallowed_methods, reason = "secret exit: the record in `keys/`")]
     bytes.extend_from_slice(share.expose_secret());
     Some(bytes)
 }

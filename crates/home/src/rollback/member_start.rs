@@ -107,6 +107,7 @@ impl MemberStart {
                 .filter(|_| is_never_restored && current.is_some()),
             ..evidence.disk(incarnations)
         };
+        #[expect(clippy::disallowed_methods, reason = "receipt source: the evidence was just read")]
         let start = disk.start(&holders(membership));
         let waiting = disk.waiting_start(start);
         let is_rolled_back = disk.contradiction().is_some();

@@ -124,6 +124,7 @@ impl Standalone {
     }
 
     /// Returns the token that permits signing. Fails if the watermark of a configured key is stale.
+    #[expect(clippy::disallowed_methods, reason = "receipt source: the evidence was just read")]
     pub(super) fn receipt(&self) -> Result<StateCurrent, RollbackError> {
         let stale = |chains| StaleWatermarks { home: self.home.root().to_owned(), chains };
         self.disk.start().map_err(stale).map_err(RollbackError::RolledBack)

@@ -13,6 +13,7 @@
 //! Signing requires a [`Watermarked`] receipt, which shows that a record is on disk.
 
 #![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
+#![cfg_attr(not(test), deny(clippy::disallowed_types))]
 
 use std::path::PathBuf;
 

@@ -70,6 +70,10 @@ impl ShareFiles<'_> {
                 // Preallocate, because reallocation would leave unwiped copies of the shares.
                 files.entry(member).or_insert_with(|| Vec::with_capacity(keys.len())).push(
                     ShareContent {
+                        #[expect(
+                            clippy::disallowed_methods,
+                            reason = "secret exit: an encrypted share file"
+                        )]
                         share: share.to_bytes(),
                         floor: floor.clone(),
                         list: String::new(),

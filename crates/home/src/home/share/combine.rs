@@ -69,6 +69,7 @@ pub fn combine_shares(
         )));
     }
 
+    #[expect(clippy::disallowed_methods, reason = "secret exit: `share combine`")]
     let scalar = key_share::combine(&shares, &public_key).ok_or_else(|| {
         Failure::refused("the shares do not reconstruct the key. One of the directories is damaged")
     })?;

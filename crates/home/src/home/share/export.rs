@@ -98,6 +98,7 @@ pub fn export_share(
         chain: chain.clone(),
     };
     let content = ShareContent {
+        #[expect(clippy::disallowed_methods, reason = "secret exit: an encrypted share file")]
         share: held_share.share.to_bytes(),
         floor: Vec::new(),
         list: locked.list_text.clone(),

@@ -125,6 +125,7 @@ pub(super) fn check_compatible(cluster_key: &ClusterKey) -> Result<(), Failure> 
 
 /// This cosigner's share as a Horcrux shard.
 pub(super) fn shard_file(me: MemberId, held: &HeldShare) -> Zeroizing<Vec<u8>> {
+    #[expect(clippy::disallowed_methods, reason = "secret exit: a shard for Horcrux")]
     let share = held.share.expose_secret();
     let pub_key = BASE64.encode([PROTOBUF_PREFIX.as_slice(), held.public_key.as_bytes()].concat());
     let private_shard = Zeroizing::new(BASE64.encode(share));

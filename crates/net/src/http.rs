@@ -117,7 +117,7 @@ impl HttpClient {
     ) -> Result<Response<T>, HttpError> {
         limits
             .within_timeout(async {
-                let (head, body) = self.send(url, authorization, None, limits).await?;
+                let (head, body) = self.send(url, authorization, &[], None, limits).await?;
                 Ok(Response::from_parts(head, body.parse(threads, parse).await?))
             })
             .await
@@ -129,12 +129,13 @@ impl HttpClient {
         &self,
         url: &str,
         authorization: Option<String>,
+        headers: &[(&str, &str)],
         json: Option<String>,
         limits: Limits,
     ) -> Result<Response<Vec<u8>>, HttpError> {
         limits
             .within_timeout(async {
-                let (head, mut body) = self.send(url, authorization, json, limits).await?;
+                let (head, mut body) = self.send(url, authorization, headers, json, limits).await?;
                 Ok(Response::from_parts(head, body.read_past(limits.max_bytes).await?))
             })
             .await
@@ -144,11 +145,15 @@ impl HttpClient {
         &self,
         url: &str,
         authorization: Option<String>,
+        headers: &[(&str, &str)],
         json: Option<String>,
         limits: Limits,
     ) -> Result<(Parts, Body), HttpError> {
         let invalid = || HttpError::Other("the URL is invalid".to_owned());
         let mut request = Request::get(url).header(USER_AGENT, "cosigner");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
         if json.is_some() {
             request = request.method(Method::POST).header(CONTENT_TYPE, "application/json");
         }

@@ -22,6 +22,9 @@ const READ_LIMITS: Limits = Limits { max_bytes: 4 << 20, timeout: Duration::from
 /// The node waits about a second for an answer.
 const SIGN_LIMITS: Limits = Limits { max_bytes: 64 << 10, timeout: Duration::from_millis(950) };
 
+/// A listener of Vault Agent or Vault Proxy with `require_request_header` refuses other requests.
+const HEADERS: &[(&str, &str)] = &[("x-vault-request", "true")];
+
 const MAX_CA_FILE_BYTES: usize = 1 << 20;
 
 const TRUST_REMEDY: &str = "Set `ca_file` to the certificate of the CA that issued it. The server \
@@ -79,7 +82,7 @@ async fn request(
     let path = format!("{}/{operation}/{}", source.mount, source.key_name);
     let url = format!("{}/v1/{path}", source.url);
 
-    match http.fetch(&url, Some(token.authorization()), json, limits).await {
+    match http.fetch(&url, Some(token.authorization()), HEADERS, json, limits).await {
         Ok(response) => Ok(Reply { path, token, response }),
         Err(HttpError::Timeout(waited)) => Err(KeyFault::NoAnswer { waited }),
         Err(error) => Err(KeyFault::Unreachable(format!("{}: {error}", source.url))),

@@ -68,8 +68,14 @@ impl Mock {
             let mut state = shared.lock().unwrap();
             state.connections.insert(peer);
             state.requests.push(headers["authorization"].to_str().unwrap().to_owned());
-            let (status, body) =
-                state.response.clone().unwrap_or_else(|| (200, state.correct_response(&body)));
+            let (status, body) = match state.response.clone() {
+                // As a listener with `require_request_header` does.
+                _ if headers.get("x-vault-request").is_none_or(|value| value != "true") => {
+                    (412, errors("missing 'X-Vault-Request' header"))
+                }
+                Some(response) => response,
+                None => (200, state.correct_response(&body)),
+            };
             (StatusCode::from_u16(status).unwrap(), [("location", "/elsewhere")], body.to_string())
         };
         let service =

@@ -10,12 +10,16 @@ use futures_util::stream::FuturesUnordered;
 use tokio::net::{ToSocketAddrs, lookup_host};
 use tokio::time::{sleep, timeout};
 
-/// How long an address may stay silent before the next one is tried too.
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 /// All attempts begin within this time, which is shorter than any caller's timeout.
 const MAX_TOTAL_DELAY: Duration = Duration::from_millis(750);
 /// Chosen so that no new attempt coincides with Linux's SYN retransmission after one second.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(280);
+
+/// How long one of `addresses` may stay silent before the next one is tried too.
+pub fn attempt_delay(addresses: usize) -> Duration {
+    MAX_ATTEMPT_DELAY.min(MAX_TOTAL_DELAY / u32::try_from(addresses).unwrap_or(u32::MAX).max(1))
+}
 
 /// Resolves `name`, and returns the first connection that succeeds, or else the last error, as in
 /// RFC 8305. The caller must apply a timeout.
@@ -24,8 +28,7 @@ pub async fn connect_any<T, F: Future<Output = io::Result<T>>>(
     connect: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
     let mut untried = lookup_host(name).await?.collect::<Vec<_>>().into_iter();
-    let count = u32::try_from(untried.len()).unwrap_or(u32::MAX).max(1);
-    let delay = MAX_ATTEMPT_DELAY.min(MAX_TOTAL_DELAY / count);
+    let delay = attempt_delay(untried.len());
 
     let mut attempts = FuturesUnordered::new();
     let mut last_error = io::Error::other("the host name does not resolve to any address");

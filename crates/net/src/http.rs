@@ -23,6 +23,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::resolver::Resolver;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -73,7 +75,7 @@ pub enum HttpError {
 
 #[derive(Clone)]
 pub struct HttpClient {
-    client: Client<HttpsConnector<HttpConnector>, String>,
+    client: Client<HttpsConnector<HttpConnector<Resolver>>, String>,
     trust_remedy: &'static str,
 }
 
@@ -84,19 +86,24 @@ impl HttpClient {
             if uses_tls { system_roots() } else { RootCertStore::empty() },
             "Install the system's root certificates, or set SSL_CERT_FILE to that of a private \
              authority",
+            Resolver::System,
         )
     }
 
     /// Trusts only `roots`. The error for a certificate from another authority ends with
     /// `trust_remedy`.
-    pub fn with_roots(roots: RootCertStore, trust_remedy: &'static str) -> Result<Self, String> {
+    pub fn with_roots(
+        roots: RootCertStore,
+        trust_remedy: &'static str,
+        resolver: Resolver,
+    ) -> Result<Self, String> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let tls =
             ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.map_err(|error| error.to_string())?;
         let tls = tls.with_root_certificates(roots).with_no_client_auth();
 
-        let mut tcp = HttpConnector::new();
+        let mut tcp = HttpConnector::new_with_resolver(resolver);
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));

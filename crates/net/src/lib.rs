@@ -14,5 +14,6 @@ pub mod http;
 pub mod node;
 pub mod peer;
 pub mod ports;
+pub mod resolver;
 pub mod rpc;
 pub mod transport;

@@ -9,6 +9,7 @@ use cosigner_core::fs::read_up_to;
 use cosigner_core::types::PublicKey;
 use cosigner_engine::signing::{KeyFault, Signatures};
 use cosigner_net::http::{HttpClient, HttpError, Limits, system_roots};
+use cosigner_net::resolver::Resolver;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -49,7 +50,8 @@ impl Connection {
             })?,
             None => SYSTEM_ROOTS.clone(),
         };
-        let http = HttpClient::with_roots(roots, TRUST_REMEDY).map_err(KeyFault::Other)?;
+        let http = HttpClient::with_roots(roots, TRUST_REMEDY, Resolver::System)
+            .map_err(KeyFault::Other)?;
 
         let reply = request(&http, source, "keys", None, READ_LIMITS).await?;
         Ok(Self { http, version: reply.key_version(expected)? })

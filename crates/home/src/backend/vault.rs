@@ -5,10 +5,12 @@
 //! program, such as Vault Agent, must log in and keep a valid token in the token file.
 //!
 //! - `connection`: TLS, timeouts and the two requests.
-//! - `transit`: the JSON of those requests and their responses, without I/O.
+//! - `failover`: the search for an available server of a cluster.
+//! - `transit`: the JSON of the requests and their responses, without I/O.
 //! - `token`: the token, and its removal from Vault's messages.
 
 mod connection;
+mod failover;
 #[cfg(test)]
 mod tests;
 mod token;
@@ -17,11 +19,13 @@ mod transit;
 use std::time::{Duration, Instant};
 
 use cosigner_core::types::PublicKey;
+use cosigner_net::resolver::Resolver;
 
 use super::blocking::BlockingRuntime;
 use super::verified::TEST_MESSAGE;
 use super::{KeyFault, Permit, Signatures, ToSign, VaultSource, WholeKey};
-use connection::Connection;
+use connection::{Connection, resolve};
+use failover::{Faults, first_available, is_unavailable};
 use transit::{Batch, MAX_MESSAGE_BYTES};
 
 /// A key counts as healthy for this long after a signature. This is shorter than the HTTP client's
@@ -32,6 +36,7 @@ const THREAD_NAME: &str = "vault";
 
 pub(super) struct VaultKey {
     runtime: BlockingRuntime,
+    resolver: Resolver,
     source: VaultSource,
     public_key: PublicKey,
     connection: Option<Connection>,
@@ -46,20 +51,40 @@ impl VaultKey {
         source: &VaultSource,
         expected: Option<&PublicKey>,
     ) -> Result<Self, KeyFault> {
+        Self::open_with(Resolver::System, source, expected)
+    }
+
+    fn open_with(
+        resolver: Resolver,
+        source: &VaultSource,
+        expected: Option<&PublicKey>,
+    ) -> Result<Self, KeyFault> {
         let runtime = BlockingRuntime::new(THREAD_NAME)?;
-        let opened = runtime.run(Connection::open(source, expected))?;
+        let opened = runtime.run(async {
+            let open = |address| Connection::open(source, address, expected);
+            first_available(resolve(&resolver, source).await?, Faults::new(), open).await
+        })?;
+
         let (public_key, connection) = match (opened, expected) {
             (Ok(connection), _) => (connection.public_key().clone(), Some(connection)),
             (Err(fault), Some(expected)) if fault.may_be_transient() => (expected.clone(), None),
             (Err(fault), _) => return Err(fault),
         };
-        Ok(Self { runtime, source: source.clone(), public_key, connection, last_success: None })
+        Ok(Self {
+            runtime,
+            resolver,
+            source: source.clone(),
+            public_key,
+            connection,
+            last_success: None,
+        })
     }
 
     /// Connects only on first use, so that a silent server cannot delay the start of other chains.
     pub(super) fn deferred(source: &VaultSource, expected: &PublicKey) -> Result<Self, KeyFault> {
         Ok(Self {
             runtime: BlockingRuntime::new(THREAD_NAME)?,
+            resolver: Resolver::System,
             source: source.clone(),
             public_key: expected.clone(),
             connection: None,
@@ -68,22 +93,49 @@ impl VaultKey {
     }
 
     fn sign_batch(&mut self, batch: Batch<'_>) -> Result<Signatures, KeyFault> {
-        let Self { runtime, source, public_key, connection, .. } = self;
-        let signed = runtime.run(async {
-            let connection = match connection {
-                Some(connection) => connection,
-                None => connection.insert(Connection::open(source, Some(public_key)).await?),
-            };
-            connection.sign(source, batch).await
-        })?;
+        let previous = self.connection.take();
+        let outcome = self.runtime.run(self.sign_anywhere(previous, batch))?;
+        let (connection, signed) = outcome.inspect_err(|_| self.last_success = None)?;
 
         match &signed {
-            Ok(_) => self.last_success = Some(Instant::now()),
-            Err(fault) if fault.is_request_error() => {}
-            // A sealed server keeps its connections open. A new one may reach another server.
-            Err(_) => (self.connection, self.last_success) = (None, None),
+            Ok(_) => {
+                (self.connection, self.last_success) = (Some(connection), Some(Instant::now()))
+            }
+            Err(fault) if fault.is_request_error() => self.connection = Some(connection),
+            // The next connection reads the key's versions again.
+            Err(_) => self.last_success = None,
         }
         signed
+    }
+
+    /// Asks the server of the `previous` connection, and the other servers if it is unavailable.
+    /// Several servers may sign the batch, which is safe because they all sign the same bytes.
+    async fn sign_anywhere(
+        &self,
+        previous: Option<Connection>,
+        batch: Batch<'_>,
+    ) -> Result<(Connection, Result<Signatures, KeyFault>), KeyFault> {
+        let sign = |connection: Connection| async move {
+            match connection.sign(&self.source, batch).await {
+                Err(fault) if is_unavailable(&fault) => Err(fault),
+                signed => Ok((connection, signed)),
+            }
+        };
+
+        let mut faults = Faults::new();
+        if let Some(connection) = previous {
+            let address = connection.address;
+            match sign(connection).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(fault) => faults.insert(address, fault),
+            };
+        }
+
+        let addresses = resolve(&self.resolver, &self.source).await?;
+        first_available(addresses, faults, |address| async move {
+            sign(Connection::open(&self.source, address, Some(&self.public_key)).await?).await
+        })
+        .await
     }
 }
 

@@ -1,6 +1,7 @@
-//! A kept-alive connection to Vault, and the key version that was found through it.
+//! A kept-alive connection to one Vault server, and the key version that was found through it.
 
 use std::fs::File;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -13,12 +14,14 @@ use cosigner_net::resolver::Resolver;
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
+use tokio::time::timeout;
 
 use super::token::VaultToken;
 use super::transit::{Batch, KeyVersion, Reply};
 use crate::backend::VaultSource;
 
-/// Reading the key includes the DNS lookup and the TLS handshake, and returns every version.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Reading the key includes the TLS handshake, and returns every version.
 const READ_LIMITS: Limits = Limits { max_bytes: 4 << 20, timeout: Duration::from_secs(3) };
 /// The node waits about a second for an answer.
 const SIGN_LIMITS: Limits = Limits { max_bytes: 64 << 10, timeout: Duration::from_millis(950) };
@@ -34,7 +37,19 @@ const TRUST_REMEDY: &str = "Set `ca_file` to the certificate of the CA that issu
 /// Read only once, because every key reconnects twice a second during an outage.
 static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(system_roots);
 
+/// Looks up the addresses of Vault's servers.
+pub(super) async fn resolve(
+    resolver: &Resolver,
+    source: &VaultSource,
+) -> Result<Vec<SocketAddr>, KeyFault> {
+    timeout(LOOKUP_TIMEOUT, resolver.addresses_of(&source.url))
+        .await
+        .map_err(|_| KeyFault::NoAnswer { waited: LOOKUP_TIMEOUT })?
+        .map_err(|error| KeyFault::Unreachable(format!("{}: {error}", source.url)))
+}
+
 pub(super) struct Connection {
+    pub(super) address: SocketAddr,
     http: HttpClient,
     version: KeyVersion,
 }
@@ -42,6 +57,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) async fn open(
         source: &VaultSource,
+        address: SocketAddr,
         expected: Option<&PublicKey>,
     ) -> Result<Self, KeyFault> {
         let roots = match &source.ca_file {
@@ -50,11 +66,11 @@ impl Connection {
             })?,
             None => SYSTEM_ROOTS.clone(),
         };
-        let http = HttpClient::with_roots(roots, TRUST_REMEDY, Resolver::System)
+        let http = HttpClient::with_roots(roots, TRUST_REMEDY, Resolver::Fixed(vec![address]))
             .map_err(KeyFault::Other)?;
 
         let reply = request(&http, source, "keys", None, READ_LIMITS).await?;
-        Ok(Self { http, version: reply.key_version(expected)? })
+        Ok(Self { address, http, version: reply.key_version(expected)? })
     }
 
     pub(super) const fn public_key(&self) -> &PublicKey {

@@ -29,6 +29,8 @@ struct State {
     seeds: Vec<u8>,
     /// Replaces the correct response.
     response: Option<(u16, Value)>,
+    /// Whether the key is read correctly despite `response`.
+    fails_only_to_sign: bool,
     /// The `Authorization` header of each request.
     requests: Vec<String>,
     connections: BTreeSet<SocketAddr>,
@@ -54,6 +56,7 @@ impl State {
 }
 
 struct Mock {
+    address: SocketAddr,
     source: VaultSource,
     state: Arc<Mutex<State>>,
     _runtime: BlockingRuntime,
@@ -73,8 +76,8 @@ impl Mock {
                 _ if headers.get("x-vault-request").is_none_or(|value| value != "true") => {
                     (412, errors("missing 'X-Vault-Request' header"))
                 }
-                Some(response) => response,
-                None => (200, state.correct_response(&body)),
+                Some(response) if !(state.fails_only_to_sign && body.is_empty()) => response,
+                _ => (200, state.correct_response(&body)),
             };
             (StatusCode::from_u16(status).unwrap(), [("location", "/elsewhere")], body.to_string())
         };
@@ -89,15 +92,16 @@ impl Mock {
             address
         });
 
+        let address = address.unwrap();
         let directory = tempfile::tempdir().unwrap();
         let source = VaultSource {
-            url: format!("http://{}", address.unwrap()),
+            url: format!("http://{address}"),
             mount: "transit".to_owned(),
             key_name: "validator".to_owned(),
             token_file: directory.path().join("token"),
             ca_file: None,
         };
-        let mock = Self { source, state, _runtime: runtime, _directory: directory };
+        let mock = Self { address, source, state, _runtime: runtime, _directory: directory };
         mock.write_token(TOKEN, 0o600);
         mock
     }
@@ -114,6 +118,13 @@ impl Mock {
     fn open(&self) -> VaultKey {
         VaultKey::open(&self.source, Some(&public(1))).unwrap()
     }
+}
+
+/// Opens the key through one name that resolves to all `servers`.
+fn open_cluster(servers: &[Mock], expected: Option<&PublicKey>) -> VaultKey {
+    let resolver = Resolver::Fixed(servers.iter().map(|server| server.address).collect());
+    let source = VaultSource { url: "http://localhost".to_owned(), ..servers[0].source.clone() };
+    VaultKey::open_with(resolver, &source, expected).unwrap()
 }
 
 fn public(seed: u8) -> PublicKey {
@@ -274,6 +285,68 @@ fn hanging_server_times_out() {
 
     drop(blocks_the_server);
     sign(&mut key).unwrap();
+}
+
+#[test]
+fn unavailable_server_does_not_hide_the_active_one() {
+    for response in [
+        (503, errors("Vault is sealed")),
+        (503, errors("local node not active but active cluster node not found")),
+        (500, errors("internal error")),
+        (307, Value::Null),
+    ] {
+        let servers = [(); 3].map(|()| Mock::start());
+        let activate = |active: usize| {
+            for (index, server) in servers.iter().enumerate() {
+                server.state().response = (index != active).then(|| response.clone());
+            }
+        };
+
+        // `init` does not know the public key, and reads it only once.
+        activate(2);
+        let mut key = open_cluster(&servers, None);
+        for active in [2, 1, 0, 2] {
+            activate(active);
+            sign(&mut key).unwrap();
+        }
+    }
+}
+
+#[test]
+fn servers_that_fail_only_to_sign_are_skipped_and_the_next_one_is_kept() {
+    let servers = [(); 3].map(|()| Mock::start());
+    for server in &servers[..2] {
+        server.state().response = Some((500, errors("internal error")));
+        server.state().fails_only_to_sign = true;
+    }
+    let mut key = open_cluster(&servers, None);
+    sign(&mut key).unwrap();
+
+    // The first server recovers, but the key stays with the server that works.
+    servers[0].state().response = None;
+    let requests = servers[2].state().requests.len();
+    sign(&mut key).unwrap();
+    assert_eq!(servers[2].state().requests.len(), requests + 1);
+}
+
+#[test]
+fn hanging_server_does_not_hide_the_active_one() {
+    let servers = [(); 2].map(|()| Mock::start());
+    servers[1].state().response = Some((503, errors("Vault is sealed")));
+    let mut key = open_cluster(&servers, None);
+
+    servers[1].state().response = None;
+    let _blocks_the_server = servers[0].state();
+    sign(&mut key).unwrap();
+    open_cluster(&servers, None);
+}
+
+#[test]
+fn refused_token_is_reported_instead_of_an_unavailable_server() {
+    let servers = [(); 2].map(|()| Mock::start());
+    servers[0].state().response = Some((503, errors("Vault is sealed")));
+    servers[1].state().response = Some((403, errors("permission denied")));
+    assert_fault(open_cluster(&servers, Some(&public(1))).health(), "credentials", "policy");
 }
 
 #[test]

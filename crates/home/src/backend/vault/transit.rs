@@ -27,6 +27,7 @@ pub(super) struct KeyVersion {
 }
 
 /// The messages of one permit, which are signed in one round trip.
+#[derive(Clone, Copy)]
 pub(super) struct Batch<'m>([Option<ToSign<'m>>; 3]);
 
 impl<'m> Batch<'m> {
@@ -187,7 +188,7 @@ fn classify(status: u16, message: &str) -> (fn(String) -> KeyFault, &'static str
     match status {
         300..=399 => (
             KeyFault::Unreachable,
-            "redirects are not followed. Unless Vault is failing over, set `url` to its active server",
+            "redirects are not followed. Unless Vault is failing over, `url` must resolve to its active server",
         ),
         401 | 403 if message.contains("invalid token") => (
             KeyFault::Credentials,

@@ -5,7 +5,10 @@ use std::fs;
 use support::cli::output_of;
 use support::cluster::{Cluster, ClusterSpec, edit};
 use support::comet::{Comet, Signer};
-use support::vault::{KEY_NAME, MOUNT, Vault, write_certificates};
+use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};
+use support::vault::{
+    CLUSTER_NAME, KEY_NAME, MOUNT, UNCERTIFIED_NAME, Vault, VaultCluster, write_certificates,
+};
 use support::wait::TIMEOUT;
 use support::{ports, wait};
 
@@ -100,6 +103,48 @@ fn signer_starts_without_a_usable_vault_and_recovers_from_each_fault() {
     cluster.wait_ready(1);
     assert_eq!(cluster.status(1)["chains"][0]["backend"], "vault");
     assert!(!cluster.log(1).contains(TOKEN_PREFIX));
+}
+
+#[test]
+#[ignore = "needs micromamba and user namespaces; step: vault"]
+fn signing_resumes_after_the_active_server_is_sealed_steps_down_or_is_killed() {
+    VaultCluster::isolated(|mut vault| {
+        let mut node = MockNode::listen();
+        let spec = ClusterSpec::standalone(vault.import_key()).validator(1, node.address());
+        let mut cluster = Cluster::new(spec.give_up_after("never"));
+        cluster.start_all();
+        node.verify_with(cluster.public_key());
+        let mut assert_signs = |height| {
+            let outcome = node.ask(&NodeRequest::new(Kind::Prevote, height, [1; 32]), TIMEOUT);
+            assert!(matches!(outcome, SignOutcome::Signed(_)), "height {height}: {outcome:?}");
+        };
+        assert_signs(1);
+
+        vault.servers[0].run("operator seal");
+        let second = vault.wait_active(&[1, 2]);
+        assert_signs(2);
+
+        // The cosigner starts while the first server is still sealed.
+        cluster.terminate(1);
+        cluster.start_all();
+        assert_signs(3);
+
+        vault.servers[0].unseal();
+        let others = |active| (0..3).filter(|index| *index != active).collect::<Vec<_>>();
+        vault.servers[second].run("operator step-down");
+        let third = vault.wait_active(&others(second));
+        assert_signs(4);
+
+        vault.kill(third);
+        vault.wait_active(&others(third));
+        assert_signs(5);
+
+        // The certificate lists every server's IP address, but only the name counts.
+        edit(&cluster, 1, |text| text.replace(CLUSTER_NAME, UNCERTIFIED_NAME));
+        cluster.restart(1);
+        wait_fault(&cluster, "unreachable", "certificate is for another host name");
+        assert!(!cluster.log(1).contains(TOKEN_PREFIX));
+    });
 }
 
 #[test]

@@ -60,6 +60,23 @@ pub fn isolated_as_root(body: impl FnOnce()) {
     rerun_current_test(unshared(&["--net"]));
 }
 
+/// Runs the body of the current test with a loopback interface and an `/etc/hosts` of its own.
+pub fn isolated_with_hosts(hosts: &str, body: impl FnOnce()) {
+    if !is_in_hub() {
+        let mut command = unshared(&["--map-root-user", "--net", "--mount"]);
+        // Otherwise, glibc may return only the first address of a name.
+        command.env("RESOLV_MULTI", "on");
+        return rerun_current_test(command);
+    }
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, hosts).unwrap();
+    let mount = Command::new("mount").arg("--bind").arg(file.path()).arg("/etc/hosts").status();
+    assert!(mount.unwrap().success(), "{REQUIREMENTS}");
+    bring_up(&[], "lo", []);
+    body();
+}
+
 fn rerun_current_test(mut command: Command) {
     // The test harness names each thread after its test.
     let test = thread::current().name().unwrap().to_owned();

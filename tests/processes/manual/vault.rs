@@ -31,7 +31,13 @@ fn split_key(page: &mut Page, vault: &Vault) {
     log_in(&mut machines, vault);
 
     machines.run("desk", &page.take("head"));
-    run_agent(&machines, vault, "cosigner-1", "", &page::block("docs/vault.md", "template"));
+    let template = page::block("docs/vault.md", "template");
+    let mistyped = template.replace("keys_secret", "typo");
+    let error = run_agent(&machines, vault, "cosigner-1", "", &mistyped).unwrap_err();
+    assert!(error.contains("no entry for key"), "{error}");
+    assert!(!machines.path(MACHINE, "run/vault-agent/keys-secret").exists());
+
+    run_agent(&machines, vault, "cosigner-1", "", &template).unwrap();
     machines.wait_all_can_sign(MACHINE);
     machines.run(MACHINE, &with_local_paths(&machines, &page.take("sudo")));
     machines.wait_ready(MACHINE);
@@ -48,7 +54,7 @@ fn transit(page: &mut Page, vault: &Vault) {
     log_in(&mut machines, vault);
 
     machines.run("desk", &page.take("vault secrets"));
-    run_agent(&machines, vault, "cosigner", &page::block("docs/vault.md", "sink"), "");
+    run_agent(&machines, vault, "cosigner", &page::block("docs/vault.md", "sink"), "").unwrap();
 
     let ca = fs::read_to_string(vault.path("ca.pem")).unwrap();
     machines.write(MACHINE, "etc/cosigner/vault-ca.pem", &ca);
@@ -68,7 +74,13 @@ fn log_in(machines: &mut Machines, vault: &Vault) {
 }
 
 /// Runs Vault Agent until it has logged in with `policy` and written its files.
-fn run_agent(machines: &Machines, vault: &Vault, policy: &str, sink: &str, template: &str) {
+fn run_agent(
+    machines: &Machines,
+    vault: &Vault,
+    policy: &str,
+    sink: &str,
+    template: &str,
+) -> Result<String, String> {
     let role = format!("auth/approle/role/{policy}");
     vault.run(&format!("write {role} role_id={policy} token_policies={policy}"));
     let secret_id = vault.run(&format!("write -f -field=secret_id {role}/secret-id"));
@@ -82,11 +94,12 @@ fn run_agent(machines: &Machines, vault: &Vault, policy: &str, sink: &str, templ
              }}
              {sink}
            }}
+           template_config {{ exit_on_retry_failure = true }}
            {template}"#
     );
     fs::write(vault.path("agent.hcl"), with_local_paths(machines, &settings)).unwrap();
     fs::create_dir_all(machines.path(MACHINE, "run/vault-agent")).unwrap();
-    vault.run("agent -config=agent.hcl -exit-after-auth");
+    vault.try_run("agent -config=agent.hcl -exit-after-auth")
 }
 
 /// [`Machines`] rewrites only the paths that follow a space.

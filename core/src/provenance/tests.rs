@@ -201,6 +201,17 @@ fn suspended_key_still_waits_for_an_unexplained_vote() {
 }
 
 #[test]
+fn cosigner_without_a_required_rpc_gives_no_share_but_passes_requests_on() {
+    let hold = Hold { lacks_required_rpc: true, ..Hold::default() };
+    let next = vote(8, 0).hrs();
+    assert_eq!(hold.withholds(&record(5), next.height), Some(Withheld::NoRpc));
+    assert_eq!(hold.delays(&record(5), next), None);
+
+    let hold = Hold { unexplained: Some(height(7)), ..hold };
+    assert_eq!(hold.delays(&record(5), next), Some(Withheld::Unexplained(height(7))));
+}
+
+#[test]
 fn first_check_expires_with_an_activation_or_the_end_of_a_pause() {
     let checked = record(5);
     let hold = Hold { required: Some(FirstCheck(Some(checked.epochs()))), ..Hold::default() };

@@ -82,6 +82,7 @@ impl Rig {
             height_jump: Default::default(),
             bech32_prefix: default_prefix(&chain_id()),
             rpc: Some(urls(&[MAIN])),
+            needs_own_rpc: false,
             chain_check: ChainCheck::On,
         };
         let settings = keys.keys().map(|me| (me.get().into(), settings.clone())).collect();

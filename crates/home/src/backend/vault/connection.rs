@@ -1,5 +1,6 @@
 //! A kept-alive connection to one Vault server, and the key version that was found through it.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -45,7 +46,13 @@ pub(super) async fn resolve(
     timeout(LOOKUP_TIMEOUT, resolver.addresses_of(&source.url))
         .await
         .map_err(|_| KeyFault::NoAnswer { waited: LOOKUP_TIMEOUT })?
-        .map_err(|error| KeyFault::Unreachable(format!("{}: {error}", source.url)))
+        .map_err(|error| unreachable(source, &error))
+}
+
+/// Omits the URL's path, because peers see the fault and a proxy's path may be private.
+fn unreachable(source: &VaultSource, error: &dyn Display) -> KeyFault {
+    let origin = Vec::from_iter(source.url.split('/').take(3)).join("/");
+    KeyFault::Unreachable(format!("{origin}: {error}"))
 }
 
 pub(super) struct Connection {
@@ -103,7 +110,7 @@ async fn request(
     match http.fetch(&url, Some(token.authorization()), HEADERS, json, limits).await {
         Ok(response) => Ok(Reply { path, token, response }),
         Err(HttpError::Timeout(waited)) => Err(KeyFault::NoAnswer { waited }),
-        Err(error) => Err(KeyFault::Unreachable(format!("{}: {error}", source.url))),
+        Err(error) => Err(unreachable(source, &error)),
     }
 }
 

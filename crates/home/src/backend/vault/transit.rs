@@ -39,7 +39,7 @@ impl<'m> Batch<'m> {
         }
     }
 
-    pub(super) fn to_json(&self, version: &KeyVersion) -> String {
+    pub(super) fn to_json(self, version: &KeyVersion) -> String {
         let inputs: Value =
             self.inputs().map(|bytes| json!({ "input": BASE64.encode(bytes) })).collect();
         json!({ "key_version": version.number, "batch_input": inputs }).to_string()

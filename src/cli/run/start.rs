@@ -99,7 +99,7 @@ fn run_cosigner(home: &Home, args: &Args) -> Result<(), Failure> {
     let lock_timeout =
         if args.supervise { SUPERVISED_HOME_LOCK_TIMEOUT } else { HOME_LOCK_TIMEOUT };
 
-    launch(home, args.overrides.overrides(), lock_timeout, set_up_process, warn_of_spare)
+    launch(home, args.overrides.overrides(), lock_timeout, set_up_process, warn_of_leftovers)
 }
 
 pub(super) fn start_log(level: &LogLevel, format: LogFormat) -> Result<(), Failure> {
@@ -141,8 +141,8 @@ fn set_up_process(settings: &Settings) -> Result<(), Failure> {
     Ok(())
 }
 
-fn warn_of_spare(error: &KeystoreError) {
-    warn!(why = %error, "could not remove the files left by an interrupted `cosigner keys` command");
+fn warn_of_leftovers(error: &KeystoreError) {
+    warn!(why = %error, "could not wipe deleted or copied shares, so they may be recoverable from this disk");
 }
 
 /// Raises the soft limit on open files, because each connection needs one. Fails with the limit if

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use cosigner::bls::Bls12381;
 use cosigner::frost::Curve as _;
+use cosigner::key_share::KeyShare;
 use cosigner::types::{Algorithm, ChainId};
+use cosigner_home::Home;
 use cosigner_home::keystore::Keystore;
 use support::cluster::{CHAIN, Cluster, ClusterSpec};
 use support::holders::{all_reshare, join, reshare};
@@ -114,7 +117,7 @@ fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
 /// The share on a cosigner's disk. It is read from a copy, because the cosigner locks `keys/`.
 fn stored_share(cluster: &Cluster, id: usize) -> Option<(Share, u32)> {
     let copy = tempfile::tempdir().unwrap();
-    let mut cp = std::process::Command::new("cp");
+    let mut cp = Command::new("cp");
     assert!(
         cp.arg("-a")
             .arg(cluster.home(id).join("keys"))
@@ -213,4 +216,33 @@ fn retired_ed25519_shares_are_destroyed() {
 #[ignore = "needs root; step: users"]
 fn retired_bls_shares_are_destroyed() {
     retired_shares_are_destroyed(Algorithm::Bls12381);
+}
+
+/// A crash between the deletion and the rewrite of `keys/` leaves the share in the database file.
+#[test]
+fn start_wipes_a_share_whose_deletion_was_not_followed_by_a_purge() {
+    let mut cluster = Cluster::new(ClusterSpec::without_key(3));
+    let keys = cluster.home(1).join("keys");
+    let other = Cluster::new(ClusterSpec::new(2, 3));
+    let list = Home::new(other.home(1)).cluster().unwrap();
+    let chain = ChainId::new(CHAIN).unwrap();
+    let (share, _) = stored_share(&other, 1).unwrap();
+
+    let own = Home::new(cluster.home(1)).cluster().unwrap();
+    let with_key = own.with_key(list.keys()[&chain].clone()).unwrap();
+    let keystore = Keystore::open(&keys).unwrap();
+    let held = KeyShare::from_bytes(Algorithm::Ed25519, &share).unwrap();
+    keystore.add(&with_key, &chain, &held).unwrap();
+    keystore.forget_all(&chain).unwrap();
+    drop(keystore);
+    // Unlike a cosigner, this process has not restricted its umask.
+    assert!(Command::new("chmod").args(["-R", "go="]).arg(&keys).status().unwrap().success());
+
+    let search = Search::new(&[(share, "the share".to_owned())].into());
+    let is_on_disk = || files(&keys).iter().any(|(_, bytes)| !search.find(bytes).is_empty());
+    assert!(is_on_disk());
+
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_peers_connected();
+    assert!(!is_on_disk());
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use cosigner_core::wipe::with_wiped_stack;
 use cosigner_home::config::{ConfigError, Overrides, Settings};
 use cosigner_home::failure::Failure;
-use cosigner_home::keystore::{KeystoreError, remove_spare};
+use cosigner_home::keystore::{KeystoreError, StoredKeys, remove_spare};
 use cosigner_home::rollback::{leave_out_all, record_rollback};
 use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
 
@@ -16,22 +16,24 @@ use crate::start::run;
 const HOME_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the cosigner until it stops. `set_up_process` is called before any key is loaded, and
-/// `warn_of_spare` if the files of an interrupted `keys` command cannot be removed.
+/// `warn_of_leftovers` if deleted shares cannot be wiped from the disk.
 pub fn launch(
     home: &Home,
     overrides: Overrides,
     lock_timeout: Duration,
     set_up_process: impl FnOnce(&Settings) -> Result<(), Failure>,
-    warn_of_spare: impl FnOnce(&KeystoreError),
+    warn_of_leftovers: impl FnOnce(&KeystoreError),
 ) -> Result<(), Failure> {
     // Record a rollback however this start fails. The operator might reboot to fix the failure,
     // which would erase the evidence.
     let origin = Origin::read(home, overrides);
     let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
-    start(home, &mut origin, lock_timeout, set_up_process, warn_of_spare).inspect_err(|failure| {
-        record_rollback(home);
-        origin.fall_back(&failure.message);
-    })
+    start(home, &mut origin, lock_timeout, set_up_process, warn_of_leftovers).inspect_err(
+        |failure| {
+            record_rollback(home);
+            origin.fall_back(&failure.message);
+        },
+    )
 }
 
 fn start(
@@ -39,7 +41,7 @@ fn start(
     origin: &mut Origin,
     lock_timeout: Duration,
     set_up_process: impl FnOnce(&Settings) -> Result<(), Failure>,
-    warn_of_spare: impl FnOnce(&KeystoreError),
+    warn_of_leftovers: impl FnOnce(&KeystoreError),
 ) -> Result<(), Failure> {
     let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
     set_up_process(&settings)?;
@@ -47,10 +49,19 @@ fn start(
     let loaded = with_wiped_stack(|| load_when_free(home, &settings, lock_timeout))?;
     // This is safe only after loading, which shows that keys/ is intact and locks the home
     // directory.
-    if let Err(error) = remove_spare(&home.keys()) {
-        warn_of_spare(&error);
+    if let Err(error) = with_wiped_stack(|| wipe_leftovers(&loaded)) {
+        warn_of_leftovers(&error);
     }
     Ok(run(loaded, origin)?)
+}
+
+/// Wipes the shares that an interrupted reshare or command has left on the disk.
+fn wipe_leftovers(loaded: &Loaded) -> Result<(), KeystoreError> {
+    let keys = loaded.home.keys();
+    match loaded.membership.as_ref().filter(|member| member.shares.is_purge_due) {
+        Some(member) => StoredKeys::open(&keys)?.read_again(&member.shares.cipher)?.purge(),
+        None => remove_spare(&keys),
+    }
 }
 
 /// Loads the home directory, and retries briefly while it is locked. `doctor` and `config check`

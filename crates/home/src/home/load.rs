@@ -352,7 +352,8 @@ fn load_membership(
     let split = settings.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
     let shares = keystore.keys(&cluster, split.map(|chain| &chain.id))?;
 
-    let mut stored = StoredShares { cipher: keystore.cipher(), ..StoredShares::default() };
+    let (cipher, is_purge_due) = (keystore.cipher(), keystore.is_purge_due()?);
+    let mut stored = StoredShares { cipher, is_purge_due, ..StoredShares::default() };
     for chain in shares.keys() {
         stored.generations.insert(chain.clone(), keystore.generations(&cluster, chain)?);
         if let Some(previous_holders) = keystore.unsettled(chain)? {

@@ -18,6 +18,8 @@ pub struct StoredShares {
     /// The keys of the member list whose chains are not in the settings.
     pub unserved: BTreeMap<ChainId, KnownShares>,
     pub cipher: KeysCipher,
+    /// See [`Keystore::is_purge_due`].
+    pub is_purge_due: bool,
 }
 
 /// The shares that a cosigner holds for one key, without their secrets.

@@ -166,7 +166,7 @@ impl Keystore {
         for held in self.all_generations(chain)? {
             batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
         }
-        self.records.commit(batch)
+        self.commit_deletion(batch)
     }
 
     /// Like [`Self::forget_all`], unless the chain has a share of another key.
@@ -206,7 +206,7 @@ impl Keystore {
 
         // Also delete a share of this key that was archived while the chain had another key.
         batch = batch.delete(super::PREVIOUS_KEYS, &previous_key_name(chain, &current.public_key));
-        self.records.commit(batch)
+        self.commit_deletion(batch)
     }
 
     /// Ends an interrupted reshare with the generation in `cluster`. Only a cluster recovery may do
@@ -217,7 +217,7 @@ impl Keystore {
         for held in self.all_generations(chain)? {
             batch = batch.delete(GENERATIONS, &generation_name(chain, held.setup));
         }
-        self.records.commit(batch.delete(UNSETTLED, chain.as_str().as_bytes()))
+        self.commit_deletion(batch.delete(UNSETTLED, chain.as_str().as_bytes()))
     }
 }
 

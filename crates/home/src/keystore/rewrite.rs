@@ -21,7 +21,21 @@ use super::records::Records;
 use super::{Keystore, KeystoreError, StoredKeys};
 use crate::store::{Batch, StoreError};
 
+/// The namespace of a record that exists from the deletion of a share until the next rewrite.
+const PURGE: &str = "purge";
+const DUE: &[u8] = b"due";
+
 impl Keystore {
+    /// Commits a batch that deletes shares, which stay readable until [`Self::purge`].
+    pub(super) fn commit_deletion(&self, batch: Batch) -> Result<(), KeystoreError> {
+        self.records.commit(self.records.put(batch, PURGE, DUE, &[])?)
+    }
+
+    /// Whether deleted shares may still be readable, because no purge has followed.
+    pub fn is_purge_due(&self) -> Result<bool, KeystoreError> {
+        Ok(self.records.get(PURGE, DUE)?.is_some())
+    }
+
     /// Rewrites `keys/`, encrypted with `secret` or as plaintext. The caller must have exclusive
     /// access.
     ///
@@ -82,7 +96,8 @@ impl Keystore {
         remove_spare(path)?;
 
         let spare = spare_path(path);
-        let all = self.records.everything()?;
+        let mut all = self.records.everything()?;
+        all.retain(|record| record.namespace != PURGE);
         let records = create(&spare)?;
         let mut batch = Batch::new();
         for record in &all {
@@ -304,8 +319,10 @@ mod tests {
             // The record of the previous generation is named by the hash of its setup.
             let previous = cluster().key_hash(&chain()).unwrap().0;
             assert!(any_file_contains(home.path(), &previous), "its place, at least");
+            assert!(keystore.is_purge_due().unwrap());
 
             keystore.purge().unwrap();
+            assert!(!open().is_purge_due().unwrap());
             assert!(!any_file_contains(home.path(), &previous));
             assert_eq!(open().keys(&reshared(), [&chain()]).unwrap()[&chain()].generation, 2);
             assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);

@@ -14,7 +14,7 @@ use zeroize::zeroize_stack;
 const SIGNING_DEPTH: usize = 32 << 10;
 
 /// Covers dealing, and the database of `keys/`.
-const MAX_DEPTH: usize = 512 << 10;
+const MAX_DEPTH: usize = 256 << 10;
 
 /// Runs `work`, and then wipes the stack that it has used.
 pub fn with_wiped_stack<T>(work: impl FnOnce() -> T) -> T {

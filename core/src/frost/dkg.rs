@@ -401,8 +401,9 @@ fn random_scalar<C: Curve>(rng: &mut impl TryCryptoRng) -> Result<C::Scalar, Dkg
 ///
 /// The proof names its dealer but not its run, because a replay achieves nothing. Only the same
 /// member ID can reuse it. Each receiver also needs a matching part from that dealer itself, which
-/// is released only for this run's [transcript](TranscriptIn::hash). A dealer that has t such parts
-/// knows the secret.
+/// is released only for this run's [transcript](TranscriptIn::hash). If t receivers are honest, the
+/// dealer therefore knows the secret. Otherwise it could block the key anyway, and a replayed value
+/// cannot depend on the other dealings.
 fn prove<C: Curve>(
     context: &[u8; 32],
     dealer: MemberId,

@@ -63,6 +63,7 @@ pub fn write_backup<R: Serialize>(
     store_recovery(home).map_err(Failure::could_not("write", &home.recovery_json()))?;
     let (record, entries) = read_home(home, settings, record, note)?;
     let is_current = |file: &[u8]| {
+        #[expect(clippy::disallowed_methods, reason = "secret exit: only compared")]
         let stored = SealedBackup::parse(file).and_then(|sealed| sealed.open(passphrase));
         stored.is_ok_and(|stored| content_of(&stored) == content_of(&entries))
     };
@@ -98,6 +99,7 @@ fn read_home<R: Serialize>(
         .map(|_| StoredKeys::open(&home.keys()))
         .transpose()
         .map_err(LoadError::from)?;
+    #[expect(clippy::disallowed_methods, reason = "secret exit: an encrypted backup")]
     let mut entries = keys
         .as_ref()
         .map_or(Ok(Vec::new()), StoredKeys::backup_entries)

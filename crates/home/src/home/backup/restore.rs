@@ -49,6 +49,7 @@ impl<R: DeserializeOwned> OpenedBackup<R> {
         passphrase: impl FnOnce() -> Result<Zeroizing<String>, Failure>,
     ) -> Result<Self, Failure> {
         let sealed = SealedBackup::parse(backup).map_err(|error| invalid_backup(source, error))?;
+        #[expect(clippy::disallowed_methods, reason = "secret exit: a restore")]
         let entries = sealed.open(&passphrase()?).map_err(|error| invalid_backup(source, error))?;
 
         let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);

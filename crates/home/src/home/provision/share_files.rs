@@ -115,6 +115,7 @@ fn has_file(
 ) -> bool {
     let path = out.join(share_file_name(member));
     let file = File::open(&path).and_then(|file| read_up_to(file, MAX_SHARE_FILE_BYTES));
+    #[expect(clippy::disallowed_methods, reason = "secret exit: only compared")]
     let opened = file.ok().flatten().and_then(|file| open_share(&file, passphrase).ok());
     let Some((head, contents)) = opened else { return false };
     let list = contents.first().and_then(|first| parse_cluster(&first.list, &path).ok());

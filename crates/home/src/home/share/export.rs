@@ -105,6 +105,7 @@ pub fn export_share(
         settings,
     };
     let is_current = |file: &[u8]| {
+        #[expect(clippy::disallowed_methods, reason = "secret exit: only compared")]
         open_share(file, &passphrase).is_ok_and(|(found, stored)| {
             found == head
                 && stored.iter().all(|stored| {

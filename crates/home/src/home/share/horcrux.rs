@@ -93,6 +93,7 @@ impl HorcruxShard {
         let first = given.or_else(|| Some(Record::at_mark(highest(marks)?, now())));
         let past = first.as_ref().map(SigningHistory::from_record);
 
+        #[expect(clippy::disallowed_methods, reason = "secret exit: a live import")]
         let shard = Shard::new(&chain, member, threshold, &public_key, &share, past);
         KeyImport {
             key: NewChainKey { chain, public_key, first, tables: settings.render() },

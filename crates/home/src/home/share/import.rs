@@ -72,6 +72,7 @@ fn open(
     // prompt.
     check(&read_head(&file).map_err(refused)?)?;
     let passphrase = (import.passphrase)()?;
+    #[expect(clippy::disallowed_methods, reason = "secret exit: an import")]
     let (head, contents) = open_share(&file, &passphrase).map_err(refused)?;
     check(&head)?;
 
@@ -199,6 +200,7 @@ pub fn read_for_running(
         }
 
         let past = Some(SigningHistory::from_record(first));
+        #[expect(clippy::disallowed_methods, reason = "secret exit: a live import")]
         let shard = Shard::new(chain, *me, threshold.t(), public_key, share, past);
         let key = NewChainKey {
             chain: chain.clone(),

@@ -177,8 +177,10 @@ impl Reloader {
     pub(crate) async fn request(&self, reload: Reload) -> Result<ReloadProgress, CallError> {
         // `ForShares` reloads only if a new share has added a chain to `cosigner.toml`.
         if reload == Reload::ForShares {
-            let active_config = Arc::clone(&self.active_config);
-            if !spawn_blocking(move || active_config.has_new_share()).await.unwrap_or(false) {
+            let this = self.clone();
+            let has_new_share =
+                move || this.settings.read(|_, is_own| this.active_config.has_new_share(is_own));
+            if !matches!(spawn_blocking(has_new_share).await, Ok(Ok(true))) {
                 return Ok(ReloadProgress::Applied(Changed { changed: false }));
             }
             // A peer must not be able to make this cosigner retry a failed reload over and over.

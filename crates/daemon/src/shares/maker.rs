@@ -335,7 +335,7 @@ impl HomeShareStore {
         self.chains.contains_key(chain)
     }
 
-    /// Replaces the placeholder in a chain's `rpc`, if it has one.
+    /// Completes a chain's `rpc`, if a peer has withheld some of these URLs.
     pub(super) async fn set_own_rpc(
         &self,
         chain: &ChainId,

@@ -66,7 +66,7 @@ pub fn needs_own_rpc(text: &str, file: &Path, chain: &ChainId) -> Result<bool, C
     Ok(settings.chains.iter().any(|configured| configured.id == *chain && configured.needs_own_rpc))
 }
 
-/// The file with `urls` instead of the chain's placeholder. `None` if it has none.
+/// The file with `urls` in the chain's `rpc`. `None` unless a peer has withheld some of them.
 pub fn with_own_rpc(
     text: &str,
     file: &Path,
@@ -74,7 +74,9 @@ pub fn with_own_rpc(
     urls: &RpcUrls,
 ) -> Result<Option<Zeroizing<String>>, ConfigError> {
     let replace = || with_chain_settings(text, chain, &[rpc_assignment(urls)], IfSet::Replace);
-    needs_own_rpc(text, file, chain)?.then(replace).transpose()
+    let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
+    let configured = settings.chains.iter().find(|configured| configured.id == *chain);
+    configured.is_some_and(|own| own.lacks_withheld(urls)).then(replace).transpose()
 }
 
 fn rpc_assignment(urls: &RpcUrls) -> Assignment {
@@ -137,6 +139,18 @@ mod tests {
                 None
             );
         }
+    }
+
+    #[test]
+    fn own_private_rpc_is_added_only_to_its_public_part() {
+        let file = Path::new("/h/cosigner.toml");
+        let chain = ChainId::new("c").unwrap();
+        let own = ["https://own.example/key", "http://b:1"].map(|url| url.parse().unwrap());
+        let own = RpcUrls::new(own.to_vec()).unwrap();
+        let completed = |url| with_own_rpc(&format!("{NEW}rpc = \"{url}\"\n"), file, &chain, &own);
+
+        assert!(completed("http://b:1").unwrap().unwrap().contains("own.example/key"));
+        assert_eq!(completed("http://other:1").unwrap(), None);
     }
 
     /// Peers of other releases compare these names and values as text.

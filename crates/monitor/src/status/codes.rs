@@ -108,9 +108,9 @@ code_enum! {
         ///
         /// Remedy: [Generate or add one](../members-first.md#2-generate-the-key).
         NoKey,
-        /// The share is stale.
+        /// The share is stale, or a required `rpc` is a placeholder.
         ///
-        /// Remedy: Run `cosigner reshare` on another cosigner.
+        /// Remedy: Run `cosigner reshare` on another cosigner, or set `rpc`, as the status says.
         FormerShare,
         /// The peers serve a chain whose key this cosigner lacks.
         ///

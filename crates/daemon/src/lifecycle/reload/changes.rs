@@ -70,16 +70,18 @@ impl ActiveConfig {
         }
     }
 
-    /// Whether `cosigner.toml` has a chain that this process does not serve, or an `rpc` that it is
-    /// waiting for. The cosigner writes both when it receives the chain's key.
-    pub(super) fn has_new_share(&self) -> bool {
+    /// Whether `cosigner.toml` has a chain that this process does not serve, or RPC URLs that a
+    /// peer has withheld. The cosigner writes both when it receives the chain's key. URLs count only
+    /// if the last edit `is_own`, because the operator may not have finished.
+    pub(super) fn has_new_share(&self, is_own: bool) -> bool {
         let current = self.home.settings_in(&self.text, &Overrides::default());
         let (Ok(current), Ok(next)) = (current, self.home.settings(&Overrides::default())) else {
             return false;
         };
         next.chains.iter().any(|chain| {
             let served = current.chains.iter().find(|served| served.id == chain.id);
-            served.is_none_or(|served| served.needs_own_rpc && chain.rpc.is_some())
+            let new_urls = chain.rpc.as_ref().filter(|_| is_own);
+            served.is_none_or(|served| new_urls.is_some_and(|urls| served.lacks_withheld(urls)))
         })
     }
 

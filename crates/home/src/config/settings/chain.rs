@@ -46,7 +46,23 @@ pub struct ChainSettings {
 impl ChainSettings {
     /// The value of `rpc` that another operator may have.
     pub fn rpc_for_peers(&self) -> Option<RpcUrls> {
-        self.rpc.as_ref().map(RpcUrls::for_peers).or(self.needs_own_rpc.then(RpcUrls::placeholder))
+        self.written_rpc().as_ref().map(RpcUrls::for_peers)
+    }
+
+    /// Whether `rpc` is the placeholder, or is what remains of `urls` when a peer offers them.
+    pub fn lacks_withheld(&self, urls: &RpcUrls) -> bool {
+        let is_public_part = |own: &RpcUrls| own != urls && *own == urls.for_peers();
+        self.needs_own_rpc || self.rpc.as_ref().is_some_and(is_public_part)
+    }
+
+    /// Whether a new cosigner signs nothing for this chain until its operator has set `rpc`.
+    pub fn withholds_required_rpc(&self) -> bool {
+        self.chain_check == ChainCheck::Required
+            && self.rpc_for_peers() == Some(RpcUrls::placeholder())
+    }
+
+    fn written_rpc(&self) -> Option<RpcUrls> {
+        self.rpc.clone().or(self.needs_own_rpc.then(RpcUrls::placeholder))
     }
 }
 
@@ -148,7 +164,7 @@ settings! {
         rpc: Option<RpcUrls> => {
             values: r#"a URL such as `"http://10.0.0.2:26657"`, or a list of up to six"#,
             show: |chain| {
-                let urls = chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string));
+                let urls = chain.written_rpc().map(|urls| urls.to_toml(ToString::to_string));
                 Shown::if_set(urls, Shown::Value)
             },
             note: Some(

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use cosigner_engine::custody::{Action, ChainAction, Change, Machine, Rename, Role};
 use cosigner_home::Home;
+use cosigner_home::config::{ChainSettings, Overrides};
 
 use super::prompt::is_confirmed;
 use crate::cli::{Failure, note};
@@ -32,7 +33,8 @@ pub(in crate::cli) fn confirm(home: &Home, action: &Action, yes: bool) -> Result
             "The cosigners will reload one at a time. Approve?",
         ),
         Action::Membership(change) => {
-            (describe_change(change, &home.cluster()?), "Approve this change?")
+            let text = describe_change(change, &home.cluster()?) + rpc_warning(home, change);
+            (text, "Approve this change?")
         }
         Action::Reshare(_) => (action.to_string(), "Approve?"),
     };
@@ -81,6 +83,16 @@ fn describe_chain_action(chain: &ChainId, action: ChainAction) -> (String, &'sta
 }
 
 /// Describes every effect of a change for the operator.
+fn rpc_warning(home: &Home, change: &Change) -> &'static str {
+    let chains = home.settings(&Overrides::default()).map(|own| own.chains).unwrap_or_default();
+    let has_new_machine = !change.is_rotation() && !change.machines.is_empty();
+    if !has_new_machine || !chains.iter().any(ChainSettings::withholds_required_rpc) {
+        return "";
+    }
+    "  WARNING: a new cosigner cannot sign until its operator has set `rpc`. Keep all others \
+     running until then\n"
+}
+
 fn describe_change(change: &Change, list: &Cluster) -> String {
     let mut text = String::new();
     // Writing to a String does not fail.

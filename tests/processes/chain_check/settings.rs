@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -98,17 +99,74 @@ fn new_cosigner_inherits_a_required_chain_check() {
     rig.sign(4);
 }
 
-#[test]
-fn new_cosigner_signs_nothing_until_it_has_its_own_required_rpc() {
+/// A running cluster whose required RPC has a password.
+fn with_private_rpc() -> Rig {
     let rig = Rig::without_rpc(ClusterSpec::new(2, 3));
     let private = rig.url.replace("//", "//user:s3cret@");
     let lines = format!("[[chain]]\nchain_check = \"required\"\nrpc = \"{private}\"");
     for id in rig.cluster.ids() {
         edit(&rig.cluster, id, |text| text.replace("[[chain]]", &lines));
     }
-    let mut rig = rig.started();
+    let rig = rig.started();
+    rig.cluster.wait_peers_connected();
+    rig
+}
+
+fn wait_status(cluster: &Cluster, text: &str) {
+    let status = || output_of(cluster, 1, &["status"]);
+    wait::until(CHANGE_TIMEOUT, status, || status().contains(text));
+}
+
+fn wait_lacks_rpc(cluster: &Cluster, member: usize) {
+    wait_status(
+        cluster,
+        &format!("cosigner {member} cannot sign, because its chain check is required"),
+    );
+}
+
+fn set_own_rpc(cluster: &Cluster, id: usize, url: &str) {
+    edit(cluster, id, |text| {
+        assert!(!text.contains("s3cret"), "{text}");
+        text.replace("http://set-your-own-rpc.invalid", url)
+    });
+    holders::reload(cluster, id);
+}
+
+#[test]
+fn running_cosigner_is_not_replaced_while_another_one_lacks_its_rpc() {
+    let mut rig = with_private_rpc();
     let cluster = &mut rig.cluster;
-    cluster.wait_peers_connected();
+    let replace = |cluster: &Cluster, id: usize, home: &Path| {
+        let new = JoinProcess::spawn(cluster, home);
+        let request = format!("{id}={}", new.request);
+        let propose = ["propose", "--replace", &request, "--number", &new.code];
+        assert!(run_ok(cluster.home(1), &propose, "").contains("until its operator has set `rpc`"));
+        run_ok(cluster.home(5 - id), &["approve"], &new.code);
+        new
+    };
+
+    cluster.kill(3);
+    cluster.reboot(3);
+    fs::remove_dir_all(cluster.home(3)).unwrap();
+    replace(cluster, 3, cluster.home(3)).start(cluster, 3);
+    wait_change_complete(cluster, &[1, 2, 3]);
+    wait_nodes_added(cluster, 3);
+    wait_lacks_rpc(cluster, 3);
+
+    let home = cluster.directory().join("second");
+    let _joining = replace(cluster, 2, &home);
+    wait_status(cluster, "cannot be signed without cosigner 2");
+    signs(&mut rig.mock_node, 4);
+
+    set_own_rpc(cluster, 3, &rig.url);
+    wait::until(CHANGE_TIMEOUT, || cluster.log(1), || home.join("cosigner.toml").exists());
+    signs(&mut rig.mock_node, 5);
+}
+
+#[test]
+fn new_cosigner_signs_nothing_until_it_has_its_own_required_rpc() {
+    let mut rig = with_private_rpc();
+    let cluster = &mut rig.cluster;
 
     // A second new cosigner would need the first one's share, so the change waits for its `rpc`.
     let new = [cluster.add_machine(), cluster.add_machine()];
@@ -120,27 +178,14 @@ fn new_cosigner_signs_nothing_until_it_has_its_own_required_rpc() {
     [2, 3].iter().for_each(|id| drop(run_ok(cluster.home(*id), &["approve"], &codes)));
     machines.into_iter().for_each(|(joining, id)| joining.start(cluster, id));
 
-    let status = |cluster: &Cluster| output_of(cluster, 1, &["status"]);
-    let asks_for_rpc = |member: usize, cluster: &Cluster| {
-        let text = format!("cosigner {member} cannot sign, because its chain check is required");
-        wait::until(CHANGE_TIMEOUT, || status(cluster), || status(cluster).contains(&text));
-    };
-    let set_own_rpc = |cluster: &Cluster, id| {
-        edit(cluster, id, |text| {
-            assert!(!text.contains("s3cret"), "{text}");
-            text.replace("http://set-your-own-rpc.invalid", &rig.url)
-        });
-        holders::reload(cluster, id);
-    };
-    asks_for_rpc(4, cluster);
-    let is_waiting = || status(cluster).contains("needed for the next step");
-    wait::until(TIMEOUT, || status(cluster), is_waiting);
+    wait_lacks_rpc(cluster, 4);
+    wait_status(cluster, "needed for the next step");
     signs(&mut rig.mock_node, 4);
 
-    set_own_rpc(cluster, first);
+    set_own_rpc(cluster, first, &rig.url);
     wait_change_complete(cluster, &cluster.ids());
     wait_nodes_added(cluster, second);
-    asks_for_rpc(5, cluster);
+    wait_lacks_rpc(cluster, 5);
 
     // It passes the node's requests on, even if no other cosigner has a connection.
     let mut own_node = MockNode::listen();
@@ -155,7 +200,7 @@ fn new_cosigner_signs_nothing_until_it_has_its_own_required_rpc() {
         own_node.ask(&NodeRequest::new(Kind::Precommit, 6, [1; 32]), Duration::from_secs(3));
     assert!(!matches!(outcome, SignOutcome::Signed(_)), "{outcome:?}");
 
-    set_own_rpc(cluster, second);
+    set_own_rpc(cluster, second, &rig.url);
     signs(&mut own_node, 6);
 }
 

@@ -138,6 +138,9 @@ impl ChangeKeeper {
             return Ok(NextAction::Wait(status));
         }
 
+        if let Some(status) = self.replacement_obstacle(change).await? {
+            return Ok(NextAction::Wait(status));
+        }
         self.accept_machines(change).await?;
         if change.is_rotation() {
             return self.rotate_certificate(change, &progress).await.map(NextAction::Wait);
@@ -186,6 +189,40 @@ impl ChangeKeeper {
                 "run `cosigner approve --withdraw`",
             )),
         }
+    }
+
+    /// Accepting a replacement cuts its predecessor off, so that must not be needed for signing.
+    async fn replacement_obstacle(
+        &self,
+        change: &Change,
+    ) -> Result<Option<ChangeStatus>, CallError> {
+        let known = self.certificates();
+        let machines = change.machines.iter().filter(|machine| {
+            machine.role == Role::Replaces && !known.accepts(machine.member, machine.certificate)
+        });
+        let replaced: BTreeSet<MemberId> = machines.map(|machine| machine.member).collect();
+        if replaced.is_empty() {
+            return Ok(None);
+        }
+
+        let engine = self.context.shares.share_store().status().await?.snapshot;
+        let needed_for = engine.chains.iter().find(|(chain, own)| {
+            let can_sign = |member: &&MemberId| match engine.reachable.get(member) {
+                Some(peer) => !peer.unable.contains_key(*chain),
+                None => **member == self.context.me && own.unable.is_none(),
+            };
+            let able: BTreeSet<MemberId> = own.holders.iter().filter(can_sign).copied().collect();
+            let t = own.threshold.map_or(0, |threshold| usize::from(threshold.t()));
+            able.len() >= t && able.difference(&replaced).count() < t
+        });
+
+        Ok(needed_for.map(|(chain, _)| {
+            waiting_status(
+                format!("chain {chain} cannot be signed without {}", name_members(&replaced)),
+                "repair the cosigner that `cosigner status` reports as unable to sign. To continue \
+                 with an outage instead, stop the cosigner that is being replaced",
+            )
+        }))
     }
 
     async fn accept_machines(&self, change: &Change) -> Result<(), CallError> {

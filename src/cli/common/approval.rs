@@ -82,7 +82,6 @@ fn describe_chain_action(chain: &ChainId, action: ChainAction) -> (String, &'sta
     }
 }
 
-/// Describes every effect of a change for the operator.
 fn rpc_warning(home: &Home, change: &Change) -> &'static str {
     let chains = home.settings(&Overrides::default()).map(|own| own.chains).unwrap_or_default();
     let has_new_machine = !change.is_rotation() && !change.machines.is_empty();
@@ -93,6 +92,7 @@ fn rpc_warning(home: &Home, change: &Change) -> &'static str {
      running until then\n"
 }
 
+/// Describes every effect of a change for the operator.
 fn describe_change(change: &Change, list: &Cluster) -> String {
     let mut text = String::new();
     // Writing to a String does not fail.

@@ -155,12 +155,24 @@ fn running_cosigner_is_not_replaced_while_another_one_lacks_its_rpc() {
 
     let home = cluster.directory().join("second");
     let _joining = replace(cluster, 2, &home);
-    wait_status(cluster, "cannot be signed without cosigner 2");
+    let count_waits =
+        |cluster: &Cluster| cluster.log(3).matches("cannot be signed without cosigner 2").count();
+    wait::until(CHANGE_TIMEOUT, || cluster.log(3), || count_waits(cluster) > 0);
     signs(&mut rig.mock_node, 4);
+
+    // It is not taken for lost while it is offline.
+    cluster.kill(2);
+    cluster.wait_offline(1, &[2]);
+    cluster.kill(3);
+    let before = count_waits(cluster);
+    cluster.start(3);
+    wait::until(CHANGE_TIMEOUT, || cluster.log(3), || count_waits(cluster) > before);
+    cluster.start(2);
+    signs(&mut rig.mock_node, 5);
 
     set_own_rpc(cluster, 3, &rig.url);
     wait::until(CHANGE_TIMEOUT, || cluster.log(1), || home.join("cosigner.toml").exists());
-    signs(&mut rig.mock_node, 5);
+    signs(&mut rig.mock_node, 6);
 }
 
 #[test]

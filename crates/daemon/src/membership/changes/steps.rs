@@ -20,6 +20,7 @@ use cosigner_home::{
 use cosigner_monitor::ChangeStatus;
 
 use super::calls::Progress;
+use super::replacement::waiting_chain;
 use super::{ChangeKeeper, joining, roster_of};
 use crate::control::{CertificateChange, Reload};
 use crate::lifecycle::reload::SettingsText;
@@ -206,21 +207,11 @@ impl ChangeKeeper {
         }
 
         let engine = self.context.shares.share_store().status().await?.snapshot;
-        let needed_for = engine.chains.iter().find(|(chain, own)| {
-            let can_sign = |member: &&MemberId| match engine.reachable.get(member) {
-                Some(peer) => !peer.unable.contains_key(*chain),
-                None => **member == self.context.me && own.unable.is_none(),
-            };
-            let able: BTreeSet<MemberId> = own.holders.iter().filter(can_sign).copied().collect();
-            let t = own.threshold.map_or(0, |threshold| usize::from(threshold.t()));
-            able.len() >= t && able.difference(&replaced).count() < t
-        });
-
-        Ok(needed_for.map(|(chain, _)| {
+        let chain = waiting_chain(&engine, self.context.me, &replaced, &change.leaving);
+        Ok(chain.map(|chain| {
             waiting_status(
                 format!("chain {chain} cannot be signed without {}", name_members(&replaced)),
-                "repair the cosigner that `cosigner status` reports as unable to sign. To continue \
-                 with an outage instead, stop the cosigner that is being replaced",
+                "repair the other cosigner that `cosigner status` reports as unable to sign",
             )
         }))
     }

@@ -104,13 +104,6 @@ pub fn without_observer(text: &str) -> &str {
     text.rsplit_once(OBSERVED_BY).map_or(text, |(mismatch, _)| mismatch)
 }
 
-/// The [`Inability::cause`] of a new cosigner whose peers have withheld their RPC URLs.
-const MISSING_RPC: &str = "its chain check is required, and its `rpc` is only a placeholder";
-
-pub(crate) fn missing_rpc() -> String {
-    format!("{MISSING_RPC}{BEFORE_REMEDY}set `rpc` in its cosigner.toml, and run `cosigner reload`")
-}
-
 /// Why a running cosigner cannot sign for a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Inability<'a> {
@@ -126,10 +119,6 @@ impl<'a> Inability<'a> {
             Some((cause, remedy)) => Self { cause, remedy: Some(remedy) },
             None => Self { cause: text, remedy: None },
         }
-    }
-
-    pub fn is_missing_rpc(self) -> bool {
-        self.cause == MISSING_RPC
     }
 }
 

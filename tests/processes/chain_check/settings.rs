@@ -156,7 +156,7 @@ fn running_cosigner_is_not_replaced_while_another_one_lacks_its_rpc() {
     let home = cluster.directory().join("second");
     let _joining = replace(cluster, 2, &home);
     let count_waits =
-        |cluster: &Cluster| cluster.log(3).matches("cannot be signed without cosigner 2").count();
+        |cluster: &Cluster| cluster.log(3).matches("too few cosigners can sign for chain").count();
     wait::until(CHANGE_TIMEOUT, || cluster.log(3), || count_waits(cluster) > 0);
     signs(&mut rig.mock_node, 4);
 

@@ -8,13 +8,11 @@
 //!
 //! - `calls`: the calls between cosigners.
 //! - `mistakes`: valid changes that the operator cannot have meant.
-//! - `replacement`: when a replaced cosigner may be cut off.
 //! - `steps`: the loop that advances an approved change.
 //! - `welcome`: the data that a new machine receives.
 
 mod calls;
 mod mistakes;
-mod replacement;
 mod steps;
 mod welcome;
 

@@ -20,7 +20,6 @@ use cosigner_home::{
 use cosigner_monitor::ChangeStatus;
 
 use super::calls::Progress;
-use super::replacement::waiting_chain;
 use super::{ChangeKeeper, joining, roster_of};
 use crate::control::{CertificateChange, Reload};
 use crate::lifecycle::reload::SettingsText;
@@ -192,7 +191,8 @@ impl ChangeKeeper {
         }
     }
 
-    /// Accepting a replacement cuts its predecessor off, so that must not be needed for signing.
+    /// Accepting a replacement cuts its predecessor off, so the others must be able to sign. That
+    /// also holds if the predecessor is offline, because it may only be restarting.
     async fn replacement_obstacle(
         &self,
         change: &Change,
@@ -207,11 +207,25 @@ impl ChangeKeeper {
         }
 
         let engine = self.context.shares.share_store().status().await?.snapshot;
-        let chain = waiting_chain(&engine, self.context.me, &replaced, &change.leaving);
-        Ok(chain.map(|chain| {
+        let short_chain = engine.chains.iter().find(|(chain, own)| {
+            // A peer may be connected before it has reported.
+            let can_sign = |member: &&MemberId| match engine.reachable.get(member) {
+                Some(peer) => {
+                    peer.key_ready.contains_key(*chain) && !peer.unable.contains_key(*chain)
+                }
+                None => **member == self.context.me && own.unable.is_none(),
+            };
+            let able = own.holders.difference(&replaced).filter(can_sign).count();
+            own.threshold.is_some_and(|threshold| able < threshold.t().into())
+        });
+
+        Ok(short_chain.map(|(chain, _)| {
             waiting_status(
-                format!("chain {chain} cannot be signed without {}", name_members(&replaced)),
-                "repair the other cosigner that `cosigner status` reports as unable to sign",
+                format!(
+                    "too few cosigners can sign for chain {chain} without {}",
+                    name_members(&replaced)
+                ),
+                "start or repair the others, as `cosigner status` describes",
             )
         }))
     }

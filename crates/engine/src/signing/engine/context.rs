@@ -24,7 +24,6 @@ use crate::signing::distance::RoundTrips;
 use crate::signing::local_delays::LocalDelays;
 use crate::signing::placement::route::ChainRoute;
 use crate::signing::{KeyFault, verified};
-use crate::wire_text::missing_rpc;
 
 /// A failed request is blamed on a disk whose writes take this long.
 const SLOW_DISK_DELAY: Duration = Duration::from_millis(150);
@@ -32,6 +31,10 @@ const SLOW_DISK_DELAY: Duration = Duration::from_millis(150);
 /// Status text for a cosigner that missed a reshare, or whose `keys/` was restored from before one.
 const STALE_SHARE_REASON: &str = "its share does not match the other cosigners' shares: run \
     `cosigner reshare` on another cosigner";
+
+/// Status text for a new cosigner whose peers have withheld their RPC URLs.
+const NO_RPC_REASON: &str = "its chain check is required, and its `rpc` is only a placeholder: set \
+    `rpc` in its cosigner.toml, and run `cosigner reload`";
 
 /// Status text for a cosigner whose settings and member list predate the split of its key.
 const STALE_WHOLE_KEY_REASON: &str = "it still uses the whole key, which has since been split: destroy the \
@@ -388,7 +391,7 @@ impl Context {
         } else if self.is_inactive_only_here(chain) {
             return Some(inactive_only_here(chain, self.participant.record(chain)?.state()));
         } else if self.participant.lacks_required_rpc(chain) {
-            return Some(missing_rpc());
+            NO_RPC_REASON
         } else {
             return None;
         };

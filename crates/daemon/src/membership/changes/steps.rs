@@ -13,6 +13,7 @@ use cosigner_core::types::{ChainId, Cluster, MemberId, members_and_verb, name_me
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Change, CustodyError, Role};
 use cosigner_engine::log::{info, warn};
+use cosigner_engine::wire_text::Inability;
 use cosigner_home::config::{Overrides, validator_table, with_tables};
 use cosigner_home::{
     Approval, Home, MemberChange, NodeAddresses, read_certificate_key, use_next_certificate,
@@ -219,13 +220,25 @@ impl ChangeKeeper {
             own.threshold.is_some_and(|threshold| able < threshold.t().into())
         });
 
-        Ok(short_chain.map(|(chain, _)| {
+        Ok(short_chain.map(|(chain, own)| {
+            let peers =
+                engine.reachable.iter().map(|(member, peer)| (member, peer.unable.get(chain)));
+            let mut reasons = peers.chain([(&self.context.me, own.unable.as_ref())]);
+            let unable = reasons.find_map(|(member, reason)| {
+                Some((member, Inability::parse(reason.filter(|_| !replaced.contains(member))?)))
+            });
+
+            let without = name_members(&replaced);
+            let text = format!("too few cosigners can sign for chain {chain} without {without}");
+            let Some((member, Inability { cause, remedy })) = unable else {
+                return waiting_status(text, "start the other cosigners");
+            };
             waiting_status(
-                format!(
-                    "too few cosigners can sign for chain {chain} without {}",
-                    name_members(&replaced)
+                format!("{text}. Cosigner {member} cannot, because {cause}"),
+                &format!(
+                    "{}. A reload that waits for a lost cosigner needs --force",
+                    remedy.unwrap_or("check its log")
                 ),
-                "start or repair the others, as `cosigner status` describes",
             )
         }))
     }

@@ -96,6 +96,7 @@ impl Secret {
     pub(super) fn seed(&self) -> Option<Zeroizing<[u8; 32]>> {
         match self {
             Self::Ed25519(key) => key.seed(),
+            #[expect(clippy::disallowed_methods, reason = "secret exit: a whole key, to be split")]
             Self::Bls12381(key) => Some(key.to_bytes()),
             Self::Secp256k1(_) | Self::Secp256k1Eth(_) | Self::MlDsa65(_) => None,
         }

@@ -265,7 +265,11 @@ fn parse_response(
     if status.is_redirection() {
         let target =
             header(&response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
-        let target = target.map_or("another path".to_owned(), |target| target.to_string());
+        let target = match target {
+            Some(target) if url.has_secret_in_host_of(&target) => "another host".to_owned(),
+            Some(target) => target.to_string(),
+            None => "another path".to_owned(),
+        };
         return Err(RpcError::Failed(format!("the RPC redirects to {target}")));
     }
 

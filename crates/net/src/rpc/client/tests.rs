@@ -183,6 +183,15 @@ async fn invalid_response_is_reported_without_url_secrets() {
 }
 
 #[tokio::test]
+async fn redirect_to_a_host_name_with_the_api_key_is_reported_without_it() {
+    let headers = "Location: https://s3cret.rpc.example/status\r\n";
+    let mock = Mock::serve(|_| Reply { headers: headers.to_owned(), ..Reply::new(301, "") });
+
+    let error = reader(&[format!("{}/S3cret", mock.url())]).status().await.unwrap_err().to_string();
+    assert!(error.contains("redirects to another host") && !error.contains("s3cret"), "{error}");
+}
+
+#[tokio::test]
 async fn response_above_the_size_limit_is_refused() {
     let mock = Mock::serve(|_| Reply::new(200, " ".repeat(9 << 20)));
     // On a busy machine, the usual time limit can be reached first.

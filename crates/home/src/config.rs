@@ -47,7 +47,7 @@ pub use settings::{
     Bech32Prefix, ChainCheck, ChainSettings, CosignerSettings, LogSettings, NodeSettings,
     OpsListen, Overrides, ServiceKeySettings, ServiceSettings, Settings, TlsFiles,
 };
-pub use shared_settings::{needs_own_rpc, shared_settings, with_own_rpc, with_shared_settings};
+pub use shared_settings::{shared_settings, with_own_rpc, with_shared_settings};
 pub use text::{nearest, quoted};
 
 pub use cosigner_core::types::{HostPort, ValueError};

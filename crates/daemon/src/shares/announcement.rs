@@ -103,7 +103,8 @@ fn check(home: &Home, wanted: &NewChain) -> Result<bool, CallError> {
 /// Whether a chain has these URLs, as far as they are shared. Each operator sets the others.
 fn has_rpc(chain: &ChainSettings, wanted: &RpcUrls) -> bool {
     let shared = wanted.for_peers();
-    chain.rpc.is_some() && shared == RpcUrls::placeholder() || chain.rpc_for_peers() == Some(shared)
+    let has_own_instead = chain.rpc.is_some() && shared == RpcUrls::placeholder();
+    has_own_instead || chain.rpc_for_peers() == Some(shared)
 }
 
 fn has_settings(home: &Home, settings: &Settings, wanted: &NewChain) -> bool {

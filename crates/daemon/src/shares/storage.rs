@@ -22,7 +22,7 @@ use cosigner_core::watermark::{Fault, KeyEvent, Record, Stored, peek, transition
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::Generation;
 use cosigner_home::config::{
-    NewChain, needs_own_rpc, render_cluster, shared_settings, with_first_id, with_shared_settings,
+    NewChain, Overrides, render_cluster, shared_settings, with_first_id, with_shared_settings,
 };
 use cosigner_home::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
 use cosigner_home::rollback::Watermarks;
@@ -97,7 +97,8 @@ impl RunningHome {
     }
 
     pub(crate) fn needs_own_rpc(&self, chain: &ChainId) -> Result<bool, CallError> {
-        Ok(needs_own_rpc(&self.home.settings_text()?, &self.home.cosigner_toml(), chain)?)
+        let chains = self.home.settings(&Overrides::default())?.chains;
+        Ok(chains.iter().any(|configured| configured.id == *chain && configured.needs_own_rpc))
     }
 
     /// Copies a peer's settings for a chain that was added to `cosigner.toml` with its first share.

@@ -47,23 +47,18 @@ pub fn with_shared_settings(
     let assignment = |name| {
         let value = offered.get(name)?;
         // A peer of an earlier release sends its credentials.
-        let urls = value.clone().try_into::<RpcUrls>().ok().filter(|_| name == "rpc");
-        Some(urls.map_or_else(
-            || Assignment::new(name, value.to_string()),
-            |urls| rpc_assignment(&urls.for_peers()),
-        ))
+        if name == "rpc"
+            && let Ok(urls) = value.clone().try_into::<RpcUrls>()
+        {
+            return Some(rpc_assignment(&urls.for_peers()));
+        }
+        Some(Assignment::new(name, value.to_string()))
     };
     let assignments: Vec<Assignment> = shared_names().filter_map(assignment).collect();
 
     let merged = with_chain_settings(text, chain, &assignments, IfSet::Keep)?;
     Settings::parse(&merged, file, file.parent().unwrap_or(file))?;
     Ok((*merged != text).then_some(merged))
-}
-
-/// Whether the chain's `rpc` is only the placeholder for URLs that a peer has withheld.
-pub fn needs_own_rpc(text: &str, file: &Path, chain: &ChainId) -> Result<bool, ConfigError> {
-    let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
-    Ok(settings.chains.iter().any(|configured| configured.id == *chain && configured.needs_own_rpc))
 }
 
 /// The file with `urls` in the chain's `rpc`. `None` unless a peer has withheld some of them.
@@ -127,7 +122,8 @@ mod tests {
 
         for lines in [offered.as_str(), private] {
             let merged = with_shared_settings(NEW, file, &chain, lines).unwrap().unwrap();
-            assert!(!merged.contains("a.example") && needs_own_rpc(&merged, file, &chain).unwrap());
+            let settings = Settings::parse(&merged, file, Path::new("/h")).unwrap();
+            assert!(!merged.contains("a.example") && settings.chains[0].needs_own_rpc);
             // The next new cosigner may inherit from this one.
             assert_eq!(shared_settings(&merged, file, &chain).unwrap(), offered);
 

@@ -111,7 +111,7 @@ pub fn combine(
     shares: &BTreeMap<MemberId, KeyShare>,
     key: &PublicKey,
 ) -> Option<Zeroizing<[u8; 32]>> {
-    #[expect(clippy::disallowed_methods, reason = "secret exit: `combine` is forbidden in turn")]
+    #[expect(clippy::disallowed_methods, reason = "secret exit: its callers are checked")]
     fn scalar<C: Curve>(
         shares: &BTreeMap<MemberId, KeyShare>,
         key: &PublicKey,

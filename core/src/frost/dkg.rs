@@ -320,7 +320,7 @@ impl<C: Curve> SharePartIn<C> {
     }
 
     /// The part's 32 bytes, wiped when dropped.
-    #[expect(clippy::disallowed_methods, reason = "secret exit: forbidden in turn")]
+    #[expect(clippy::disallowed_methods, reason = "secret exit: its callers are checked")]
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         self.0.to_bytes()
     }

@@ -59,7 +59,7 @@ impl StandaloneDisk {
     ///
     /// # Errors
     /// The served chains whose files are stale.
-    #[expect(clippy::disallowed_methods, reason = "receipt source: forbidden in turn")]
+    #[expect(clippy::disallowed_methods, reason = "receipt source: its callers are checked")]
     pub fn start(&self) -> Result<StateCurrent, BTreeMap<ChainId, Unproven>> {
         StateCurrent::standalone(&self.served, &self.required(), &self.counts())
     }

@@ -61,6 +61,7 @@ pub(in crate::cli) fn become_owner(home: &Home, matches: &ArgMatches) -> Result<
         .and_then(|()| set_thread_res_uid(user, user, user))
         .map_err(|error| Failure::failed(format!("cannot become the home's owner: {error}")))?;
 
+    // Changing the user resets whether the process may be dumped, and may limit locking.
     let _ = protect_memory();
     Ok(())
 }

@@ -22,8 +22,8 @@ use crate::types::{Algorithm, ChainId};
 /// import`.
 ///
 /// --validator, --bech32-prefix and --rpc apply to all cosigners. They do not change the settings
-/// of a chain that already has a key. An RPC URL with a user, path or query is not sent to the
-/// others. Run the command on each cosigner to give it one.
+/// of a chain that already has a key. The exception is an RPC URL with a user, path or query, which
+/// only this cosigner gets. To give each cosigner such a URL, repeat the command there.
 ///
 /// There is no key file to fall back on, so run `cosigner backup` on each cosigner. The key is lost
 /// if fewer shares than the threshold remain. After a failure, run the same command again.

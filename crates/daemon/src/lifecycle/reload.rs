@@ -175,7 +175,7 @@ impl Reloader {
     /// Reads the home directory again. If a start would accept the changes, this process restarts
     /// as soon as the peers can do without it.
     pub(crate) async fn request(&self, reload: Reload) -> Result<ReloadProgress, CallError> {
-        // `ForShares` reloads only if a new share has added a chain to `cosigner.toml`.
+        // `ForShares` reloads only if a new share has added a chain or its `rpc` to `cosigner.toml`.
         if reload == Reload::ForShares {
             let this = self.clone();
             let has_new_share =

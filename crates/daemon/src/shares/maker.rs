@@ -554,8 +554,8 @@ fn unserved_input(
 
 /// The engine input with the current shares of a served chain.
 ///
-/// A cosigner that is no longer a holder leaves the chain to its peers. It returns `None` until it
-/// has deleted its shares, because the peers may still need them.
+/// Returns `None` while a cosigner that is no longer a holder still has its shares. The engine then
+/// keeps them, because the peers may still need them.
 fn generations_input(
     shares: &KeyShares<'_>,
     me: MemberId,

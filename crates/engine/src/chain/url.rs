@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_get_only_urls_that_cannot_have_a_secret() {
+    fn peers_get_only_urls_without_a_user_path_or_query() {
         let urls = |texts: &[&str]| RpcUrls::new(texts.iter().copied().map(url).collect()).unwrap();
         let private = ["http://u:p@n:1", "http://key@n:1", "https://n/key", "https://n/?key"];
         let public = ["http://n:1", "https://n/"];

@@ -55,7 +55,7 @@ pub enum SecretKind {
 #[derive(Clone)]
 pub(super) struct RecordCipher(ChaCha20Poly1305);
 
-/// The cipher wipes its key only with a feature, and this does not compile without it.
+/// Fails to compile without the feature `zeroize`, which makes the cipher wipe its key.
 const _: fn(&ChaCha20Poly1305) -> &dyn ZeroizeOnDrop = |cipher| cipher;
 
 impl RecordCipher {

@@ -72,7 +72,7 @@ impl ActiveConfig {
 
     /// Whether `cosigner.toml` has a chain that this process does not serve, or RPC URLs that a
     /// peer has withheld. The cosigner writes both when it receives the chain's key. URLs count only
-    /// if the last edit `is_own`, because the operator may not have finished.
+    /// if this process made the last edit (`is_own`), because an operator may still be editing.
     pub(super) fn has_new_share(&self, is_own: bool) -> bool {
         let current = self.home.settings_in(&self.text, &Overrides::default());
         let (Ok(current), Ok(next)) = (current, self.home.settings(&Overrides::default())) else {

@@ -106,13 +106,17 @@ pub fn with_first_id(
 
 /// Sets or replaces `rpc` in a chain's tables.
 pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> Result<String, ConfigError> {
-    let rpc = Assignment::new("rpc", rpc_value(urls));
+    let rpc = rpc_assignment(urls);
     Ok(with_chain_settings(tables, chain, &[rpc], IfSet::Replace)?.to_string())
 }
 
 /// The line of `cosigner.toml` that sets `rpc`, with all credentials.
 pub fn rpc_line(urls: &RpcUrls) -> String {
     setting_line("rpc", &rpc_value(urls), None)
+}
+
+pub(super) fn rpc_assignment(urls: &RpcUrls) -> Assignment {
+    Assignment::new("rpc", rpc_value(urls))
 }
 
 fn rpc_value(urls: &RpcUrls) -> String {
@@ -220,7 +224,7 @@ impl NewChain {
             assignments.push(Assignment::new("bech32_prefix", quoted(prefix)));
         }
         if let Some(urls) = &self.rpc {
-            assignments.push(Assignment::new("rpc", rpc_value(urls)));
+            assignments.push(rpc_assignment(urls));
         }
         assignments
     }

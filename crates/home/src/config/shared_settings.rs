@@ -9,7 +9,7 @@ use cosigner_engine::chain::RpcUrls;
 use zeroize::Zeroizing;
 
 use super::edit::{Assignment, IfSet, with_chain_settings};
-use super::new_home::rpc_line;
+use super::new_home::{rpc_assignment, rpc_line};
 use super::settings::RawChain;
 use super::text::quoted;
 use super::{ChainSettings, ConfigError, Settings, effective_settings};
@@ -72,10 +72,6 @@ pub fn with_own_rpc(
     let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
     let configured = settings.chains.iter().find(|configured| configured.id == *chain);
     configured.is_some_and(|own| own.lacks_withheld(urls)).then(replace).transpose()
-}
-
-fn rpc_assignment(urls: &RpcUrls) -> Assignment {
-    Assignment::new("rpc", urls.to_toml(|url| url.expose().to_owned()))
 }
 
 #[cfg(test)]

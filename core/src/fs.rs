@@ -83,7 +83,11 @@ pub fn remove_secret(path: &Path) -> io::Result<bool> {
 
 /// Fills a file with zeros.
 pub fn overwrite(path: &Path) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).open(path)?;
+    overwrite_file(OpenOptions::new().write(true).open(path)?)
+}
+
+/// Like [`overwrite`], for a file that has just been opened for writing.
+pub fn overwrite_file(mut file: File) -> io::Result<()> {
     io::copy(&mut io::repeat(0).take(file.metadata()?.len()), &mut file)?;
     file.sync_all()
 }

@@ -43,7 +43,6 @@ pub use generations::HeldGeneration;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use generations::fuzz_key_record;
-pub use rewrite::remove_spare;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use share_file::fuzz_share_content;

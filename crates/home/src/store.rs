@@ -13,6 +13,7 @@ mod directory;
 #[cfg(test)]
 mod power_cut;
 mod record;
+mod replacement;
 mod writer;
 
 use std::fs::File;
@@ -31,6 +32,7 @@ use writer::Writer;
 
 pub use batch::Batch;
 pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+pub use replacement::remove_spare;
 
 /// The size of sled's page cache.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -238,19 +240,31 @@ fn open_db(path: &Path) -> Result<Db, StoreError> {
         .segment_size(SEGMENT_BYTES)
         .flush_every_ms(None);
 
-    let started = Instant::now();
-    loop {
+    wait_until_free(path, || {
+        let _lock = directory::lock(path)?;
         directory::remove_unfinished_snapshots(path)?;
         match config.open() {
-            Ok(db) => return Ok(db),
-            Err(error) if is_lock_error(&error) => {
-                if started.elapsed() >= LOCK_TIMEOUT {
-                    return Err(StoreError::InUse { path: path.to_owned() });
-                }
-                thread::sleep(LOCK_RETRY_INTERVAL);
-            }
-            Err(error) => return Err(StoreError::engine("open", &error)),
+            Ok(db) => Ok(Some(db)),
+            Err(error) if is_lock_error(&error) => Ok(None),
+            Err(error) => Err(StoreError::engine("open", &error)),
         }
+    })
+}
+
+/// Repeats `attempt` while it returns `None`, which means that the store is locked.
+fn wait_until_free<T>(
+    path: &Path,
+    mut attempt: impl FnMut() -> Result<Option<T>, StoreError>,
+) -> Result<T, StoreError> {
+    let started = Instant::now();
+    loop {
+        if let Some(result) = attempt()? {
+            return Ok(result);
+        }
+        if started.elapsed() >= LOCK_TIMEOUT {
+            return Err(StoreError::InUse { path: path.to_owned() });
+        }
+        thread::sleep(LOCK_RETRY_INTERVAL);
     }
 }
 

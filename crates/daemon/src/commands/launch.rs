@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use cosigner_core::wipe::with_wiped_stack;
 use cosigner_home::config::{ConfigError, Overrides, Settings};
 use cosigner_home::failure::Failure;
-use cosigner_home::keystore::{KeystoreError, StoredKeys, remove_spare};
+use cosigner_home::keystore::{KeystoreError, StoredKeys};
 use cosigner_home::rollback::{leave_out_all, record_rollback};
+use cosigner_home::store::remove_spare;
 use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
 
 use crate::Origin;
@@ -60,7 +61,7 @@ fn wipe_leftovers(loaded: &Loaded) -> Result<(), KeystoreError> {
     let keys = loaded.home.keys();
     match loaded.membership.as_ref().filter(|member| member.shares.is_purge_due) {
         Some(member) => StoredKeys::open(&keys)?.read_again(&member.shares.cipher)?.purge(),
-        None => remove_spare(&keys),
+        None => Ok(remove_spare(&keys)?),
     }
 }
 

@@ -5,7 +5,8 @@ use zeroize::Zeroizing;
 use crate::config::{CosignerSettings, KeysSecret, Overrides};
 use crate::failure::Failure;
 use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
-use crate::keystore::{SecretKind, StoredKeys, remove_spare};
+use crate::keystore::{SecretKind, StoredKeys};
+use crate::store::remove_spare;
 
 /// Encrypts `keys/`, or changes its secret. `new_secret` reads the secret from the configured
 /// source. Returns whether anything changed.

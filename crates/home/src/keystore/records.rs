@@ -62,6 +62,10 @@ impl Records {
         Ok(self.cipher.clone().zip(read_head(&self.store)?))
     }
 
+    pub(super) fn into_store(self) -> Store {
+        self.store
+    }
+
     pub(super) fn cipher(&self) -> Option<RecordCipher> {
         self.cipher.clone()
     }

@@ -1,25 +1,15 @@
 //! Rewrites `keys/`: to encrypt or decrypt it, to change its secret, or to purge deleted records.
 //!
 //! The database keeps old pages, so a replaced value can still be read from the disk. All records
-//! are therefore written to a new database in a spare directory and verified, and the two
-//! directories are exchanged atomically. After a crash at any point, `keys/` is either the complete
-//! old database or the complete new one. The spare directory is not needed, and [`remove_spare`]
-//! removes it in the next rewrite or after the next start.
+//! are therefore written to a new database, which is verified and then
+//! [replaces the old one](crate::store::Store::replace).
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-
-use cosigner_core::fs::{overwrite, sync_directory_of};
-use rustix::fs::{CWD, RenameFlags, renameat_with};
-use rustix::io::Errno;
+use std::path::Path;
 
 use super::cipher::SecretKind;
 use super::records::Records;
 use super::{Keystore, KeystoreError, StoredKeys};
-use crate::store::{Batch, StoreError};
+use crate::store::Batch;
 
 /// The namespace of a record that exists from the deletion of a share until the next rewrite.
 const PURGE: &str = "purge";
@@ -62,118 +52,37 @@ impl Keystore {
         create: impl FnOnce(&Path) -> Result<Records, KeystoreError>,
         read: impl FnOnce(&StoredKeys) -> Result<Self, KeystoreError>,
     ) -> Result<(), KeystoreError> {
-        // Resolve symlinks: the new database must be on the same disk, which may be an encrypted
-        // one.
-        let path = self.path.canonicalize().map_err(io_error("access", &self.path))?;
-        let device = |path: &Path| {
-            Ok::<u64, KeystoreError>(fs::metadata(path).map_err(io_error("access", path))?.dev())
-        };
-        if path.parent().map(device).transpose()? != Some(device(&path)?) {
-            return Err(KeystoreError::Invalid(format!(
-                "{} is a mount point, so it cannot be replaced atomically. Nothing was changed. \
-                 Mount that file system at the home directory or above it",
-                path.display()
-            )));
-        }
-
-        let written = self.write_spare(&path, create, read);
-        drop(self);
-        let exchanged = written.and_then(|()| exchange(&path));
-
-        // After an error, the spare directory holds the new database instead of the old one.
-        let removed = remove_spare(&path);
-        exchanged.and(removed)
-    }
-
-    /// Writes the new database to the spare directory, and verifies it by reading it back.
-    fn write_spare(
-        &self,
-        path: &Path,
-        create: impl FnOnce(&Path) -> Result<Records, KeystoreError>,
-        read: impl FnOnce(&StoredKeys) -> Result<Self, KeystoreError>,
-    ) -> Result<(), KeystoreError> {
-        // Remove what an interrupted rewrite has left.
-        remove_spare(path)?;
-
-        let spare = spare_path(path);
         let mut all = self.records.everything()?;
         all.retain(|record| record.namespace != PURGE);
-        let records = create(&spare)?;
-        let mut batch = Batch::new();
-        for record in &all {
-            batch = records.put(batch, &record.namespace, &record.name, &record.value)?;
-        }
-        records.commit(batch)?;
-        drop(records);
 
-        let written = read(&StoredKeys::open(&spare)?)?;
-        if written.records.everything()? != all {
-            return Err(KeystoreError::Invalid(format!(
-                "{} failed verification after it was written. {} was not changed. Check the disk \
-                 for errors",
-                spare.display(),
-                self.path.display()
-            )));
-        }
-        Ok(())
+        let write = |spare: &Path| {
+            let records = create(spare)?;
+            let mut batch = Batch::new();
+            for record in &all {
+                batch = records.put(batch, &record.namespace, &record.name, &record.value)?;
+            }
+            records.commit(batch)
+        };
+        let verify = |spare: &Path| {
+            if read(&StoredKeys::open(spare)?)?.records.everything()? != all {
+                return Err(KeystoreError::Invalid(format!(
+                    "{} failed verification after it was written. {} was not changed. Check the \
+                     disk for errors",
+                    spare.display(),
+                    self.path.display()
+                )));
+            }
+            Ok(())
+        };
+        self.records.into_store().replace(&self.path, write, verify)
     }
-}
-
-/// Atomically swaps `keys/` and the spare directory.
-pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
-    let exchanged = renameat_with(CWD, spare_path(path), CWD, path, RenameFlags::EXCHANGE);
-    exchanged.map_err(|errno| match errno {
-        Errno::INVAL | Errno::NOSYS => KeystoreError::Invalid(format!(
-            "the file system of {} cannot swap two directories atomically. Nothing was changed. \
-             Move the home directory to ext4, XFS or Btrfs",
-            path.display()
-        )),
-        _ => io_error("replace", path)(errno.into()),
-    })
-}
-
-/// Removes the spare database, if there is one. It is overwritten first, because most file systems
-/// leave the content of removed files on the disk.
-pub fn remove_spare(path: &Path) -> Result<(), KeystoreError> {
-    // If `keys/` is a symlink, the spare database is beside its target.
-    let path = &match path.canonicalize() {
-        // A standalone signer has no `keys/`.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        resolved => resolved.map_err(io_error("access", path))?,
-    };
-    let spare = spare_path(path);
-    if !spare.try_exists().map_err(io_error("access", &spare))? {
-        return Ok(());
-    }
-
-    // Make the exchange durable first, so that a power cut cannot turn the overwritten database
-    // back into `keys/`.
-    sync_directory_of(path).map_err(io_error("sync the directory of", path))?;
-    overwrite_all(&spare).map_err(io_error("overwrite", &spare))?;
-    fs::remove_dir_all(&spare).map_err(io_error("remove", &spare))?;
-    sync_directory_of(path).map_err(io_error("sync the directory of", path))
-}
-
-fn overwrite_all(directory: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        if path.is_dir() { overwrite_all(&path)? } else { overwrite(&path)? }
-    }
-    Ok(())
-}
-
-/// The path of the unused database. Its name is one that no operator would give to a backup, which
-/// would be removed.
-pub(super) fn spare_path(path: &Path) -> PathBuf {
-    path.with_extension("to-be-removed")
-}
-
-fn io_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> KeystoreError {
-    move |source| StoreError::Io { doing, path: path.to_owned(), source: Arc::new(source) }.into()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::PathBuf;
+
     use cosigner_core::types::ClusterKey;
 
     use super::super::tests::{chain, cluster, id, share};
@@ -212,29 +121,9 @@ mod tests {
         })
     }
 
-    #[test]
-    fn spare_database_is_removed_through_a_symlink() {
-        let (_disk, target) = keys();
-        fs::create_dir(spare_path(&target)).unwrap();
-        let home = tempfile::tempdir().unwrap();
-        let link = home.path().join("keys");
-        std::os::unix::fs::symlink(&target, &link).unwrap();
-
-        remove_spare(&link).unwrap();
-
-        assert!(!spare_path(&target).exists());
-        assert_intact(&link, None);
-    }
-
-    #[test]
-    fn spare_database_is_kept_if_there_is_no_other() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("keys");
-        fs::create_dir(spare_path(&path)).unwrap();
-
-        remove_spare(&path).unwrap();
-
-        assert!(spare_path(&path).exists());
+    #[track_caller]
+    fn assert_no_spare(path: &Path) {
+        assert!(!path.join("to-be-removed").exists());
     }
 
     #[test]
@@ -264,7 +153,7 @@ mod tests {
 
         read(&path, before).unwrap().rewrite(None).unwrap();
         assert_intact(&path, None);
-        assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "nothing else is left");
+        assert_no_spare(&path);
     }
 
     #[test]
@@ -325,7 +214,7 @@ mod tests {
             assert!(!open().is_purge_due().unwrap());
             assert!(!any_file_contains(home.path(), &previous));
             assert_eq!(open().keys(&reshared(), [&chain()]).unwrap()[&chain()].generation, 2);
-            assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
+            assert_no_spare(&path);
         }
     }
 
@@ -343,7 +232,7 @@ mod tests {
 
     #[test]
     fn weak_or_invalid_secret_leaves_the_keystore_unchanged() {
-        let (home, path) = keys();
+        let (_home, path) = keys();
         for (secret, kind, expected) in [
             (&[7; 31][..], SecretKind::Random, "has 31 bytes"),
             (b"seven77", SecretKind::Passphrase, "at least 8 characters"),
@@ -354,57 +243,7 @@ mod tests {
             assert!(matches!(refused, KeystoreError::Secret(_)));
             assert!(refused.to_string().contains(expected), "{refused}");
             assert_intact(&path, None);
-            assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
-        }
-    }
-
-    #[test]
-    fn keystore_rewrite_survives_a_crash_at_every_step() {
-        let secret = Some((RANDOM, SecretKind::Random));
-        let write = |path: &Path| {
-            let create = |spare: &Path| Records::create(spare, secret);
-            let read = |spare: &StoredKeys| spare.read(Some(RANDOM));
-            Keystore::open(path).unwrap().write_spare(path, create, read).unwrap();
-        };
-
-        type Crash<'c> = &'c dyn Fn(&Path);
-        let steps: [(&str, Option<&[u8]>, Crash<'_>); 6] = [
-            ("the new directory is made", None, &|path| fs::create_dir(spare_path(path)).unwrap()),
-            ("its database is begun", None, &|path| {
-                drop(Records::create(&spare_path(path), secret).unwrap());
-            }),
-            ("it is written", None, &write),
-            ("the two have changed places", Some(RANDOM), &|path| {
-                write(path);
-                exchange(path).unwrap();
-            }),
-            ("the old one is overwritten", Some(RANDOM), &|path| {
-                write(path);
-                exchange(path).unwrap();
-                overwrite_all(&spare_path(path)).unwrap();
-            }),
-            ("half of it is removed", Some(RANDOM), &|path| {
-                write(path);
-                exchange(path).unwrap();
-                fs::remove_file(spare_path(path).join("db")).unwrap();
-            }),
-        ];
-
-        for (step, now, crash_after) in steps {
-            for is_started_next in [true, false] {
-                let (home, path) = keys();
-                crash_after(&path);
-                assert!(spare_path(&path).exists(), "{step}");
-                assert_intact(&path, now);
-                if is_started_next {
-                    remove_spare(&path).unwrap();
-                    assert_intact(&path, now);
-                } else {
-                    read(&path, now).unwrap().rewrite(secret).unwrap();
-                    assert_intact(&path, Some(RANDOM));
-                }
-                assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1, "{step}");
-            }
+            assert_no_spare(&path);
         }
     }
 }

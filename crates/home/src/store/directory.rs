@@ -6,14 +6,14 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use cosigner_core::access::exposed_at;
-use cosigner_core::fs::{sync, sync_directory_of};
+use cosigner_core::fs::{LockFile, sync, sync_directory_of};
 
-use super::StoreError;
+use super::{StoreError, wait_until_free};
 
 const OWNER_ONLY: u32 = 0o700;
 
 /// Name of sled's log file (sled 0.34 `config.rs`, `db_path`).
-fn database_file(path: &Path) -> PathBuf {
+pub(super) fn database_file(path: &Path) -> PathBuf {
     path.join("db")
 }
 
@@ -59,14 +59,47 @@ pub(super) fn check(path: &Path) -> Result<(), StoreError> {
     }
 }
 
+/// Locks the directory while its database is opened or replaced. sled's own lock is on the log file,
+/// which a replacement exchanges.
+pub(super) fn lock(path: &Path) -> Result<LockFile, StoreError> {
+    let directory = File::open(path).map_err(|error| StoreError::io("open", path, error))?;
+    wait_until_free(path, || match directory.try_lock() {
+        Ok(()) => Ok(Some(())),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(StoreError::io("lock", path, error)),
+    })?;
+    Ok(directory.into())
+}
+
+/// Durably removes all page snapshots. The next opening reads the whole log instead.
+pub(super) fn remove_snapshots(path: &Path) -> Result<(), StoreError> {
+    let remove = || {
+        snapshots(path)?.iter().try_for_each(fs::remove_file)?;
+        sync(path)
+    };
+    remove().map_err(|error| StoreError::io("remove the snapshots in", path, error))
+}
+
+/// Moves the page snapshots after their log file, whose move is made durable first.
+pub(super) fn move_snapshots(from: &Path, to: &Path) -> Result<(), StoreError> {
+    let move_all = || {
+        sync(to)?;
+        for file in snapshots(from)? {
+            fs::rename(&file, to.join(file.file_name().unwrap_or_default()))?;
+        }
+        Ok(())
+    };
+    move_all().map_err(|error| StoreError::io("move the snapshots to", to, error))
+}
+
 /// Removes page snapshots that sled did not finish writing because of a kill, a power cut or a full
 /// disk. sled would treat such a file as the newest snapshot, and report the whole store as
 /// damaged. The previous snapshot exists for as long as the new one has its temporary name.
 ///
 /// Removes nothing while another process has the store open.
 pub(super) fn remove_unfinished_snapshots(path: &Path) -> Result<(), StoreError> {
-    let unfinished =
-        unfinished_snapshots(path).map_err(|error| StoreError::io("list", path, error))?;
+    let mut unfinished = snapshots(path).map_err(|error| StoreError::io("list", path, error))?;
+    unfinished.retain(|file| file.extension().is_some_and(|suffix| suffix == "generating"));
     if unfinished.is_empty() {
         return Ok(());
     }
@@ -84,15 +117,12 @@ pub(super) fn remove_unfinished_snapshots(path: &Path) -> Result<(), StoreError>
     Ok(())
 }
 
-/// Lists the files that have sled's temporary name for a snapshot (sled 0.34 `snapshot.rs`,
-/// `write_snapshot`).
-fn unfinished_snapshots(path: &Path) -> io::Result<Vec<PathBuf>> {
+/// Lists the snapshots, whether finished or not (sled 0.34 `snapshot.rs`, `write_snapshot`).
+fn snapshots(path: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path)? {
         let entry = entry?;
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("snap.") && name.ends_with(".generating") {
+        if entry.file_name().to_string_lossy().starts_with("snap.") {
             found.push(entry.path());
         }
     }

@@ -50,6 +50,7 @@ mod cli {
     pub mod state_cluster;
     pub mod state_handover;
     pub mod state_import;
+    pub mod volumes;
 }
 
 /// Homes and binaries of earlier releases.

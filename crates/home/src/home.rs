@@ -30,6 +30,7 @@ mod service_key;
 mod settings_file;
 pub mod share;
 mod stored_shares;
+mod volumes;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub use added_chain::AddedChain;
@@ -67,3 +68,4 @@ pub use service_identity::{ServiceIdentity, ServiceIdentityError};
 pub use service_key::{KeySetup, OpenKeyFn, ServiceKeyInfo};
 pub use settings_file::SettingsFile;
 pub use stored_shares::{KnownShares, StoredShares, generation_of, known_shares};
+pub use volumes::check_volumes;

@@ -9,7 +9,7 @@ use cosigner_home::failure::Failure;
 use cosigner_home::keystore::{KeystoreError, StoredKeys};
 use cosigner_home::rollback::{leave_out_all, record_rollback};
 use cosigner_home::store::remove_spare;
-use cosigner_home::{Home, HomeError, LoadError, Loaded, load_with};
+use cosigner_home::{Home, HomeError, LoadError, Loaded, check_volumes, load_with};
 
 use crate::Origin;
 use crate::start::run;
@@ -25,9 +25,12 @@ pub fn launch(
     set_up_process: impl FnOnce(&Settings) -> Result<(), Failure>,
     warn_of_leftovers: impl FnOnce(&KeystoreError),
 ) -> Result<(), Failure> {
+    // Checked first, because the volume may arrive just after the read has failed.
+    let late_volume = check_volumes(home, None).err();
+    let origin = Origin::read(home, overrides).map_err(|error| late_volume.unwrap_or(error.into()));
+
     // Record a rollback however this start fails. The operator might reboot to fix the failure,
     // which would erase the evidence.
-    let origin = Origin::read(home, overrides);
     let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
     start(home, &mut origin, lock_timeout, set_up_process, warn_of_leftovers).inspect_err(
         |failure| {
@@ -46,6 +49,7 @@ fn start(
 ) -> Result<(), Failure> {
     let settings = origin.settings().or_else(|error| fail_on_settings_error(home, error))?;
     set_up_process(&settings)?;
+    check_volumes(home, Some(&settings))?;
 
     let loaded = with_wiped_stack(|| load_when_free(home, &settings, lock_timeout))?;
     // This is safe only after loading, which shows that keys/ is intact and locks the home

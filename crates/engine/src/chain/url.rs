@@ -15,9 +15,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 const MAX_URL_BYTES: usize = 500;
 const MAX_URLS: usize = 6;
 
-/// Shorter parts of a URL are too common to be taken for a secret in other text.
-const MIN_SECRET_BYTES: usize = 4;
-
 /// Stands in for URLs that a peer has withheld. An earlier release takes it for an unreachable RPC,
 /// and so keeps `chain_check = "required"`, which it would refuse without `rpc`.
 const PLACEHOLDER_HOST: &str = "set-your-own-rpc.invalid";
@@ -70,16 +67,6 @@ impl RpcUrl {
     /// Whether the URL may contain a password or an API key.
     pub const fn may_have_secret(&self) -> bool {
         self.credentials.is_some() || !self.path.is_empty() || self.query.is_some()
-    }
-
-    /// Whether the host name of `other` repeats a part of this URL that may be secret.
-    pub fn has_secret_in_host_of(&self, other: &Self) -> bool {
-        let parts = self.credentials.iter().chain([&self.path]).chain(&self.query);
-        let words = parts.flat_map(|part| part.split([':', '/', '&', '=']));
-        let mut secrets = words.map(|word| percent_decode_str(word).decode_utf8_lossy());
-        secrets.any(|secret| {
-            secret.len() >= MIN_SECRET_BYTES && other.authority.contains(&secret.to_lowercase())
-        })
     }
 
     fn placeholder() -> Self {

@@ -263,13 +263,9 @@ fn parse_response(
 ) -> Result<Answer, RpcError> {
     let status = response.status();
     if status.is_redirection() {
-        let target =
-            header(&response, &LOCATION).and_then(|location| location.parse::<RpcUrl>().ok());
-        let target = match target {
-            Some(target) if url.has_secret_in_host_of(&target) => "another host".to_owned(),
-            Some(target) => target.to_string(),
-            None => "another path".to_owned(),
-        };
+        // The target is not shown, because even its host name may repeat an API key in some form.
+        let is_https = header(&response, &LOCATION).is_some_and(|it| it.starts_with("https://"));
+        let target = if is_https && !url.is_https() { "an https:// URL" } else { "another URL" };
         return Err(RpcError::Failed(format!("the RPC redirects to {target}")));
     }
 

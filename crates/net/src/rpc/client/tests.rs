@@ -164,14 +164,14 @@ async fn rate_limited_url_is_not_called_during_retry_after() {
 #[tokio::test]
 async fn invalid_response_is_reported_without_url_secrets() {
     type Replier = fn(&str) -> Reply;
-    let moved = "Location: https://rpc.example/s3cret/status\r\n";
+    let moved = "Location: https://s3cret.rpc.example/s3cret/status\r\n";
     let replies: [(Replier, &str); 6] = [
         (|_| Reply::new(200, "<html>"), "not a JSON object"),
         (|_| Reply::new(200, r#"{"result":{}}"#), "latest_block_height"),
         (|_| Reply::result(&status("d")), "a different chain (d)"),
         (|path| Reply::error(&format!("busy with {}", path.to_uppercase())), "error -32603"),
         (|path| Reply::new(404, path), "does not offer /status (HTTP 404"),
-        (|_| Reply::new(301, ""), "redirects to https://rpc.example/…"),
+        (|_| Reply::new(301, ""), "redirects to an https:// URL"),
     ];
 
     for (reply, expected) in replies {
@@ -180,15 +180,6 @@ async fn invalid_response_is_reported_without_url_secrets() {
             reader(&[format!("{}/s3cret", mock.url())]).status().await.unwrap_err().to_string();
         assert!(error.contains(expected) && !error.to_lowercase().contains("s3cret"), "{error}");
     }
-}
-
-#[tokio::test]
-async fn redirect_to_a_host_name_with_the_api_key_is_reported_without_it() {
-    let headers = "Location: https://s3cret.rpc.example/status\r\n";
-    let mock = Mock::serve(|_| Reply { headers: headers.to_owned(), ..Reply::new(301, "") });
-
-    let error = reader(&[format!("{}/S3cret", mock.url())]).status().await.unwrap_err().to_string();
-    assert!(error.contains("redirects to another host") && !error.contains("s3cret"), "{error}");
 }
 
 #[tokio::test]

@@ -95,6 +95,7 @@ impl Store {
 
     pub(crate) fn open_with(path: &Path, sync: SyncFile) -> Result<Self, StoreError> {
         directory::check(path)?;
+        directory::load_into_cache(path)?;
         let store = Self::start(path, sync)?;
 
         match store.get(FORMAT_NAMESPACE, FORMAT_KEY)? {

@@ -1,4 +1,4 @@
-//! Homes whose files are on other volumes. Each command runs in its own mount namespace.
+//! Homes on volumes that are late, mounted inside the home, or failing.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -62,4 +62,23 @@ fn keys_that_are_a_mount_point_are_rewritten() {
     let output = run_after(mount, &home, &["keys", "encrypt", "--json"]).assert_success();
 
     assert_eq!(output.replace(' ', "").matches(r#""changed":true"#).count(), 2, "{output}");
+}
+
+#[test]
+#[ignore = "needs root; step: users"]
+fn read_error_does_not_erase_a_database() {
+    let ceremony = ceremony::split();
+    let home = ceremony.home(1);
+
+    for database in ["keys/db", "state/db/db"].map(|file| home.join(file)) {
+        let before = fs::read(&database).unwrap();
+        let mut check = command_of("strace".as_ref());
+        check.args(["-f", "-o", "/dev/null", "-e", "inject=read,pread64:error=EIO:when=2+", "-P"]);
+        check.arg(&database).arg(binary()).args(["config", "check", "--home"]).arg(&home);
+
+        let output = CommandOutput::from(check.output().unwrap());
+
+        assert!(fs::read(&database).unwrap() == before, "{} has changed", database.display());
+        output.assert_exit(3, &["could not read", "Input/output error"]);
+    }
 }

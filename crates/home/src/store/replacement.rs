@@ -40,10 +40,11 @@ impl Store {
             exchange(path)?;
             Ok(directory::move_snapshots(&new_store(path), path)?)
         });
-        drop(self);
 
         // After an error, the spare directory holds the new database instead of the old one.
         let removed = remove_spare_locked(path);
+        // Earlier releases ignore the directory's lock, so keep the old log locked until it is gone.
+        drop(self);
         replaced.and(removed.map_err(E::from))
     }
 
@@ -63,6 +64,8 @@ impl Store {
         verify(&new)?;
 
         self.check_log_alone(path)?;
+        // Reading may have queued writes, which must not reach the old log after it is overwritten.
+        self.shared.db.flush().map_err(|error| StoreError::engine("flush", &error))?;
         Ok(directory::remove_snapshots(path)?)
     }
 

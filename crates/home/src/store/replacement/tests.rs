@@ -1,6 +1,6 @@
 use std::io::Read as _;
 
-use super::super::Batch;
+use super::super::{Batch, MAX_VALUE_BYTES};
 use super::*;
 
 const OLD: &[u8] = b"the old value";
@@ -124,6 +124,22 @@ fn replacement_survives_a_crash_at_every_step() {
             assert!(!path.join(SPARE).exists(), "{step}");
         }
     }
+}
+
+#[test]
+fn log_whose_segments_were_reused_can_be_replaced() {
+    let (_parent, path) = old_store();
+    for round in 0..8 {
+        let store = Store::open(&path).unwrap();
+        for key in 0..80 {
+            let batch = Batch::new().put("other", &[key], &[round; MAX_VALUE_BYTES]);
+            store.commit_blocking(batch).unwrap();
+        }
+    }
+
+    Store::open(&path).unwrap().replace(&path, write, verify).unwrap();
+
+    assert_eq!(value(&path), NEW);
 }
 
 #[test]

@@ -22,8 +22,9 @@ const MAX_SYMLINKS: u8 = 8;
 /// `settings`, only `cosigner.toml` is known to be needed.
 pub fn check_volumes(home: &Home, settings: Option<&Settings>) -> Result<(), Failure> {
     let files = settings.map_or_else(|| vec![home.cosigner_toml()], |it| needed_files(home, it));
+    let units = UNIT_DIRECTORIES.map(Path::new);
     for file in files.iter().filter(|file| !file.exists()) {
-        if let Some(volume) = absent_volume(file, &UNIT_DIRECTORIES.map(Path::new)) {
+        if let Some(volume) = absent_volume(file, &home.cosigner_toml(), &units) {
             return Err(Failure::failed(format!(
                 "{} is on the volume {}, which is not mounted. Mount it, and the service starts by \
                  itself",
@@ -50,13 +51,19 @@ fn needed_files(home: &Home, settings: &Settings) -> Vec<PathBuf> {
     files
 }
 
-/// The mount point of an unmounted volume that would contain `file`.
-fn absent_volume(file: &Path, unit_directories: &[&Path]) -> Option<PathBuf> {
+/// The mount point of an unmounted volume that would contain `file`. A volume on which
+/// `settings_file` exists is in use, whatever its unit says.
+fn absent_volume(file: &Path, settings_file: &Path, unit_directories: &[&Path]) -> Option<PathBuf> {
     let file = real_path(file, MAX_SYMLINKS);
+    let is_in_use = |volume: &Volume| {
+        settings_file.canonicalize().is_ok_and(|it| it.starts_with(&volume.mount_point))
+    };
+
     let units = unit_directories.iter().filter_map(|it| fs::read_dir(it).ok()).flatten().flatten();
     units
         .filter_map(|unit| Volume::read(&unit.path()))
-        .find(|volume| file.starts_with(&volume.mount_point) && !volume.is_mounted())
+        .filter(|volume| file.starts_with(&volume.mount_point))
+        .find(|volume| !volume.is_mounted() && !is_in_use(volume))
         .map(|volume| volume.mount_point)
 }
 
@@ -133,7 +140,8 @@ mod tests {
         }
 
         fn absent_volume(&self, file: &str) -> Option<PathBuf> {
-            absent_volume(&self.root.join(file), &[Path::new("/no such directory"), &self.root])
+            let units = [Path::new("/no such directory"), &self.root];
+            absent_volume(&self.root.join(file), &self.root.join("cosigner.toml"), &units)
         }
     }
 
@@ -172,6 +180,16 @@ mod tests {
             assert_eq!(machine.absent_volume("/proc/home/state"), None);
             assert_eq!(machine.absent_volume("home/state"), None);
         }
+    }
+
+    #[test]
+    fn obsolete_unit_of_the_home_is_ignored() {
+        let machine = Machine::new();
+        machine.declare(Path::new("/dev/removed"), &machine.root);
+        assert_eq!(machine.absent_volume("state").as_ref(), Some(&machine.root));
+
+        fs::write(machine.root.join("cosigner.toml"), "").unwrap();
+        assert_eq!(machine.absent_volume("state"), None);
     }
 
     #[test]

@@ -65,7 +65,7 @@ impl Home {
     /// A home without any chain.
     pub fn bare() -> Self {
         let home = Self::empty();
-        for directory in ["", "state", "state/watermarks"] {
+        for directory in ["", "state"] {
             let path = home.root.join(directory);
             fs::create_dir(&path).unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).unwrap();

@@ -10,6 +10,8 @@
 //! and which write count each must reach.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{Start, WriteCounts};
@@ -33,6 +35,14 @@ pub fn start_standalone(
     home: &Home,
     chains: &mut BTreeMap<ChainId, LoadedChain>,
 ) -> Result<OpenDisk, RollbackError> {
+    // A home for the gRPC service alone is set up by hand, with an empty `state/`.
+    if chains.is_empty() && !home.watermarks().exists() {
+        let created = DirBuilder::new().mode(0o700).create(home.watermarks());
+        created.map_err(|error| {
+            RollbackError::persist(format!("could not create state/watermarks: {error}"))
+        })?;
+    }
+
     let places = BootRecordPlaces::locate(home, None);
     let check = || {
         let judged = Standalone::judge(home, places.clone(), keys_of(chains))?;

@@ -164,6 +164,20 @@ fn service_refuses_a_consensus_key_at_startup() {
     );
 }
 
+/// Without them, nothing shows that its key is a consensus key.
+#[test]
+fn service_does_not_start_in_a_home_that_has_lost_its_watermarks() {
+    let home = Home::with_whole_key([1; 32]);
+    std::fs::remove_dir_all(home.path("state/watermarks")).unwrap();
+    home.write("copy", &STANDARD.encode([1; 32]));
+    home.write("cosigner.toml", "");
+    home.service(&file_key("oops", "copy", "ed25519"));
+
+    let ended = home.start_refused();
+
+    assert!(ended.code == 3 && ended.output.contains("state/watermarks"), "{}", ended.output);
+}
+
 #[test]
 fn service_requires_tls_for_remote_addresses_and_caller_lists() {
     let home = Home::bare();

@@ -9,6 +9,7 @@
 
 mod batch;
 mod buffers;
+mod cached_log;
 mod directory;
 #[cfg(test)]
 mod power_cut;
@@ -28,6 +29,7 @@ use cosigner_core::fs::shell_quote;
 use sled::Db;
 
 use buffers::FreeBuffersOnDrop;
+use cached_log::CachedLog;
 use writer::Writer;
 
 pub use batch::Batch;
@@ -95,7 +97,8 @@ impl Store {
 
     pub(crate) fn open_with(path: &Path, sync: SyncFile) -> Result<Self, StoreError> {
         directory::check(path)?;
-        directory::load_into_cache(path)?;
+        let log = directory::database_file(path);
+        let _cached = CachedLog::read(&log).map_err(|error| StoreError::io("read", &log, error))?;
         let store = Self::start(path, sync)?;
 
         match store.get(FORMAT_NAMESPACE, FORMAT_KEY)? {

@@ -1,7 +1,7 @@
 //! Creates and checks the directory of a store. It is synced on creation, and must stay private.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
-use std::io::{self, BufReader};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -57,16 +57,6 @@ pub(super) fn check(path: &Path) -> Result<(), StoreError> {
         Some(mode) => Err(StoreError::LooseMode { path: path.to_owned(), mode }),
         None => Ok(()),
     }
-}
-
-/// Reads the whole log file, so that sled finds it in the kernel's cache. sled takes a segment that
-/// it cannot read for a torn one, and erases it (sled 0.34 `snapshot.rs`, `advance_snapshot`).
-pub(super) fn load_into_cache(path: &Path) -> Result<(), StoreError> {
-    let file = database_file(path);
-    // Unlike the stack, the reader's buffer is wiped when it is freed.
-    let read =
-        || io::copy(&mut BufReader::with_capacity(1 << 16, File::open(&file)?), &mut io::sink());
-    read().map(drop).map_err(|error| StoreError::io("read", &file, error))
 }
 
 /// Locks the directory while its database is opened or replaced. sled's own lock is on the log file,

@@ -1,0 +1,78 @@
+//! Keeps read errors of the disk away from sled's recovery.
+//!
+//! sled takes a segment that it cannot read for a torn one, and erases it (sled 0.34 `snapshot.rs`,
+//! `advance_snapshot`). The log is therefore read first, and held in the kernel's page cache while
+//! sled opens it. That needs a file system that reads through the page cache.
+
+use std::fs::File;
+use std::io::{self, BufReader, PipeReader};
+use std::path::Path;
+
+use rustix::io::Errno;
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
+
+/// The largest pipe that an unprivileged process gets by default.
+const PIPE_BYTES: usize = 1 << 20;
+/// The log of `keys/` needs 2 to 4. The rest of a longer log is cached, but can be evicted.
+const MAX_PIPES: usize = 32;
+const READ_BYTES: usize = 64 << 10;
+
+/// Holds the pages of a log until it is dropped. The kernel cannot evict a page that a pipe refers
+/// to, and unlike a memory mapping, that needs neither `unsafe` nor a lock limit.
+pub(super) struct CachedLog {
+    _pipes: Vec<PipeReader>,
+}
+
+impl CachedLog {
+    /// Fails if any part of the file cannot be read.
+    pub(super) fn read(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        let pipes = pin(&file);
+
+        // The log may hold shares. Unlike the stack, the reader's buffer is wiped when it is freed.
+        io::copy(&mut BufReader::with_capacity(READ_BYTES, file), &mut io::sink())?;
+        Ok(Self { _pipes: pipes })
+    }
+}
+
+/// Puts as much of the file into pipes as the kernel allows, and leaves its position unchanged.
+fn pin(file: &File) -> Vec<PipeReader> {
+    let (mut pipes, mut offset) = (Vec::new(), 0);
+    while pipes.len() < MAX_PIPES {
+        let Ok((reader, writer)) = io::pipe() else { break };
+        // A smaller pipe still holds a part.
+        let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
+        pipes.push(reader);
+
+        loop {
+            match splice(file, Some(&mut offset), &writer, None, PIPE_BYTES, SpliceFlags::NONBLOCK)
+            {
+                Err(Errno::AGAIN) => break,
+                Ok(0) | Err(_) => return pipes,
+                Ok(_) => {}
+            }
+        }
+    }
+    pipes
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    #[test]
+    fn pipes_refer_to_every_page_of_the_log() {
+        let content: Vec<u8> = (0..=250).cycle().take(2 * PIPE_BYTES + 1000).collect();
+        let log = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&log, &content).unwrap();
+
+        let mut held = Vec::new();
+        for mut pipe in pin(&File::open(&log).unwrap()) {
+            pipe.read_to_end(&mut held).unwrap();
+        }
+
+        assert!(held == content, "{} of {} bytes", held.len(), content.len());
+    }
+}

@@ -69,16 +69,18 @@ fn keys_that_are_a_mount_point_are_rewritten() {
 fn read_error_does_not_erase_a_database() {
     let ceremony = ceremony::split();
     let home = ceremony.home(1);
+    let databases = ["keys/db", "state/db/db"].map(|file| home.join(file));
+    let faults = ["inject=read,pread64:error=EIO:when=2+", "inject=splice:error=EIO:when=1"];
 
-    for database in ["keys/db", "state/db/db"].map(|file| home.join(file)) {
-        let before = fs::read(&database).unwrap();
+    for (database, fault) in databases.iter().flat_map(|it| faults.map(|fault| (it, fault))) {
+        let before = fs::read(database).unwrap();
         let mut check = command_of("strace".as_ref());
-        check.args(["-f", "-o", "/dev/null", "-e", "inject=read,pread64:error=EIO:when=2+", "-P"]);
-        check.arg(&database).arg(binary()).args(["config", "check", "--home"]).arg(&home);
+        check.args(["-f", "-o", "/dev/null", "-e", fault, "-P"]).arg(database);
+        check.arg(binary()).args(["config", "check", "--home"]).arg(&home);
 
         let output = CommandOutput::from(check.output().unwrap());
 
-        assert!(fs::read(&database).unwrap() == before, "{} has changed", database.display());
+        assert!(fs::read(database).unwrap() == before, "{} has changed", database.display());
         output.assert_exit(3, &["could not read", "Input/output error"]);
     }
 }

@@ -27,7 +27,7 @@ impl CachedLog {
     /// Fails if any part of the file cannot be read.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
-        let pipes = pin(&file);
+        let pipes = pin(&file)?;
 
         // The log may hold shares. Unlike the stack, the reader's buffer is wiped when it is freed.
         io::copy(&mut BufReader::with_capacity(READ_BYTES, file), &mut io::sink())?;
@@ -36,7 +36,7 @@ impl CachedLog {
 }
 
 /// Puts as much of the file into pipes as the kernel allows, and leaves its position unchanged.
-fn pin(file: &File) -> Vec<PipeReader> {
+fn pin(file: &File) -> io::Result<Vec<PipeReader>> {
     let (mut pipes, mut offset) = (Vec::new(), 0);
     while pipes.len() < MAX_PIPES {
         let Ok((reader, writer)) = io::pipe() else { break };
@@ -48,12 +48,14 @@ fn pin(file: &File) -> Vec<PipeReader> {
             match splice(file, Some(&mut offset), &writer, None, PIPE_BYTES, SpliceFlags::NONBLOCK)
             {
                 Err(Errno::AGAIN) => break,
-                Ok(0) | Err(_) => return pipes,
-                Ok(_) => {}
+                // A system call filter or the file system may not allow `splice`.
+                Ok(0) | Err(Errno::PERM | Errno::INVAL | Errno::NOSYS) => return Ok(pipes),
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(errno) => return Err(errno.into()),
             }
         }
     }
-    pipes
+    Ok(pipes)
 }
 
 #[cfg(test)]
@@ -69,7 +71,7 @@ mod tests {
         std::fs::write(&log, &content).unwrap();
 
         let mut held = Vec::new();
-        for mut pipe in pin(&File::open(&log).unwrap()) {
+        for mut pipe in pin(&File::open(&log).unwrap()).unwrap() {
             pipe.read_to_end(&mut held).unwrap();
         }
 

@@ -1,8 +1,10 @@
 //! Tests the gRPC signing service of a real process with a gRPC client. The service signs arbitrary
 //! payloads with keys of its own, so it must never offer a consensus key.
 
+use std::fs::{self, DirBuilder};
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -167,15 +169,22 @@ fn service_refuses_a_consensus_key_at_startup() {
 /// Without them, nothing shows that its key is a consensus key.
 #[test]
 fn service_does_not_start_in_a_home_that_has_lost_its_watermarks() {
-    let home = Home::with_whole_key([1; 32]);
-    std::fs::remove_dir_all(home.path("state/watermarks")).unwrap();
-    home.write("copy", &STANDARD.encode([1; 32]));
-    home.write("cosigner.toml", "");
-    home.service(&file_key("oops", "copy", "ed25519"));
+    for (lost, is_identity_lost) in [("state/watermarks", true), ("state", false)] {
+        let home = Home::with_whole_key([1; 32]);
+        fs::remove_dir_all(home.path(lost)).unwrap();
+        DirBuilder::new().recursive(true).mode(0o700).create(home.path("state")).unwrap();
+        if is_identity_lost {
+            fs::remove_file(home.path("identity.json")).unwrap();
+        }
+        home.write("copy", &STANDARD.encode([1; 32]));
+        home.write("cosigner.toml", "");
+        home.service(&file_key("oops", "copy", "ed25519"));
 
-    let ended = home.start_refused();
-
-    assert!(ended.code == 3 && ended.output.contains("state/watermarks"), "{}", ended.output);
+        for ended in [home.check(), home.start_refused()] {
+            assert_eq!(ended.code, 3, "{}", ended.output);
+            assert!(ended.output.contains("cannot recognise its consensus"), "{}", ended.output);
+        }
+    }
 }
 
 #[test]

@@ -10,8 +10,7 @@
 //! and which write count each must reach.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt as _;
 
 use cosigner_core::recovery::UnservedWatermark;
@@ -36,8 +35,9 @@ pub fn start_standalone(
     home: &Home,
     chains: &mut BTreeMap<ChainId, LoadedChain>,
 ) -> Result<OpenDisk, RollbackError> {
-    if chains.is_empty() {
-        complete_new_home(home).map_err(|error| {
+    // Loading has shown that this is a new home for the gRPC service alone.
+    if chains.is_empty() && !home.watermarks().exists() {
+        DirBuilder::new().mode(0o700).create(home.watermarks()).map_err(|error| {
             RollbackError::persist(format!("could not create state/watermarks: {error}"))
         })?;
     }
@@ -71,18 +71,6 @@ pub fn start_standalone(
         boot_record: BootRecordWriter::new(current, previous, home.watermarks()),
         places,
     })
-}
-
-/// Creates the directory of the watermarks in a home for the gRPC service alone, which is set up by
-/// hand with an empty `state/`. Any other home has lost that directory, and with it the list of the
-/// consensus keys that the service must refuse.
-fn complete_new_home(home: &Home) -> io::Result<()> {
-    for entry in fs::read_dir(home.state())? {
-        if !matches!(entry?.file_name().to_str(), Some("lock" | "lost+found")) {
-            return Ok(());
-        }
-    }
-    DirBuilder::new().mode(0o700).create(home.watermarks())
 }
 
 /// Marks every key as left out, after the last chain was removed from the settings. The signer
@@ -184,6 +172,7 @@ fn count_start(Standalone { home, places, .. }: &Standalone) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::path::Path;
 
     use cosigner_core::types::{Height, KeyId, UnixMillis};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use cosigner_core::types::{ChainId, KeyId, PublicKey};
 use cosigner_core::watermark::{self, Fault, FileError, Stored};
@@ -50,6 +51,9 @@ pub(super) fn open(
     let listed = listed.map(|(chain, key)| (chain, &key.public_key));
     let consensus = ConsensusKeys::new(own.chain(listed)).with_watermarks(watermarked_keys(home)?);
     let consensus = Arc::new(consensus);
+    if membership.is_none() && !home.watermarks().exists() {
+        check_is_new(home)?;
+    }
 
     for key in &settings.keys {
         if let Some(pinned) = &key.public_key {
@@ -93,6 +97,25 @@ pub(super) fn open(
     let identity =
         settings.tls.as_ref().map(|tls| ServiceIdentity::read(&tls.certificate, &tls.key));
     Ok(LoadedService { listen: settings.listen, identity: identity.transpose()?, keys })
+}
+
+/// Refuses a home without watermarks, unless it was set up by hand for the service alone. Nothing
+/// else would show which keys a previous signer had.
+fn check_is_new(home: &Home) -> Result<(), LoadError> {
+    let is_unused = |entry: io::Result<fs::DirEntry>| {
+        entry.is_ok_and(|entry| matches!(entry.file_name().to_str(), Some("lock" | "lost+found")))
+    };
+    let is_state_empty = fs::read_dir(home.state()).is_ok_and(|mut entries| entries.all(is_unused));
+    if is_state_empty && !home.identity_json().exists() {
+        return Ok(());
+    }
+
+    Err(LoadError::Refused(format!(
+        "{} is missing from a home directory that was used before, so [service] cannot recognise \
+         its consensus keys. Give the service a new home directory with an empty state/, and never \
+         a consensus key",
+        home.watermarks().display()
+    )))
 }
 
 /// Returns the key of every watermark in the home, including those of unconfigured chains.

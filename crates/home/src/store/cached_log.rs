@@ -49,7 +49,10 @@ fn pin(file: &File) -> io::Result<Vec<PipeReader>> {
             {
                 Err(Errno::AGAIN) => break,
                 // A system call filter or the file system may not allow `splice`.
-                Ok(0) | Err(Errno::PERM | Errno::INVAL | Errno::NOSYS) => return Ok(pipes),
+                Ok(0)
+                | Err(
+                    Errno::PERM | Errno::ACCESS | Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP,
+                ) => return Ok(pipes),
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(errno) => return Err(errno.into()),
             }

@@ -169,15 +169,17 @@ fn service_refuses_a_consensus_key_at_startup() {
 /// Without them, nothing shows that its key is a consensus key.
 #[test]
 fn service_does_not_start_in_a_home_that_has_lost_its_watermarks() {
-    for (lost, is_identity_lost) in [("state/watermarks", true), ("state", false)] {
+    for (lost, identity, settings) in [
+        ("state/watermarks", "unused.json", ""),
+        ("state", "identity.json", ""),
+        ("state", "noise.json", "[noise]\nidentity = \"noise.json\"\n"),
+    ] {
         let home = Home::with_whole_key([1; 32]);
         fs::remove_dir_all(home.path(lost)).unwrap();
         DirBuilder::new().recursive(true).mode(0o700).create(home.path("state")).unwrap();
-        if is_identity_lost {
-            fs::remove_file(home.path("identity.json")).unwrap();
-        }
+        fs::rename(home.path("identity.json"), home.path(identity)).unwrap();
         home.write("copy", &STANDARD.encode([1; 32]));
-        home.write("cosigner.toml", "");
+        home.write("cosigner.toml", settings);
         home.service(&file_key("oops", "copy", "ed25519"));
 
         for ended in [home.check(), home.start_refused()] {

@@ -174,6 +174,9 @@ pub fn load_with(home: &Home, mut settings: Settings) -> Result<Loaded, LoadErro
         chains.insert(chain.id.clone(), LoadedChain { settings, public_key, key, watermark });
     }
 
+    if settings.service.is_some() && membership.is_none() && !home.watermarks().exists() {
+        service::check_is_new(home, &settings.noise_identity)?;
+    }
     let service = match &settings.service {
         Some(service_settings) => Some(service::open(
             home,

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, io};
@@ -51,9 +52,6 @@ pub(super) fn open(
     let listed = listed.map(|(chain, key)| (chain, &key.public_key));
     let consensus = ConsensusKeys::new(own.chain(listed)).with_watermarks(watermarked_keys(home)?);
     let consensus = Arc::new(consensus);
-    if membership.is_none() && !home.watermarks().exists() {
-        check_is_new(home)?;
-    }
 
     for key in &settings.keys {
         if let Some(pinned) = &key.public_key {
@@ -99,14 +97,16 @@ pub(super) fn open(
     Ok(LoadedService { listen: settings.listen, identity: identity.transpose()?, keys })
 }
 
-/// Refuses a home without watermarks, unless it was set up by hand for the service alone. Nothing
-/// else would show which keys a previous signer had.
-fn check_is_new(home: &Home) -> Result<(), LoadError> {
+/// Refuses a standalone home without watermarks, unless it was set up by hand for the service
+/// alone. Nothing else would show which keys a previous signer had.
+pub(super) fn check_is_new(home: &Home, noise_identity: &Path) -> Result<(), LoadError> {
     let is_unused = |entry: io::Result<fs::DirEntry>| {
         entry.is_ok_and(|entry| matches!(entry.file_name().to_str(), Some("lock" | "lost+found")))
     };
     let is_state_empty = fs::read_dir(home.state()).is_ok_and(|mut entries| entries.all(is_unused));
-    if is_state_empty && !home.identity_json().exists() {
+    let is_absent =
+        |path: &Path| path.symlink_metadata().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+    if is_state_empty && is_absent(&home.identity_json()) && is_absent(noise_identity) {
         return Ok(());
     }
 

@@ -1,6 +1,7 @@
 //! Homes on volumes that are late, mounted inside the home, or failing.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
@@ -82,5 +83,24 @@ fn read_error_does_not_erase_a_database() {
 
         assert!(fs::read(database).unwrap() == before, "{} has changed", database.display());
         output.assert_exit(3, &["could not read", "Input/output error"]);
+    }
+}
+
+#[test]
+#[ignore = "needs root; step: users"]
+fn start_opens_the_databases_and_warns_if_it_cannot_pin_them() {
+    let ceremony = ceremony::split();
+    // This ends each start after the databases have been opened.
+    let _taken = TcpListener::bind(ceremony.address(0)).unwrap();
+
+    for (fault, warns) in [("error=EACCES", true), ("error=EINTR:when=1", false)] {
+        let mut start = command_of("strace".as_ref());
+        start.args(["-f", "-o", "/dev/null", "-e", &format!("inject=splice:{fault}")]);
+        start.arg(binary()).args(["start", "--ops-listen", "", "--home"]).arg(ceremony.home(1));
+
+        let output = CommandOutput::from(start.output().unwrap());
+
+        output.assert_exit(2, &["Address already in use"]);
+        assert_eq!(output.stderr.contains("denies splice"), warns, "{}", output.stderr);
     }
 }

@@ -53,7 +53,7 @@ pub use open::{Backends, OpenError};
 pub use permit::Permit;
 pub use secret_file::{SecretFileError, read as read_secret_file};
 pub use service::{
-    ConsensusKeys, DIGEST_BYTES, NotADigest, ServiceKey, ServiceKeyError, ServiceMessage, ToSign,
+    ConsensusKeys, DIGEST_BYTES, PayloadError, ServiceKey, ServiceKeyError, ServiceMessage, ToSign,
 };
 pub use source::{AwsKmsSource, FileSource, Pin, Pkcs11Source, Source, Token, VaultSource};
 #[cfg(fuzzing)]

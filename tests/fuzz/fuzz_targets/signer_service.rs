@@ -7,6 +7,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::LazyLock;
 
+use cosigner::privval::VoteEncoding;
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
 use cosigner_daemon::service::{GetKeyRequest, Kind, SignRequest};
 use cosigner_engine::signing::KeyFault;
@@ -64,10 +65,11 @@ static KEYS: LazyLock<Vec<(Algorithm, Private, ServiceKey)>> = LazyLock::new(|| 
 /// Signs a payload with each key that accepts it.
 fn payload(bytes: &[u8]) {
     for (algorithm, private, receipt) in KEYS.iter() {
-        let Ok(message) = receipt.message(bytes.to_vec()) else {
-            assert!(*algorithm == Algorithm::Secp256k1Eth && bytes.len() != 32);
-            continue;
-        };
+        let is_refused = (*algorithm == Algorithm::Secp256k1Eth && bytes.len() != 32)
+            || VoteEncoding::parse_any(bytes).is_ok();
+        let message = receipt.message(bytes.to_vec());
+        assert_eq!(message.is_err(), is_refused);
+        let Ok(message) = message else { continue };
 
         for (_, _, other) in KEYS.iter().filter(|(other, ..)| other != algorithm) {
             let refused = message.to_sign(other.public_key());

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cosigner::privval::delimited;
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use k256::ecdsa::signature::hazmat::PrehashVerifier as _;
 use k256::ecdsa::{RecoveryId, Signature as Ecdsa, VerifyingKey as Secp256k1};
@@ -128,6 +129,12 @@ async fn service_errors_use_the_codes_and_messages_that_clients_expect() {
     for payload in [None, Some(service::pb::Payload { kind: None })] {
         let refused = client.sign_payload("zz", payload).await;
         assert_refused(refused, Code::InvalidArgument, missing);
+    }
+
+    let prevote = delimited(b"\x08\x01\x11\x07\0\0\0\0\0\0\0\x2a\x02\x08\x01\x32\x07other-1");
+    for key in ["zz", "b"] {
+        let text = "payload is a CometBFT vote or proposal, which the service never signs";
+        assert_refused(client.sign(key, &prevote).await, Code::InvalidArgument, text);
     }
 
     client.sign("zz", b"m").await.unwrap();

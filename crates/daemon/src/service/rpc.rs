@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use cosigner_core::types::{Algorithm, PublicKey};
 use cosigner_engine::log::{info, warn};
-use cosigner_home::backend::{DIGEST_BYTES, NotADigest};
+use cosigner_home::backend::{DIGEST_BYTES, PayloadError};
 use cosigner_net::peer::RefusalLog;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
@@ -121,7 +121,7 @@ async fn sign(entry: &Entry, payload: Option<Kind>, started: Instant) -> Result<
         return Err(too_long(MAX_PAYLOAD_BYTES));
     }
     if entry.facts.algorithm == Algorithm::Secp256k1Eth && payload.len() != DIGEST_BYTES {
-        return Err(Status::invalid_argument(NotADigest.to_string()));
+        return Err(Status::invalid_argument(PayloadError::NotADigest.to_string()));
     }
 
     let deadline = started + SIGN_TIMEOUT;

@@ -4,11 +4,13 @@
 //! payload reaches a key only as a [`ServiceMessage`]. Only a [`ServiceKey`] can create one, and a
 //! [`ServiceKey`] exists only for a public key that no chain uses.
 //!
-//! The check covers the chains that this home directory knows from its settings and watermarks. It
-//! cannot detect that another signer uses the key for a chain.
+//! That check covers only the chains that this home directory knows from its settings and
+//! watermarks. The key may belong to another signer, so no vote or proposal becomes a
+//! [`ServiceMessage`] either. A secp256k1eth key signs digests, in which a vote cannot be recognised.
 
 use std::collections::BTreeMap;
 
+use cosigner_core::privval::VoteEncoding;
 use cosigner_core::types::{Algorithm, ChainId, InvalidKey, KeyId, PublicKey, Signature, Verifier};
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
@@ -87,9 +89,14 @@ pub enum ServiceKeyError {
     InvalidKey(#[from] InvalidKey),
 }
 
+/// Why a payload is not signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("ECDSA_SECP256K1ETH payload must be a 32-byte digest")]
-pub struct NotADigest;
+pub enum PayloadError {
+    #[error("ECDSA_SECP256K1ETH payload must be a 32-byte digest")]
+    NotADigest,
+    #[error("payload is a CometBFT vote or proposal, which the service never signs")]
+    Consensus,
+}
 
 /// Returns every public key whose owner can also sign for `key`. The same point under another
 /// algorithm has the same private key. The negated point is equivalent too: a signature (r, s) by
@@ -163,15 +170,19 @@ impl ServiceKey {
         &self.public_key
     }
 
-    /// Accepts a payload for signing with this key. Fails if the key is secp256k1eth and the
-    /// payload is not a 32-byte digest.
-    pub fn message(&self, payload: Vec<u8>) -> Result<ServiceMessage<'_>, NotADigest> {
+    /// Accepts a payload for signing with this key.
+    pub fn message(&self, payload: Vec<u8>) -> Result<ServiceMessage<'_>, PayloadError> {
         let wants_digest = self.public_key.algorithm() == Algorithm::Secp256k1Eth;
         if wants_digest && payload.len() != DIGEST_BYTES {
-            Err(NotADigest)
-        } else {
-            Ok(ServiceMessage { key: self, payload })
+            return Err(PayloadError::NotADigest);
         }
+        // A node verifies only sign bytes that it has encoded itself, so an exact match is enough.
+        // The wider check of raw bytes would refuse some ordinary payloads.
+        if VoteEncoding::parse_any(&payload).is_ok() {
+            return Err(PayloadError::Consensus);
+        }
+
+        Ok(ServiceMessage { key: self, payload })
     }
 }
 
@@ -184,7 +195,7 @@ impl ServiceMessage<'_> {
         match key.algorithm() {
             Algorithm::Secp256k1Eth => {
                 let digest = self.payload.as_slice().try_into().map(ToSign::Digest);
-                digest.map_err(|_| KeyFault::Other(NotADigest.to_string()))
+                digest.map_err(|_| KeyFault::Other(PayloadError::NotADigest.to_string()))
             }
             algorithm => Ok(ToSign::new(algorithm, &self.payload)),
         }
@@ -218,9 +229,9 @@ impl<'m> ToSign<'m> {
 
 #[cfg(test)]
 mod tests {
-    use k256::ecdsa::SigningKey;
-
-    use k256::ecdsa::Signature as Ecdsa;
+    use cosigner_core::privval::{BlockId, Fields, Proposal, Vote, VoteKind, delimited};
+    use cosigner_core::types::{Height, Round, Timestamp};
+    use k256::ecdsa::{Signature as Ecdsa, SigningKey};
 
     use super::*;
 
@@ -292,6 +303,31 @@ mod tests {
     }
 
     #[test]
+    fn service_key_signs_no_vote_or_proposal_of_an_unknown_chain() {
+        let chain = ChainId::new("another-signers-1").unwrap();
+        let (height, round) = (Height::new(7).unwrap(), Round::new(0).unwrap());
+        let timestamp = Timestamp::new(1_704_164_645, 6).unwrap();
+        let block_id = BlockId::new(Some([1; 32]), 1, Some([2; 32]));
+        let vote = |kind, block_id| Fields::Vote(Vote { kind, height, round, block_id, timestamp });
+        let messages = [
+            vote(VoteKind::Prevote, None),
+            vote(VoteKind::Precommit, block_id.clone()),
+            Fields::Proposal(Proposal { height, round, pol_round: -1, block_id, timestamp }),
+        ];
+
+        for key in [ed25519(1), secp256k1(Algorithm::Secp256k1, 1)] {
+            let key = ServiceKey::new(key, &ConsensusKeys::default()).unwrap();
+            for encoding in VoteEncoding::ALL {
+                for fields in &messages {
+                    let refused = key.message(encoding.sign_bytes(&chain, fields)).err();
+                    assert_eq!(refused, Some(PayloadError::Consensus), "{encoding} {fields:?}");
+                }
+            }
+            assert!(key.message(delimited(b"\x08\x01\x12\x05price")).is_ok(), "other protobuf");
+        }
+    }
+
+    #[test]
     fn service_message_cannot_be_signed_with_another_key() {
         let no_chains = ConsensusKeys::default();
         let key = ServiceKey::new(ed25519(1), &no_chains).unwrap();
@@ -315,7 +351,7 @@ mod tests {
         assert_eq!(message.to_sign(&eth).unwrap(), ToSign::Digest([7; 32]));
 
         for length in [0, 31, 33, 64] {
-            assert!(matches!(key.message(vec![7; length]), Err(NotADigest)));
+            assert!(matches!(key.message(vec![7; length]), Err(PayloadError::NotADigest)));
         }
     }
 

@@ -11,6 +11,8 @@ mod request;
 mod vote_encoding;
 mod wire;
 
+#[doc(hidden)]
+pub use canonical::is_vote_or_proposal;
 pub use canonical::{
     CanonicalError, extension_sign_bytes, extension_sign_bytes_len, parse_sign_bytes, sign_bytes,
 };

@@ -167,6 +167,22 @@ pub fn parse_sign_bytes(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalErro
     }
 }
 
+/// Whether `bytes` are exactly the sign bytes of some chain's vote or proposal. Unlike the parsers,
+/// this checks no ranges, because another implementation may allow more than we sign.
+pub fn is_vote_or_proposal(bytes: &[u8]) -> bool {
+    fn exactly<M: prost::Message + Default>(bytes: &[u8]) -> Option<M> {
+        let message = M::decode_length_delimited(bytes).ok()?;
+        (message.encode_length_delimited_to_vec() == bytes).then_some(message)
+    }
+    let is = |kind: i32, expected: u64| u64::try_from(kind) == Ok(expected);
+
+    exactly::<CanonicalVote>(bytes).is_some_and(|vote| {
+        (is(vote.r#type, TYPE_PREVOTE) || is(vote.r#type, TYPE_PRECOMMIT))
+            && !vote.chain_id.is_empty()
+    }) || exactly::<CanonicalProposal>(bytes)
+        .is_some_and(|proposal| is(proposal.r#type, TYPE_PROPOSAL) && !proposal.chain_id.is_empty())
+}
+
 /// Reads sign bytes in any encoding, and returns the encoding with them.
 fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), CanonicalError> {
     let mut body = bytes;

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::sync::LazyLock;
 
-use cosigner::privval::VoteEncoding;
+use cosigner::privval::{VoteEncoding, is_vote_or_proposal};
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
 use cosigner_daemon::service::{GetKeyRequest, Kind, SignRequest};
 use cosigner_engine::signing::KeyFault;
@@ -64,9 +64,11 @@ static KEYS: LazyLock<Vec<(Algorithm, Private, ServiceKey)>> = LazyLock::new(|| 
 
 /// Signs a payload with each key that accepts it.
 fn payload(bytes: &[u8]) {
+    assert!(is_vote_or_proposal(bytes) || VoteEncoding::parse_any(bytes).is_err());
+
     for (algorithm, private, receipt) in KEYS.iter() {
         let is_refused = (*algorithm == Algorithm::Secp256k1Eth && bytes.len() != 32)
-            || VoteEncoding::parse_any(bytes).is_ok();
+            || is_vote_or_proposal(bytes);
         let message = receipt.message(bytes.to_vec());
         assert_eq!(message.is_err(), is_refused);
         let Ok(message) = message else { continue };

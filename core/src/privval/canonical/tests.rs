@@ -132,7 +132,28 @@ fn sign_bytes_parser_rejects_non_canonical_input() {
     );
 }
 
+#[test]
+fn vote_or_proposal_is_recognised_beyond_the_ranges_of_the_parsers() {
+    let is = |pieces: &[&str]| is_vote_or_proposal(&delimited(&bytes(pieces)));
+    let (height, time) = ("110100000000000000", "2a020801");
+
+    assert!(is(&["0801", height, "190000008000000000", time, "320161"]), "round 2^31");
+    assert!(is(&["0802", height, time, "3202610a"]), "a control character in the chain ID");
+    assert!(is(&["0820", height, "3a0161"]), "a proposal without a timestamp");
+
+    assert!(!is(&["0803", height, time, "320161"]), "another type");
+    assert!(!is(&["0801", height]) && !is(&["0820", height]), "no chain ID");
+    assert!(!is(&["0801", height, time, "320161", "4801"]), "another field");
+}
+
 proptest! {
+    #[test]
+    fn sign_bytes_in_every_encoding_are_a_vote_or_proposal(fields in any_fields()) {
+        for encoding in VoteEncoding::ALL {
+            prop_assert!(is_vote_or_proposal(&encoding.sign_bytes(&chain(), &fields)));
+        }
+    }
+
     #[test]
     fn canonical_sign_bytes_round_trip(fields in any_fields()) {
         let written = sign_bytes(&chain(), &fields);

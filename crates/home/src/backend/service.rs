@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use cosigner_core::privval::VoteEncoding;
+use cosigner_core::privval::is_vote_or_proposal;
 use cosigner_core::types::{Algorithm, ChainId, InvalidKey, KeyId, PublicKey, Signature, Verifier};
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
@@ -178,7 +178,7 @@ impl ServiceKey {
         }
         // A node verifies only sign bytes that it has encoded itself, so an exact match is enough.
         // The wider check of raw bytes would refuse some ordinary payloads.
-        if VoteEncoding::parse_any(&payload).is_ok() {
+        if is_vote_or_proposal(&payload) {
             return Err(PayloadError::Consensus);
         }
 
@@ -229,7 +229,9 @@ impl<'m> ToSign<'m> {
 
 #[cfg(test)]
 mod tests {
-    use cosigner_core::privval::{BlockId, Fields, Proposal, Vote, VoteKind, delimited};
+    use cosigner_core::privval::{
+        BlockId, Fields, Proposal, Vote, VoteEncoding, VoteKind, delimited,
+    };
     use cosigner_core::types::{Height, Round, Timestamp};
     use k256::ecdsa::{Signature as Ecdsa, SigningKey};
 

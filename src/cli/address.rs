@@ -1,8 +1,9 @@
 //! `address`, and the formatting and parsing of keys, addresses and chain IDs for other commands.
 
+use cosigner_home::Home;
+use cosigner_home::commands::state::{no_chain, unknown_chain};
 use cosigner_home::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
-use cosigner_home::state::{no_chain, unknown_chain};
-use cosigner_home::{Home, consensus_keys};
+use cosigner_home::load::consensus_keys;
 
 use crate::cli::Failure;
 use crate::privval::Version;

@@ -1,5 +1,5 @@
 //! The shared flags and reports of the commands that create home directories, such as `split-key`
-//! and `init`. [`cosigner_home::provision`] does the writing.
+//! and `init`. [`cosigner_home::commands::provision`] does the writing.
 
 mod flags;
 mod key_list;

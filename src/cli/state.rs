@@ -1,5 +1,5 @@
 //! The `state` commands, which show or change watermarks. This file has `state show`, `state init`
-//! and the shared text. All decisions are made in [`cosigner_home::state`].
+//! and the shared text. All decisions are made in [`cosigner_home::commands::state`].
 
 mod ceiling;
 mod export;
@@ -15,10 +15,11 @@ use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use cosigner_daemon::commands::{recovery_hint, stopped_home};
+use cosigner_home::Home;
+use cosigner_home::commands::state::{HANDED_OVER_HINT, Init, describe_hrs, describe_mark};
 use cosigner_home::config::{ChainSettings, ConfigError, Overrides};
+use cosigner_home::load::{LoadError, LockedState, consensus_keys, lock_state};
 use cosigner_home::rollback::record_rollback;
-use cosigner_home::state::{HANDED_OVER_HINT, Init, describe_hrs, describe_mark};
-use cosigner_home::{Home, LoadError, LockedState, consensus_keys, lock_state};
 use cosigner_monitor::key_state_code;
 
 use crate::cli::address::chain_id;
@@ -252,7 +253,7 @@ fn init(home: &Home, args: &InitArgs) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let stopped = stopped_home(home, &locked, note);
     let Init { chain, record, is_changed } =
-        cosigner_home::state::init(stopped, args.chain_id.as_ref(), args.height)?;
+        cosigner_home::commands::state::init(stopped, args.chain_id.as_ref(), args.height)?;
     if !is_changed {
         return unchanged_watermark(chain, &record);
     }

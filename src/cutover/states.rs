@@ -1,7 +1,7 @@
 //! Interprets the old signer's state files, as `begin` will.
 
 use cosigner_engine::sign_state::read_state;
-use cosigner_home::state::is_valid_signature;
+use cosigner_home::commands::state::is_valid_signature;
 
 use super::Result;
 use super::request::{Program, Request, Signer};

@@ -12,9 +12,10 @@ use cosigner_engine::history::{History, HistoryEvent};
 use cosigner_engine::signing::{
     ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo,
 };
+use cosigner_home::Home;
 use cosigner_home::config::{Bech32Prefix, GiveUp, KeySource};
+use cosigner_home::load::{LoadedChain, LoadedKey};
 use cosigner_home::rollback::Watermarks;
-use cosigner_home::{Home, LoadedChain, LoadedKey};
 use cosigner_monitor::SharedDurations;
 use tokio::sync::mpsc::UnboundedSender;
 

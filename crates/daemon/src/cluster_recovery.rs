@@ -15,14 +15,15 @@ use cosigner_core::fs::{remove_secret, replace_private};
 use cosigner_core::types::MemberId;
 use cosigner_engine::custody::cluster_recovery::{Offer, Plan, PlanError};
 use cosigner_engine::protocol::Identity;
+use cosigner_home::Home;
+use cosigner_home::addition::store_recovery;
 use cosigner_home::config::render_cluster;
+use cosigner_home::directory::write_approval;
 use cosigner_home::failure::Failure;
+use cosigner_home::identities::write_certificates;
+use cosigner_home::load::{KnownMembers, LoadError, LockedState, known_members, open_keys};
 use cosigner_home::rollback::{PersistError, RollbackError, StoppedDisk};
 use cosigner_home::store::Store;
-use cosigner_home::{
-    Home, KnownMembers, LoadError, LockedState, known_members, open_keys, store_recovery,
-    write_approval, write_certificates,
-};
 
 use self::keys::HomeKeys;
 use crate::clock::wall;

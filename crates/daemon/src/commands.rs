@@ -1,5 +1,5 @@
 //! The parts of commands that need Raft, the control socket or the running process. The `state`
-//! commands themselves are in [`cosigner_home::state`].
+//! commands themselves are in [`cosigner_home::commands::state`].
 
 mod approve;
 mod launch;
@@ -7,10 +7,11 @@ mod launch;
 use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::ledger::RecoveryStop;
 use cosigner_engine::protocol::SettledSignature;
-use cosigner_home::hooks::Note;
-use cosigner_home::state::{Host, StoppedHome};
+use cosigner_home::Home;
+use cosigner_home::commands::hooks::Note;
+use cosigner_home::commands::state::{Host, StoppedHome};
+use cosigner_home::load::LockedState;
 use cosigner_home::store::Store;
-use cosigner_home::{Home, LockedState};
 use cosigner_monitor::{RECOVERED_KEY, recovery_advice};
 
 use crate::raft::{read_settled_signatures, remove_settled_signatures};

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use cosigner_engine::call::CallError;
 use cosigner_engine::log::{error, info, warn};
 use cosigner_home::config::Callers;
-use cosigner_home::{LoadedService, LoadedServiceKey};
+use cosigner_home::load::{LoadedService, LoadedServiceKey};
 use cosigner_monitor::{KeyFaultStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;

@@ -11,10 +11,12 @@ use cosigner_core::watermark::{Fault, FileError, Refusal};
 use cosigner_engine::key_state::CommandFailure;
 use cosigner_engine::signing::KeyFault;
 
+use crate::addition::AdditionError;
 use crate::backend::{FileKeyError, OpenError, SecretFileError};
 use crate::config::ConfigError;
-use crate::home::{AdditionError, LoadError, NoiseIdentityError, ServiceIdentityError};
+use crate::identities::{NoiseIdentityError, ServiceIdentityError};
 use crate::keystore::KeystoreError;
+use crate::load::LoadError;
 use crate::rollback::RollbackError;
 use crate::store::StoreError;
 
@@ -237,7 +239,7 @@ mod tests {
     use cosigner_core::types::ChainId;
 
     use super::*;
-    use crate::home::HomeError;
+    use crate::directory::HomeError;
 
     #[test]
     fn full_disk_exits_as_a_failure_not_a_refusal() {

@@ -39,7 +39,7 @@ use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::Start;
 use cosigner_core::types::UnixMillis;
 
-use crate::home::Loaded;
+use crate::load::Loaded;
 
 pub use boot_record_writer::BootRecordWriter;
 pub use command::StoppedDisk;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use cosigner_engine::chain::RpcUrl;
 use cosigner_engine::custody::AbortCheck;
 use cosigner_home::Home;
-use cosigner_home::state::{Begin, BeginFrom, chosen_key};
+use cosigner_home::commands::state::{Begin, BeginFrom, chosen_key};
 
 use crate::cli::address::chain_id;
 use crate::cli::chains::request::{Client, RepeatArgs};

@@ -6,7 +6,7 @@ use cosigner_engine::call::CallError;
 use cosigner_engine::custody::ChainAction;
 use cosigner_engine::key_state::{Command, Conclusion, Progress, Prompt, Request};
 use cosigner_home::Home;
-use cosigner_home::state::has_state;
+use cosigner_home::commands::state::has_state;
 
 use crate::cli::common::approval::{ask_operator, confirm};
 use crate::cli::common::files::Output;

@@ -6,8 +6,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use cosigner_engine::chain::{RpcUrl, RpcUrls};
+use cosigner_home::Home;
 use cosigner_home::config::Overrides;
-use cosigner_home::{AddedChain, Home, read_noise_identity};
+use cosigner_home::identities::read_noise_identity;
+use cosigner_home::settings::AddedChain;
 use cosigner_net::node::{Address, ProbeResult, probe};
 use cosigner_net::rpc::{RpcClient, block_on};
 use futures_util::future::{join, join_all};

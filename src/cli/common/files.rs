@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use clap::ArgMatches;
-use cosigner_home::destination::{Destination, reopen, unwritable};
+use cosigner_home::commands::destination::{Destination, reopen, unwritable};
 use cosigner_home::failure::Failure;
 use cosigner_home::{Home, protect_memory};
 use rustix::fs::{Access, OFlags, access};

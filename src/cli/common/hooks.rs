@@ -2,7 +2,7 @@
 
 use cosigner_daemon::commands::CommandHost;
 use cosigner_daemon::raft::{FIRST_GENERATION, create_state};
-use cosigner_home::hooks::Hooks;
+use cosigner_home::commands::hooks::Hooks;
 
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::{files, network};

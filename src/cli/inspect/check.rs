@@ -2,13 +2,14 @@
 
 use std::fmt::Write as _;
 
+use cosigner_home::Home;
+use cosigner_home::commands::key_health::{KeyHealth, KeyOwner, check_keys};
 use cosigner_home::config::{KeySource, Settings};
 use cosigner_home::failure::Failure;
-use cosigner_home::key_health::{KeyHealth, KeyOwner, check_keys};
-use cosigner_home::{
-    Home, Loaded, LoadedService, LoadedWatermark, Membership, ServiceKeyInfo, check_without_lock,
-    dropped_chain_warnings,
+use cosigner_home::load::{
+    Loaded, LoadedService, LoadedWatermark, Membership, ServiceKeyInfo, check_without_lock,
 };
+use cosigner_home::settings::dropped_chain_warnings;
 
 use super::preflight::{
     Checked, Port, REPLACE_CERTIFICATE, check_ports, check_service_user, check_start,
@@ -231,6 +232,6 @@ fn describe_watermark(loaded: &LoadedWatermark) -> String {
         Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),
         Some(inactive) => format!(", {inactive}"),
     };
-    let watermark = cosigner_home::state::describe_hrs(record.and_then(Record::hrs));
+    let watermark = cosigner_home::commands::state::describe_hrs(record.and_then(Record::hrs));
     format!("{watermark}{damage}{limit}")
 }

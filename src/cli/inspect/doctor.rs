@@ -7,15 +7,15 @@ use cosigner_daemon::changes_since_backup;
 use cosigner_engine::VERSION;
 use cosigner_engine::chain::{RpcUrl, RpcUrls};
 use cosigner_engine::standing::Standing;
+use cosigner_home::Home;
+use cosigner_home::commands::key_health::check_keys;
 use cosigner_home::config::{
     ChainCheck, ChainSettings, NetworkWarning, Overrides, Settings, network_warnings,
 };
 use cosigner_home::failure::{Exit, Failure};
-use cosigner_home::key_health::check_keys;
+use cosigner_home::identities::read_noise_identity;
+use cosigner_home::load::{LoadError, Loaded, LoadedWatermark, check_without_lock};
 use cosigner_home::rollback::BootRecordPlaces;
-use cosigner_home::{
-    Home, LoadError, Loaded, LoadedWatermark, check_without_lock, read_noise_identity,
-};
 use cosigner_monitor::{Code, Status};
 use cosigner_net::rpc::block_on;
 use futures_util::future::join_all;

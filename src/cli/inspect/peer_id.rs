@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use cosigner_home::Home;
 use cosigner_home::config::{ConfigError, Overrides};
-use cosigner_home::{Home, create_noise_identity, read_noise_identity};
+use cosigner_home::identities::{create_noise_identity, read_noise_identity};
 
 use crate::cli::{Failure, Outcome};
 use crate::privval::noise::Identity;

@@ -6,10 +6,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use cosigner_daemon::DaemonError;
+use cosigner_home::Home;
 use cosigner_home::config::{Overrides, Settings};
+use cosigner_home::directory::HomeError;
 use cosigner_home::failure::Failure;
+use cosigner_home::identities::ServiceIdentity;
+use cosigner_home::load::{LoadError, Loaded, load};
 use cosigner_home::rollback::{ServiceUser, check_disk_of};
-use cosigner_home::{Home, HomeError, LoadError, Loaded, ServiceIdentity, load};
 
 use crate::access::user_name;
 use crate::cli::common::values::now;

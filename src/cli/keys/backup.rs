@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use cosigner_daemon::{BackupRecord, inventory_of};
 use cosigner_home::Home;
-use cosigner_home::backup::{WrittenBackup, write_backup};
+use cosigner_home::commands::backup::{WrittenBackup, write_backup};
 use cosigner_home::config::Overrides;
 
 use crate::cli::common::files::Output;

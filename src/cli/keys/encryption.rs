@@ -1,9 +1,10 @@
 //! `keys encrypt` and `keys decrypt`: rewrite `keys/` while the cosigner is stopped.
 
+use cosigner_home::Home;
+use cosigner_home::commands::encryption::{decrypt_keys, encrypt_keys};
 use cosigner_home::config::KeysSecret;
-use cosigner_home::encryption::{decrypt_keys, encrypt_keys};
 use cosigner_home::keystore::SecretKind;
-use cosigner_home::{Home, read_keys_secret};
+use cosigner_home::load::read_keys_secret;
 use zeroize::Zeroizing;
 
 use crate::cli::keys::share::passphrase::warn_of_lookalikes;

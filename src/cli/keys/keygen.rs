@@ -1,8 +1,9 @@
 //! `keygen`: has a running cluster generate a new key with DKG.
 
 use cosigner_daemon::control::GenerateKey;
+use cosigner_home::Home;
 use cosigner_home::config::{Overrides, default_prefix};
-use cosigner_home::{AddedChain, Home};
+use cosigner_home::settings::AddedChain;
 
 use crate::cli::address::{chain_id, describe};
 use crate::cli::common::network;

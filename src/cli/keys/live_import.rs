@@ -5,7 +5,7 @@ use std::time::Duration;
 use cosigner_core::added_key::KeyOrigin;
 use cosigner_daemon::control::{CreatedShares, ImportRequest, ReportChain};
 use cosigner_home::Home;
-use cosigner_home::share::{KeyImport, NewChainKey, RunningMember};
+use cosigner_home::commands::share::{KeyImport, NewChainKey, RunningMember};
 
 use crate::cli::common::hooks::HOOKS;
 use crate::cli::common::running::ask_across_restarts;

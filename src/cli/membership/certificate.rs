@@ -5,10 +5,11 @@ use std::fmt::Write as _;
 
 use cosigner_daemon::control::{CertificateChange, Reload};
 use cosigner_engine::protocol::Identity;
-use cosigner_home::rotation::{next_or_new, read_next_certificate, switch_certificate};
-use cosigner_home::{
-    Home, HomeError, KnownMembers, known_members, read_certificate_key, write_certificates,
-};
+use cosigner_home::Home;
+use cosigner_home::commands::rotation::{next_or_new, read_next_certificate, switch_certificate};
+use cosigner_home::directory::HomeError;
+use cosigner_home::identities::{read_certificate_key, write_certificates};
+use cosigner_home::load::{KnownMembers, known_members};
 
 use crate::cli::common::running::request_change;
 use crate::cli::common::values::member;

@@ -6,7 +6,8 @@ pub(in crate::cli) mod invitation;
 pub(in crate::cli) mod join;
 pub(in crate::cli) mod propose;
 
-use cosigner_home::{Home, KnownMembers, known_members};
+use cosigner_home::Home;
+use cosigner_home::load::{KnownMembers, known_members};
 
 use crate::cli::Failure;
 

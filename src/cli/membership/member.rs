@@ -12,11 +12,11 @@ use std::io::{self, Read as _};
 use std::path::Path;
 
 use cosigner_home::Home;
-use cosigner_home::config::{HostPort, Overrides};
-use cosigner_home::provision::{
+use cosigner_home::commands::provision::{
     check_home_unused, cosigners, create_pending_identity, read_pending_identity,
     remove_pending_identity, write_one_member,
 };
+use cosigner_home::config::{HostPort, Overrides};
 use cosigner_monitor::NO_KEY_REMEDY;
 use sha2::{Digest as _, Sha256};
 

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use clap::ArgGroup;
 use cosigner_engine::chain::{RpcUrl, RpcUrls};
+use cosigner_home::Home;
+use cosigner_home::commands::provision::{FirstWatermark, NewKey};
 use cosigner_home::config::{Bech32Prefix, KeySource, NewChain};
-use cosigner_home::provision::{FirstWatermark, NewKey};
-use cosigner_home::{AddedChain, Home};
+use cosigner_home::settings::AddedChain;
 use cosigner_net::node::Address as ValidatorAddress;
 
 use crate::cli::address::{chain_id, prefix};

@@ -5,7 +5,7 @@ use std::path::{self, Path};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use cosigner_home::provision::{Cosigner, NewCluster, NewKey, home_of};
+use cosigner_home::commands::provision::{Cosigner, NewCluster, NewKey, home_of};
 use cosigner_net::node::Address;
 
 use super::service::{UNKNOWN_HOST, hosts};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use cosigner_home::provision::{Cosigner, home_of};
+use cosigner_home::commands::provision::{Cosigner, home_of};
 
 use crate::cli::PACKAGED_HOME;
 use crate::cli::run::supervisor::{START_SERVICE, start_command};
@@ -88,7 +88,7 @@ pub(in crate::cli) fn restart_step(homes: &[PathBuf]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use cosigner_home::provision::cosigners;
+    use cosigner_home::commands::provision::cosigners;
 
     use super::*;
 

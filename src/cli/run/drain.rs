@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use cosigner_daemon::control::{ControlCall, Drain, DrainProgress};
 use cosigner_engine::call::CallError;
-use cosigner_home::{Home, HomeError};
+use cosigner_home::Home;
+use cosigner_home::directory::HomeError;
 
 use crate::cli::common::running::request_failure;
 use crate::cli::{Failure, Outcome};

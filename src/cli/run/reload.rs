@@ -4,8 +4,9 @@ use std::time::{Duration, Instant};
 
 use cosigner_daemon::control::{Changed, Reload, ReloadProgress, ShowReload, ask_cosigner};
 use cosigner_engine::call::CallError;
+use cosigner_home::Home;
 use cosigner_home::config::Overrides;
-use cosigner_home::{Home, dropped_chain_warnings};
+use cosigner_home::settings::dropped_chain_warnings;
 
 use crate::cli::common::prompt::is_confirmed;
 use crate::cli::common::running::{across_restarts, is_served, request_failure};

@@ -9,13 +9,13 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use cosigner_home::Home;
-use cosigner_home::add_chain::{LockedHome, add_to_all};
-use cosigner_home::config::{HostPort, PublicKeyText};
-use cosigner_home::provision::{
+use cosigner_home::commands::add_chain::{LockedHome, add_to_all};
+use cosigner_home::commands::provision::{
     NewCluster, check_home_unused, check_out, cosigners, has_homes, relative_to_home,
     write_cluster_without_key, write_standalone_home,
 };
-use cosigner_home::share::RunningMember;
+use cosigner_home::commands::share::RunningMember;
+use cosigner_home::config::{HostPort, PublicKeyText};
 use cosigner_monitor::NO_KEY_REMEDY;
 
 use crate::cli::address::host_port;

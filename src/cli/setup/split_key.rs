@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 
 use clap::ArgGroup;
 use cosigner_home::Home;
-use cosigner_home::add_chain::{LockedHome, add_to_all};
+use cosigner_home::commands::add_chain::{LockedHome, add_to_all};
+use cosigner_home::commands::provision::{KeyToSplit, NewCluster, check_out, cosigners, has_homes};
 use cosigner_home::config::{HostPort, KeySource};
-use cosigner_home::provision::{KeyToSplit, NewCluster, check_out, cosigners, has_homes};
 
 use crate::cli::address::host_port;
 use crate::cli::common::files::check_directory;

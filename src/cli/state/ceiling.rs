@@ -1,8 +1,9 @@
 //! `state ceiling`: the arguments and the report. [`set_ceiling`] decides and writes.
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{CeilingChange, describe_hrs, set_ceiling};
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::commands::state::{CeilingChange, describe_hrs, set_ceiling};
+use cosigner_home::load::lock_state;
 
 use super::{STATE_RECOVERY_NOTE, if_in_cluster, parse_height};
 use crate::cli::address::chain_id;

@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{Export, Signers, describe_hrs, export};
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::commands::state::{Export, Signers, describe_hrs, export};
+use cosigner_home::load::lock_state;
 
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;

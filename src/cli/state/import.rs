@@ -5,10 +5,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use cosigner_daemon::commands::stopped_home;
+use cosigner_home::Home;
+use cosigner_home::commands::state::file::{self, MAX_STATE_FILE_BYTES, Reader, StateFiles};
+use cosigner_home::commands::state::{Import, ImportEffect, import};
 use cosigner_home::failure::Failure;
-use cosigner_home::state::file::{self, MAX_STATE_FILE_BYTES, Reader, StateFiles};
-use cosigner_home::state::{Import, ImportEffect, import};
-use cosigner_home::{Home, LockedState, lock_state};
+use cosigner_home::load::{LockedState, lock_state};
 use zeroize::Zeroizing;
 
 use super::{STATE_RECOVERY_NOTE, describe_mark, if_in_cluster};

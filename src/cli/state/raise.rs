@@ -1,8 +1,9 @@
 //! `state raise`: the arguments, the prompt and the report. [`raise`] decides and writes.
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{Raise, raise};
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::commands::state::{Raise, raise};
+use cosigner_home::load::lock_state;
 
 use super::{
     OTHER_SIGNER_WARNING, SET_CEILING_NOTE, STATE_RECOVERY_NOTE, TAKEN_BACK_WARNING, confirm, now,

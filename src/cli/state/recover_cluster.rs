@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use cosigner_daemon::cluster_recovery::{ClusterRecovery, Missing};
 use cosigner_engine::custody::cluster_recovery::{KeyOffer, KeyPlan, Offer, Plan, ShareState};
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::load::lock_state;
 
 use super::confirm;
 use crate::cli::common::script::keeps_waiting;

@@ -1,7 +1,7 @@
 //! `state rejoin`: the prompt and the report. [`rejoin`] decides.
 
 use cosigner_home::Home;
-use cosigner_home::state::rejoin;
+use cosigner_home::commands::state::rejoin;
 
 use super::confirm;
 use crate::cli::common::hooks::HOOKS;

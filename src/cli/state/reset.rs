@@ -1,8 +1,9 @@
 //! `state reset`: the arguments, the prompt and the report. [`reset`] decides and writes.
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::{ErasedWatermark, reset};
-use cosigner_home::{Home, LockedState, lock_state};
+use cosigner_home::Home;
+use cosigner_home::commands::state::{ErasedWatermark, reset};
+use cosigner_home::load::{LockedState, lock_state};
 
 use super::confirm;
 use crate::cli::address::chain_id;

@@ -1,8 +1,9 @@
 //! `state trust-disk`: the prompt and the report. [`trust_disk`] decides and writes.
 
 use cosigner_daemon::commands::stopped_home;
-use cosigner_home::state::trust_disk;
-use cosigner_home::{Home, lock_state};
+use cosigner_home::Home;
+use cosigner_home::commands::state::trust_disk;
+use cosigner_home::load::lock_state;
 
 use super::confirm;
 use crate::cli::{Failure, Outcome, note};

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use cosigner::types::ChainId;
 use cosigner_daemon::BackupRecord;
-use cosigner_home::backup::{OpenedBackup, fuzz_restored_paths};
+use cosigner_home::commands::backup::{OpenedBackup, fuzz_restored_paths};
 use cosigner_home::keystore::{SealedBackup, fuzz_backup_entries, fuzz_key_record};
 use sha2::{Digest as _, Sha256};
 

@@ -11,9 +11,9 @@ use cosigner::privval::{VoteEncoding, is_vote_or_proposal};
 use cosigner::types::{Algorithm, CertificatePin, ChainId, PublicKey, Signature};
 use cosigner_daemon::service::{GetKeyRequest, Kind, SignRequest};
 use cosigner_engine::signing::KeyFault;
-use cosigner_home::ServiceIdentity;
 use cosigner_home::backend::{ConsensusKeys, ServiceKey, ServiceKeyError, ToSign};
 use cosigner_home::config::Callers;
+use cosigner_home::identities::ServiceIdentity;
 use ed25519_dalek::Signer as _;
 use prost::Message as _;
 

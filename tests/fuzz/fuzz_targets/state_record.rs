@@ -5,7 +5,7 @@
 use cosigner::watermark::Stored;
 use cosigner_core::state_current::{StopRecord, WaitingRecord};
 use cosigner_core::watermark::fuzz_boot_record;
-use cosigner_home::StoredVotes;
+use cosigner_home::directory::StoredVotes;
 use sha2::{Digest as _, Sha256};
 
 // `core/src/watermark/slot.rs` has the format of a watermark record.

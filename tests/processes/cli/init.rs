@@ -9,8 +9,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use cosigner::types::ChainId;
+use cosigner_home::Home;
 use cosigner_home::config::Overrides;
-use cosigner_home::{Home, LoadedKey, load};
+use cosigner_home::load::{LoadedKey, load};
 use serde_json::Value;
 use support::ceremony::{
     self, ADDRESS, CHAIN, Ceremony, CommandOutput, VALCONS, and, cosigner, modes, run, with,

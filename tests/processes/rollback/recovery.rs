@@ -10,8 +10,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cosigner::watermark::BootId;
+use cosigner_home::incarnation_store::{put_proven_in, put_trusted};
 use cosigner_home::store::{Batch, Store};
-use cosigner_home::{put_proven_in, put_trusted};
 use support::ceremony::{cosigner, cosigner_with_stdin};
 use support::cluster::{Cluster, ClusterSpec, trust_disk};
 use support::mock_node::{Kind, MockNode, NodeRequest, SignOutcome};

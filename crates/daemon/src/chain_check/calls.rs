@@ -10,8 +10,8 @@ use cosigner_engine::call::CallError::{self, NotReady};
 use cosigner_engine::call::PeerCall;
 use cosigner_engine::key_state::calls::KeyReport;
 use cosigner_engine::peer_call;
-use cosigner_home::EncodedVote;
 use cosigner_home::config::ChainCheck;
+use cosigner_home::directory::EncodedVote;
 use serde::{Deserialize, Serialize};
 
 use super::{ChainChecker, WatchedChain};

@@ -12,13 +12,15 @@ use cosigner_engine::custody::Generation;
 use cosigner_engine::custody::cluster_recovery::{
     KeyOffer, KeyPlan, OfferedShares, Plan, ShareState,
 };
+use cosigner_home::Home;
+use cosigner_home::addition::highest_recovery_id;
 use cosigner_home::config::{
     ChainSettings, Settings, parse_cluster, render_cluster, without_chain,
 };
 use cosigner_home::keystore::{Keystore, KeystoreError};
+use cosigner_home::load::{LoadError, generation_of, known_shares};
 use cosigner_home::rollback::{PersistError, RollbackError};
 use cosigner_home::store::Store;
-use cosigner_home::{Home, LoadError, generation_of, highest_recovery_id, known_shares};
 
 use super::RecoveryError;
 use crate::clock::wall;

@@ -5,8 +5,8 @@
 //! operator reads the code from that machine's own screen.
 
 use cosigner_engine::custody::{Change, Machine};
-use cosigner_home::KnownMembers;
 use cosigner_home::failure::Failure;
+use cosigner_home::load::KnownMembers;
 
 use crate::control::ApproveChange;
 

@@ -4,12 +4,15 @@
 use std::time::{Duration, Instant};
 
 use cosigner_core::wipe::with_wiped_stack;
+use cosigner_home::Home;
+use cosigner_home::commands::check_volumes;
 use cosigner_home::config::{ConfigError, Overrides, Settings};
+use cosigner_home::directory::HomeError;
 use cosigner_home::failure::Failure;
 use cosigner_home::keystore::{KeystoreError, StoredKeys};
+use cosigner_home::load::{LoadError, Loaded, load_with};
 use cosigner_home::rollback::{leave_out_all, record_rollback};
 use cosigner_home::store::remove_spare;
-use cosigner_home::{Home, HomeError, LoadError, Loaded, check_volumes, load_with};
 
 use crate::Origin;
 use crate::start::run;

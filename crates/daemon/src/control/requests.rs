@@ -9,7 +9,7 @@ use cosigner_engine::chain::RpcUrls;
 use cosigner_engine::custody::{Change, Goal, Pending, Shard};
 use cosigner_engine::key_state::Withdrawal;
 use cosigner_engine::protocol::Certificates;
-use cosigner_home::MemberChange;
+use cosigner_home::commands::MemberChange;
 use serde::{Deserialize, Serialize};
 
 use super::replies::{

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cosigner_engine::call::{Call, CallError};
 use cosigner_home::Home;
-use cosigner_home::hooks::Note;
-use cosigner_home::share::CheckedShards;
+use cosigner_home::commands::hooks::Note;
+use cosigner_home::commands::share::CheckedShards;
 
 use super::{ControlCall, CreatedShares, ImportShards, ShareProgress};
 

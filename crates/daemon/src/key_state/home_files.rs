@@ -9,8 +9,8 @@ use cosigner_core::watermark::{KeyState, Record, file_name, peek};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Form, Rename, ShareStore as _};
 use cosigner_engine::key_state::{ExportedKey, HomeFiles, RenamePlan};
-use cosigner_home::SeenVotesFile;
 use cosigner_home::config::{Overrides, Settings};
+use cosigner_home::directory::SeenVotesFile;
 use tokio::task::spawn_blocking;
 
 use super::{RunningHost, legacy};

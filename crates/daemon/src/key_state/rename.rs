@@ -10,8 +10,9 @@ use cosigner_core::watermark::{Fault, Record, peek};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Rename, ShareStore as _};
 use cosigner_engine::key_state::{RenamePlan, not_served};
+use cosigner_home::Home;
+use cosigner_home::addition::Arrival;
 use cosigner_home::config::{Overrides, commented_out_chains, copy_of_chain, with_tables};
-use cosigner_home::{Arrival, Home};
 use zeroize::Zeroizing;
 
 use super::RunningHost;

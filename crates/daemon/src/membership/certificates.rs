@@ -8,7 +8,8 @@ use cosigner_core::types::Cluster;
 use cosigner_engine::call::CallError;
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::Certificates;
-use cosigner_home::{Home, write_certificates};
+use cosigner_home::Home;
+use cosigner_home::identities::write_certificates;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
@@ -88,7 +89,7 @@ pub(crate) mod tests {
     use std::time::Duration;
 
     use cosigner_core::types::{CertificatePin, Member, MemberId};
-    use cosigner_home::read_certificates;
+    use cosigner_home::identities::read_certificates;
 
     use super::*;
 

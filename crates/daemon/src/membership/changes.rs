@@ -25,10 +25,9 @@ use cosigner_engine::custody::{Action, Change, Machine, Pending, Role, Roster};
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::Certificates;
 use cosigner_engine::signing::Start;
-use cosigner_home::{
-    Approval, Home, MemberChange, NewMember, NodeAddresses, read_approval,
-    without_ended_whole_keys, write_approval,
-};
+use cosigner_home::Home;
+use cosigner_home::commands::{MemberChange, NewMember, without_ended_whole_keys};
+use cosigner_home::directory::{Approval, NodeAddresses, read_approval, write_approval};
 use cosigner_monitor::ChangeStatus;
 use cosigner_net::node::Control;
 use tokio::sync::{Mutex, watch};

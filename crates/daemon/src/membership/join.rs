@@ -14,11 +14,12 @@ use cosigner_core::fs::replace_private;
 use cosigner_core::types::{CertificatePin, Cluster, Member, MemberId, name_members};
 use cosigner_engine::custody::{Change, Roster};
 use cosigner_engine::protocol::Identity;
+use cosigner_home::Home;
+use cosigner_home::commands::hooks::{Hooks, Note};
+use cosigner_home::commands::provision::{listed_cosigner, remove_pending_identity, write_joining};
 use cosigner_home::config::{HostPort, parse_cluster, render_cluster};
+use cosigner_home::directory::{Approval, NodeAddresses, write_approval};
 use cosigner_home::failure::Failure;
-use cosigner_home::hooks::{Hooks, Note};
-use cosigner_home::provision::{listed_cosigner, remove_pending_identity, write_joining};
-use cosigner_home::{Approval, Home, NodeAddresses, write_approval};
 
 use super::changes::{Welcome, ask_for_welcomes};
 use crate::clock;

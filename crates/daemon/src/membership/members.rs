@@ -5,7 +5,7 @@ use std::sync::Arc;
 use cosigner_core::types::name_members;
 use cosigner_engine::call::CallError;
 use cosigner_engine::log::info;
-use cosigner_home::MemberChange;
+use cosigner_home::commands::MemberChange;
 use cosigner_net::peer::Setup;
 use tokio::sync::Mutex;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use cosigner_engine::history::History;
 use cosigner_engine::log::debug;
-use cosigner_home::{Home, write_history};
+use cosigner_home::Home;
+use cosigner_home::directory::write_history;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{interval, timeout};
 

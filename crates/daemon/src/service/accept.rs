@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cosigner_engine::protocol::pin_of;
-use cosigner_home::ServiceIdentity;
+use cosigner_home::identities::ServiceIdentity;
 use cosigner_net::peer::{RefusalLog, accept};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;

@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use cosigner_core::types::{CertificatePin, PublicKey};
 use cosigner_engine::signing::KeyFault;
-use cosigner_home::ServiceKeyInfo;
 use cosigner_home::backend::{OpenError, ServiceKeyError};
+use cosigner_home::load::ServiceKeyInfo;
 use tokio::sync::oneshot;
 
 /// Why a key cannot be used at the moment.

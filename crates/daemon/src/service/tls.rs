@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use cosigner_core::types::CertificatePin;
 use cosigner_engine::protocol::pin_of;
-use cosigner_home::ServiceIdentity;
 use cosigner_home::config::Callers;
+use cosigner_home::identities::ServiceIdentity;
 use cosigner_net::peer;
 use rustls::pki_types::CertificateDer;
 use rustls::version::{TLS12, TLS13};

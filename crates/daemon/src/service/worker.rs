@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cosigner_engine::log::{error, info, warn};
 use cosigner_engine::signing::{KeyFault, Signatures};
 use cosigner_home::backend::{Permit, ServiceKey, WholeKey};
-use cosigner_home::{KeySetup, ServiceKeyInfo};
+use cosigner_home::load::{KeySetup, ServiceKeyInfo};
 
 use super::directory::{Directory, Entry, Failure, Job, KeyProblem};
 
@@ -198,8 +198,8 @@ mod tests {
     use tokio::sync::oneshot;
 
     use cosigner_core::types::PublicKey;
-    use cosigner_home::OpenKeyFn;
     use cosigner_home::backend::{ConsensusKeys, OpenError};
+    use cosigner_home::load::OpenKeyFn;
 
     use super::*;
 

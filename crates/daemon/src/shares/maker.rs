@@ -25,8 +25,11 @@ use cosigner_engine::custody::{
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::protocol::KnownSigners;
 use cosigner_engine::signing::{ChainKey, ChainKeyError, Input, KeyCommand, UnservedKey};
+use cosigner_home::Home;
+use cosigner_home::commands::MemberChange;
 use cosigner_home::config::{NewChain, with_own_rpc};
-use cosigner_home::{HeldGeneration, Home, KnownShares, MemberChange, generation_of};
+use cosigner_home::keystore::HeldGeneration;
+use cosigner_home::load::{KnownShares, generation_of};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 

@@ -21,15 +21,18 @@ use cosigner_core::types::{
 use cosigner_core::watermark::{Fault, KeyEvent, Record, Stored, peek, transition};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::Generation;
+use cosigner_home::Home;
+use cosigner_home::addition::{
+    Arrival, InitialWatermark, KeyAddition, WatermarkWrite, settings_with_chain,
+};
+use cosigner_home::commands::MemberChange;
 use cosigner_home::config::{
     NewChain, Overrides, render_cluster, shared_settings, with_first_id, with_shared_settings,
 };
 use cosigner_home::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
+use cosigner_home::load::{KnownShares, generation_of, known_shares};
 use cosigner_home::rollback::Watermarks;
-use cosigner_home::{
-    Arrival, Home, InitialWatermark, KeyAddition, KnownShares, MemberChange, SettingsFile,
-    WatermarkWrite, generation_of, known_shares, settings_with_chain,
-};
+use cosigner_home::settings::SettingsFile;
 
 /// This cosigner's shares of one chain's key.
 pub(crate) struct ChainShares {

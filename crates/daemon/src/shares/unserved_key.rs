@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId, Threshold};
 use cosigner_engine::protocol::KnownSigners;
 use cosigner_engine::signing::UnservedKey;
-use cosigner_home::KnownShares;
+use cosigner_home::load::KnownShares;
 
 /// Describes the key, including the members that may have signed with it according to the shares on
 /// this disk. Returns `None` if the member list has no key for the chain.

@@ -11,15 +11,16 @@ use cosigner_engine::VERSION;
 use cosigner_engine::key_state::KeyKeeper;
 use cosigner_engine::protocol::{Hello, Identity, PROTOCOL};
 use cosigner_engine::signing::{EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
+use cosigner_home::Home;
+use cosigner_home::addition::highest_recovery_id;
 use cosigner_home::config::CosignerSettings;
+use cosigner_home::incarnation_store::IncarnationStore;
+use cosigner_home::load::{LoadedChain, Membership, StoredShares};
 use cosigner_home::rollback::{
     BootRecordPlaces, BootRecordWriter, MemberStart, OpenDisk, PersistError, Watermarks,
     next_incarnation,
 };
 use cosigner_home::store::Store;
-use cosigner_home::{
-    Home, IncarnationStore, LoadedChain, Membership, StoredShares, highest_recovery_id,
-};
 use cosigner_net::node::Control;
 use cosigner_net::peer::{RaftChannels, Setup, UnsupportedPeers};
 use getrandom::SysRng;

@@ -26,7 +26,7 @@ use cosigner_engine::log::{error, warn};
 use super::error::PersistError;
 use super::inventory::Inventory;
 use super::start_mark::StartMark;
-use crate::home::IncarnationStore;
+use crate::incarnation_store::IncarnationStore;
 
 /// How often to check for a removed boot record, and recreate it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);

@@ -24,10 +24,11 @@ use super::now;
 use super::places::{BootRecordPlaces, save_boot_record_dir};
 use super::standalone::Standalone;
 use super::watermarks::Watermarks;
-use crate::home::{
-    Home, IncarnationStore, LoadError, LockedState, StoredIncarnations, clear_proven_in,
-    put_refuted, put_trusted, put_unproven,
+use crate::directory::Home;
+use crate::incarnation_store::{
+    IncarnationStore, StoredIncarnations, clear_proven_in, put_refuted, put_trusted, put_unproven,
 };
+use crate::load::{LoadError, LockedState};
 use crate::store::{Batch, Store};
 
 /// The disk of a home that this process has locked, with its verdict recorded. Each method that

@@ -13,7 +13,8 @@ use cosigner_core::fs::shell_quote;
 use cosigner_core::types::ChainId;
 use cosigner_core::watermark::{BootRecordError, FileError, Unproven};
 
-use crate::home::{LoadError, chown_command};
+use crate::directory::chown_command;
+use crate::load::LoadError;
 
 /// Any failure to store the result of the check, on the disk or in the boot record.
 pub type PersistError = Box<dyn Error + Send + Sync>;

@@ -6,7 +6,7 @@ use cosigner_core::watermark::{FileError, Stored, list};
 use cosigner_engine::history::History;
 
 use super::now;
-use crate::home::{Home, read_histories};
+use crate::directory::{Home, read_histories};
 
 /// The history that earlier processes stored for a key. It is empty if the chain has had another
 /// key in this home, because the history does not distinguish keys.

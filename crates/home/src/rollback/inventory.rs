@@ -13,7 +13,7 @@ use cosigner_core::watermark::{FileError, Stored, list, sequence_at};
 use cosigner_engine::log::warn;
 
 use super::now;
-use crate::home::LoadedChain;
+use crate::load::LoadedChain;
 
 /// The length of [`Stored::file_name`]. Files with other names are not watermarks, and their names
 /// may not fit in a boot record.

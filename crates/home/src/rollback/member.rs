@@ -17,7 +17,8 @@ use cosigner_engine::log::info;
 use super::error::RollbackError;
 use super::inventory::Inventory;
 use super::places::BootRecordPlaces;
-use crate::home::{Home, StoredIncarnations};
+use crate::directory::Home;
+use crate::incarnation_store::StoredIncarnations;
 
 /// A cosigner's watermark files and boot records. The boot records stay locked until this is
 /// dropped.

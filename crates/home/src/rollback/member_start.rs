@@ -29,9 +29,9 @@ use super::places::BootRecordPlaces;
 use super::start_mark::StartMark;
 use super::watermarks::Watermarks;
 use crate::config::CosignerSettings;
-use crate::home::{
-    Home, IncarnationStore, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
-};
+use crate::directory::Home;
+use crate::incarnation_store::{IncarnationStore, StoredIncarnations};
+use crate::load::{LoadedChain, LoadedWatermark, Membership};
 
 /// The disk of a starting cosigner, after the verdict and before the first write.
 pub struct MemberStart {
@@ -323,7 +323,7 @@ fn warn_if_setting_is_ignored(start: Start, current: Option<&BootRecord>) {
 }
 
 /// The cosigners that may have signed, according to this disk. They include the previous holders
-/// of the [unsettled](crate::home::StoredShares::unsettled) keys.
+/// of the [unsettled](crate::load::StoredShares::unsettled) keys.
 fn holders(membership: &Membership) -> Holders {
     let Membership { cluster, shares, me, .. } = membership;
     let held = shares.generations.values().flatten().map(|held| &held.key);
@@ -465,7 +465,7 @@ mod tests {
     use cosigner_engine::protocol::{Certificates, Identity};
 
     use super::*;
-    use crate::home::StoredShares;
+    use crate::load::StoredShares;
     use crate::starts::{proven, unproven};
     use crate::store::Store;
 
@@ -594,7 +594,8 @@ mod tests {
         let recovery = unproven(cluster.signers(), false);
         let mut store = IncarnationStore::new(state.clone(), &incarnations);
         let mut start = |start, own| begin_incarnation(start, own, &mut store).unwrap();
-        let stored = || crate::home::read_incarnations(&state, &certificates).unwrap().own;
+        let stored =
+            || crate::incarnation_store::read_incarnations(&state, &certificates).unwrap().own;
 
         let own = incarnations.own;
         assert_eq!(start(proven(), own), own);

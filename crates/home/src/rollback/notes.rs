@@ -14,7 +14,7 @@ use std::path::Path;
 use cosigner_core::fs::replace_private;
 use rustix::process::geteuid;
 
-use crate::home::Home;
+use crate::directory::Home;
 
 /// The file in `state/` that has one line for each stale watermark file, with its name and the
 /// write count that it must reach.

@@ -24,7 +24,7 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
 use super::service_user::ServiceUser;
-use crate::home::Home;
+use crate::directory::Home;
 
 /// The file in `state/` that names the directory of the previous start. Commands and manual starts
 /// have a different environment from a service, so they could not derive it.

@@ -6,7 +6,7 @@ use std::fs;
 use rustix::process::geteuid;
 
 use super::places::machine_path;
-use crate::home::Home;
+use crate::directory::Home;
 
 const NAME: &str = "cosigner";
 const HOME: &str = "/var/lib/cosigner";

@@ -29,7 +29,8 @@ use super::notes::{note_lost_writes, noted_lost_writes};
 use super::places::BootRecordPlaces;
 use super::start_count::StartCount;
 use super::watermarks::Watermarks;
-use crate::home::{Home, LoadedChain};
+use crate::directory::Home;
+use crate::load::LoadedChain;
 
 /// Records a rollback of a standalone signer's disk, without its settings or its lock. A start or a
 /// command that fails before its verdict calls this, because a reboot would erase the evidence.

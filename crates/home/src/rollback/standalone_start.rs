@@ -28,7 +28,8 @@ use super::standalone::{BootRecords, Standalone};
 use super::start_count::StartCount;
 use super::watermarks::Watermarks;
 use super::{OpenDisk, now};
-use crate::home::{Home, LoadedChain, LoadedWatermark};
+use crate::directory::Home;
+use crate::load::{LoadedChain, LoadedWatermark};
 
 /// Opens the disk of a standalone signer, unless the watermark of a configured chain is stale.
 pub fn start_standalone(

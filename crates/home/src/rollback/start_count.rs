@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::notes::{replace_for_owner, write_note};
 use super::places::BootRecordPlaces;
-use crate::home::Home;
+use crate::directory::Home;
 
 /// The file in `state/` that holds the count and a random ID of the home. All snapshots of the home
 /// share that ID.

@@ -28,7 +28,8 @@ use cosigner_engine::log::info;
 
 use super::error::{PersistError, RollbackError};
 use super::now;
-use crate::home::{Home, LoadedWatermark};
+use crate::directory::Home;
+use crate::load::LoadedWatermark;
 
 /// Write access to the watermarks of a home whose verdict has been recorded.
 #[derive(Clone, Debug)]

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use cosigner_engine::key_state::{Command, Conclusion, Request};
 use cosigner_home::Home;
-use cosigner_home::state::{chosen_key, describe_hrs};
+use cosigner_home::commands::state::{chosen_key, describe_hrs};
 
 use super::remove::{finish, is_configured};
 use crate::cli::address::chain_id;

@@ -2,7 +2,7 @@
 
 use cosigner_engine::key_state::{Command, Request};
 use cosigner_home::Home;
-use cosigner_home::state::chosen_key;
+use cosigner_home::commands::state::chosen_key;
 
 use crate::cli::address::chain_id;
 use crate::cli::chains::request::Client;

@@ -9,12 +9,13 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use cosigner_daemon::{BackupRecord, ask_statuses};
-use cosigner_home::backup::{OpenedBackup, external_requirements, invalid_backup};
+use cosigner_home::Home;
+use cosigner_home::commands::backup::{OpenedBackup, external_requirements, invalid_backup};
+use cosigner_home::commands::provision::check_home_unused;
+use cosigner_home::commands::rotation::current_identity;
 use cosigner_home::config::{CosignerSettings, Overrides};
 use cosigner_home::keystore::{BackupFileError, MAX_BACKUP_BYTES};
-use cosigner_home::provision::check_home_unused;
-use cosigner_home::rotation::current_identity;
-use cosigner_home::{Home, known_members};
+use cosigner_home::load::known_members;
 use cosigner_monitor::{Inventory, InventoryChanges};
 use zeroize::Zeroizing;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use cosigner_home::commands::share::{CombinedKey, combine_shares};
 use cosigner_home::config::KeysSecret;
-use cosigner_home::share::{CombinedKey, combine_shares};
 
 use crate::cli::address::chain_id;
 use crate::cli::common::files::Output;

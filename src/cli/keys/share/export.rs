@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use cosigner_home::Home;
-use cosigner_home::share::{export_shard, export_share};
+use cosigner_home::commands::share::{export_shard, export_share};
 
 use super::PassphraseArgs;
 use super::horcrux::{self, Program};

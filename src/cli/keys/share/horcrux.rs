@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use cosigner_core::added_key::KeyOrigin;
+use cosigner_home::Home;
+use cosigner_home::commands::share::{HorcruxExport, HorcruxShard, RunningMember};
 use cosigner_home::keystore::MAX_SHARES_PER_FILE;
-use cosigner_home::share::{HorcruxExport, HorcruxShard, RunningMember};
-use cosigner_home::{AddedChain, Home};
+use cosigner_home::settings::AddedChain;
 
 use crate::cli::address::{chain_id, describe};
 use crate::cli::common::chain_id_check::{check_shard_name, shard_chain};

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::ArgGroup;
 use cosigner_home::Home;
-use cosigner_home::share::{
+use cosigner_home::commands::share::{
     ImportedShare, RunningMember, ShareImport, import_while_stopped, read_for_running,
 };
-use cosigner_home::state::describe_hrs;
+use cosigner_home::commands::state::describe_hrs;
 
 use super::PassphraseArgs;
 use super::horcrux::{self, Program};

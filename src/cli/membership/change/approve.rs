@@ -15,8 +15,10 @@ use cosigner_engine::custody::{
 use cosigner_engine::key_state::{
     Command, Request, StartingPoint, Withdrawal, unresponsive_warning,
 };
-use cosigner_home::state::chosen_key;
-use cosigner_home::{Home, KnownMembers, read_approval};
+use cosigner_home::Home;
+use cosigner_home::commands::state::chosen_key;
+use cosigner_home::directory::read_approval;
+use cosigner_home::load::KnownMembers;
 
 use super::members;
 use crate::cli::address::chain_id;

@@ -2,8 +2,10 @@
 
 use cosigner_daemon::{Candidate, join_cluster};
 use cosigner_home::Home;
+use cosigner_home::commands::provision::{
+    check_absent, create_pending_identity, read_pending_identity,
+};
 use cosigner_home::config::HostPort;
-use cosigner_home::provision::{check_absent, create_pending_identity, read_pending_identity};
 
 use super::invitation::{Invitation, text_or_file};
 use crate::cli::address::host_port;
@@ -50,7 +52,7 @@ pub(in crate::cli) fn run(
     // This machine has joined if its home directory belongs to this cluster and its certificate is
     // not in the invitation. If the invitation lists it, this is an existing member's home
     // directory, such as that of the machine that is being replaced.
-    let has_joined = cosigner_home::known_members(home).ok().flatten().is_some_and(|known| {
+    let has_joined = cosigner_home::load::known_members(home).ok().flatten().is_some_and(|known| {
         let is_new = |own| !invitation.roster.members.values().any(|listed| *listed == own);
         known.cluster.members_hash() == invitation.roster.name
             && known.certificates.current(known.me).is_some_and(is_new)

@@ -3,9 +3,12 @@
 
 use cosigner_daemon::{check_change, list_for, roster_of};
 use cosigner_engine::custody::{Change, Machine, Role};
+use cosigner_home::Home;
+use cosigner_home::commands::rotation::next_or_new;
+use cosigner_home::commands::{MemberChange, NewMember};
+use cosigner_home::directory::read_approval;
 use cosigner_home::failure::Exit;
-use cosigner_home::rotation::next_or_new;
-use cosigner_home::{Home, KnownMembers, MemberChange, NewMember, read_approval};
+use cosigner_home::load::KnownMembers;
 
 use super::approve::{Answers, approve, wait_until_complete};
 use super::members;

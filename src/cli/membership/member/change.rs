@@ -2,13 +2,15 @@
 //! time.
 
 use cosigner_daemon::control::ChangeMembers;
-use cosigner_home::provision::{
+use cosigner_home::Home;
+use cosigner_home::commands::provision::{
     listed_cosigner, read_pending_identity, remove_pending_identity, write_joining,
 };
-use cosigner_home::{
-    Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
-    without_ended_whole_keys,
+use cosigner_home::commands::{
+    MemberChange, NewMember, change_member_list, without_ended_whole_keys,
 };
+use cosigner_home::directory::HomeError;
+use cosigner_home::load::known_members;
 
 use super::join_request::{JoinRequest, parse_join_requests};
 use super::replace::{CONNECT_NODES_STEP, read_copied_list};

@@ -1,7 +1,8 @@
 //! `member drop-key`: removes the key of a retired chain from the member list.
 
+use cosigner_home::Home;
+use cosigner_home::commands::list_without_key;
 use cosigner_home::config::render_cluster;
-use cosigner_home::{Home, list_without_key};
 
 use crate::cli::address::chain_id;
 use crate::cli::common::shared_key::KeyUses;

@@ -1,7 +1,7 @@
 //! `member replace`: sets up this machine to replace a lost cosigner that has no backup.
 
 use cosigner_home::Home;
-use cosigner_home::provision::{
+use cosigner_home::commands::provision::{
     check_absent, create_pending_identity, listed_cosigner, read_pending_identity,
     remove_pending_identity, write_joining,
 };

@@ -1,9 +1,9 @@
 //! Determines the public key for new home directories, from the backend or from `--public-key`.
 
 use cosigner_home::backend::Source;
+use cosigner_home::commands::provision::{NewKey, public_key_in};
 use cosigner_home::config::KeySource;
 use cosigner_home::failure::Failure;
-use cosigner_home::provision::{NewKey, public_key_in};
 
 use super::KeyRequest;
 use super::key::Paths;

@@ -2,7 +2,7 @@
 
 use cosigner_home::Home;
 use cosigner_home::backend::{Pin, Pkcs11Source, Source, Token};
-use cosigner_home::provision::{NewCluster, NewKey};
+use cosigner_home::commands::provision::{NewCluster, NewKey};
 
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{

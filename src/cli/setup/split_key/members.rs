@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use cosigner_home::commands::provision::{NewKey, ShareFiles, share_file_name};
 use cosigner_home::config::ConfigError;
 use cosigner_home::failure::{Exit, Failure};
-use cosigner_home::provision::{NewKey, ShareFiles, share_file_name};
-use cosigner_home::read_cluster;
+use cosigner_home::settings::read_cluster;
 
 use super::report::tolerance;
 use super::{Args, KeyInput, checked_threshold, read_key};

@@ -1,6 +1,6 @@
 //! The report that `split-key` prints for a new cluster.
 
-use cosigner_home::provision::NewCluster;
+use cosigner_home::commands::provision::NewCluster;
 
 use crate::cli::common::network::delete_key_file_step;
 use crate::cli::provision::{

@@ -159,7 +159,7 @@ fn identity_that_the_relay_does_not_know_is_refused() {
         wait_state(&cluster, &relay.address, "connected");
         let path = cluster.home(1).join("identity.json");
         fs::remove_file(&path).unwrap();
-        cosigner_home::create_noise_identity(&path).unwrap();
+        cosigner_home::identities::create_noise_identity(&path).unwrap();
         assert!(refused_reload(&cluster, 1).contains(REFUSAL));
     });
 }

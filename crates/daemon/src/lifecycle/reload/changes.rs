@@ -7,11 +7,11 @@ use std::net::TcpListener;
 
 use cosigner_core::types::{ChainId, Cluster};
 use cosigner_engine::call::CallError;
+use cosigner_home::Home;
 use cosigner_home::config::{KeysSecret, NodeSettings, Overrides, Settings, without_chain};
-use cosigner_home::{
-    Home, ServiceIdentity, check_without_lock, dropped_chain_warnings, read_keys_secret,
-    read_noise_identity,
-};
+use cosigner_home::identities::{ServiceIdentity, read_noise_identity};
+use cosigner_home::load::{check_without_lock, read_keys_secret};
+use cosigner_home::settings::dropped_chain_warnings;
 use cosigner_monitor::ConnectionStatus;
 use cosigner_net::node::Address;
 

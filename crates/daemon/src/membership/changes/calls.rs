@@ -10,7 +10,7 @@ use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Change, ShareStore as _};
 use cosigner_engine::log::info;
 use cosigner_engine::peer_call;
-use cosigner_home::MemberChange;
+use cosigner_home::commands::MemberChange;
 use futures_util::StreamExt as _;
 use serde::{Deserialize, Serialize};
 

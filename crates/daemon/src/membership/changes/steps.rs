@@ -14,10 +14,11 @@ use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{Change, CustodyError, Role};
 use cosigner_engine::log::{info, warn};
 use cosigner_engine::wire_text::Inability;
+use cosigner_home::Home;
+use cosigner_home::commands::MemberChange;
 use cosigner_home::config::{Overrides, validator_table, with_tables};
-use cosigner_home::{
-    Approval, Home, MemberChange, NodeAddresses, read_certificate_key, use_next_certificate,
-};
+use cosigner_home::directory::{Approval, NodeAddresses};
+use cosigner_home::identities::{read_certificate_key, use_next_certificate};
 use cosigner_monitor::ChangeStatus;
 
 use super::calls::Progress;

@@ -9,7 +9,7 @@ use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::{Fault, FileError, Transition, sequence_at};
 
 use super::{Signer, StoppedDisk};
-use crate::home::{IncarnationStore, StoredIncarnations, put_lost};
+use crate::incarnation_store::{IncarnationStore, StoredIncarnations, put_lost};
 use crate::rollback::error::{PersistError, RollbackError};
 use crate::rollback::watermarks::Watermarks;
 use crate::rollback::{next_incarnation, now};

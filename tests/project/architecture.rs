@@ -66,6 +66,29 @@ fn network_and_monitoring_cannot_open_keys() {
     }
 }
 
+/// Cargo orders crates but not modules, so the paragraphs of `lib.rs` define the layers.
+#[test]
+fn no_import_runs_upwards_in_the_home_crate() {
+    let lib = read("crates/home/src/lib.rs");
+    let layers = lib.split("\n\n").filter(|paragraph| paragraph.starts_with("// "));
+    let mut layer_of = BTreeMap::from([("starts", 0)]);
+    for (layer, paragraph) in layers.enumerate() {
+        let modules = paragraph.lines().filter_map(|line| line.split_once("mod "));
+        layer_of.extend(modules.map(|(_, name)| (name.trim_end_matches(';'), layer)));
+    }
+    assert!(layer_of["directory"] < layer_of["rollback"], "{layer_of:?}");
+
+    for (path, text) in rust_code(&["crates/home/src"]) {
+        let module = path["crates/home/src/".len()..].split(['/', '.']).next().unwrap();
+        let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        for import in code.flat_map(|line| line.split("crate::").skip(1)) {
+            let imported = import.split([':', ';']).next().unwrap();
+            let is_below = layer_of.get(imported).is_some_and(|layer| *layer <= layer_of[module]);
+            assert!(is_below, "{path} imports crate::{import}");
+        }
+    }
+}
+
 #[test]
 fn every_guard_lies_in_an_audited_crate() {
     let audited = design_table::<4>("| crate | lines |");

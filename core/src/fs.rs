@@ -48,12 +48,19 @@ impl Drop for LockFile {
     }
 }
 
+/// Logs that a file is about to change. The simulation crashes its processes at these events.
+#[doc(hidden)]
+pub fn announce_write(path: &Path) {
+    tracing::trace!(target: "cosigner::write", path = %path.display(), "writing");
+}
+
 /// Writes a new file that only its owner can access (permissions 0600). If the write fails, the
 /// file is removed.
 ///
 /// The content is durable when this returns, and the name is durable after [`sync_directory_of`].
 /// This works on any file system, including one without hard links, as on a USB stick.
 pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
+    announce_write(path);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     if written.is_err() {
@@ -65,6 +72,7 @@ pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
 
 /// Removes a file. Returns whether it existed.
 pub fn remove_if_exists(path: &Path) -> io::Result<bool> {
+    announce_write(path);
     match remove_file(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         removed => removed.map(|()| true),
@@ -120,6 +128,7 @@ pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
 /// Durably writes a private temporary file in the directory of `path`. The file is removed on drop
 /// unless it is persisted.
 fn write_temp_file(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
+    announce_write(path);
     let mut file = NamedTempFile::new_in(directory_of(path))?;
     file.as_file_mut().write_all(content)?;
     file.as_file().sync_all()?;

@@ -95,7 +95,8 @@ impl BootRecord {
     ///
     /// # Errors
     /// [`BootRecordError`] as for [`Self::open`].
-    pub(crate) fn open_in_boot(
+    #[doc(hidden)]
+    pub fn open_in_boot(
         dir: &Path,
         owner: &[u8; 32],
         boot: BootId,

@@ -12,7 +12,7 @@ use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use super::fault::{Fault, FileError};
 use super::slot::SLOT_BYTES;
 use crate::access::exposed;
-use crate::fs::LockFile;
+use crate::fs::{LockFile, announce_write};
 
 /// More than any valid watermark file has. A longer file is refused without reading the rest.
 const MAX_READ_BYTES: u64 = 65_536;
@@ -107,6 +107,7 @@ impl SlotDisk for FileDisk {
     /// `RWF_DSYNC` makes one write durable, as `O_DSYNC` does for all. (rustix's `OFlags::DSYNC` is
     /// not used: on Linux it means `O_SYNC`, which also writes the file's times each time.)
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
+        announce_write(&self.path);
         let offset = if index == 0 { 0 } else { SLOT_BYTES as u64 };
         match pwritev2(&*self.file, &[IoSlice::new(slot)], offset, ReadWriteFlags::DSYNC) {
             Ok(SLOT_BYTES) => Ok(()),

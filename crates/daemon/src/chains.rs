@@ -13,7 +13,8 @@ use cosigner_engine::signing::{
     ChainKey, ChainKeyError, InitialChainState, Snapshot, WholeKeyInfo,
 };
 use cosigner_home::Home;
-use cosigner_home::config::{Bech32Prefix, GiveUp, KeySource};
+use cosigner_home::backend::WholeKey;
+use cosigner_home::config::{Bech32Prefix, ChainSettings, GiveUp, KeySource};
 use cosigner_home::load::{LoadedChain, LoadedKey};
 use cosigner_home::rollback::Watermarks;
 use cosigner_monitor::SharedDurations;
@@ -98,33 +99,11 @@ impl ChainParts {
         let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
 
         // A share stays with the engine. A whole key gets a thread, because its calls can block.
-        let key = match key {
-            LoadedKey::Share(share) => {
-                let cluster_key = cluster.and_then(|cluster| cluster.keys().get(&chain));
-                let cluster_key = cluster_key.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
-                ChainKey::new(me, cluster_key, share.key_hash, share.share)?
-            }
-            LoadedKey::Whole { key, approvals, setup } => {
-                let members = match cluster {
-                    Some(cluster) => cluster.members().keys().copied().collect(),
-                    None => BTreeSet::from([me]),
-                };
-                let chain = chain.clone();
-                let message_limit = key.message_limit();
-                let info = WholeKeyInfo {
-                    chain: chain.clone(),
-                    public_key: public_key.clone(),
-                    approvals,
-                    setup,
-                    members,
-                    message_limit,
-                };
-                let thread = KeyThread::start(chain.clone(), key, events.clone());
-                self.keys.insert(chain, thread.map_err(DaemonError::System)?);
-                ChainKey::whole(info)?
-            }
-        };
-        let key = key.with_dialect(settings.dialect).with_vote_encoding(settings.vote_encoding);
+        let (key, whole) = chain_key(me, cluster, &settings, &public_key, key)?;
+        if let Some(whole) = whole {
+            let thread = KeyThread::start(chain.clone(), whole, events.clone());
+            self.keys.insert(chain.clone(), thread.map_err(DaemonError::System)?);
+        }
 
         let backend = match &settings.key {
             KeySource::Threshold => "threshold",
@@ -168,10 +147,38 @@ impl ChainParts {
         let observe = write_observer(self.history.clone(), chain.clone(), writes, watched);
         let writer = Writer::start(chain.clone(), file, events.clone(), observe);
         let writer = writer.map_err(DaemonError::System)?;
-        self.handles.insert(name, writer.handle());
+        self.handles.insert(name, writer.handle().clone());
         self.writers.insert(chain, writer);
         Ok(())
     }
+}
+
+/// The key as the engine knows it. A whole key's backend is returned separately.
+pub fn chain_key(
+    me: MemberId,
+    cluster: Option<&Cluster>,
+    settings: &ChainSettings,
+    public_key: &PublicKey,
+    key: LoadedKey,
+) -> Result<(ChainKey, Option<Box<dyn WholeKey>>), ChainKeyError> {
+    let chain = settings.id.clone();
+    let (key, whole) = match key {
+        LoadedKey::Share(share) => {
+            let cluster_key = cluster.and_then(|cluster| cluster.keys().get(&chain));
+            let cluster_key = cluster_key.ok_or(ChainKeyError::Whole(chain))?;
+            (ChainKey::new(me, cluster_key, share.key_hash, share.share)?, None)
+        }
+        LoadedKey::Whole { key, approvals, setup } => {
+            let members = match cluster {
+                Some(cluster) => cluster.members().keys().copied().collect(),
+                None => BTreeSet::from([me]),
+            };
+            let (public_key, message_limit) = (public_key.clone(), key.message_limit());
+            let info = WholeKeyInfo { chain, public_key, approvals, setup, members, message_limit };
+            (ChainKey::whole(info)?, Some(key))
+        }
+    };
+    Ok((key.with_dialect(settings.dialect).with_vote_encoding(settings.vote_encoding), whole))
 }
 
 /// Returns a callback that records each watermark write in the metrics and the history, and

@@ -9,7 +9,7 @@ mod exchange;
 mod keys;
 
 use std::collections::BTreeSet;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 
 use cosigner_core::fs::{remove_secret, replace_private};
 use cosigner_core::types::MemberId;
@@ -26,7 +26,6 @@ use cosigner_home::rollback::{PersistError, RollbackError, StoppedDisk};
 use cosigner_home::store::Store;
 
 use self::keys::HomeKeys;
-use crate::clock::wall;
 use crate::listen;
 use crate::raft::recreate_cluster;
 use crate::runtime::command_channels::command_setup;
@@ -103,16 +102,22 @@ impl RecoveryError {
 
 /// One cosigner's attempt at a cluster recovery.
 pub struct ClusterRecovery<'h> {
+    own: Participant<'h>,
+    listener: TcpListener,
+}
+
+/// What one cosigner offers in a cluster recovery, and the disk to which it writes the plan.
+pub struct Participant<'h> {
     home: &'h Home,
     state: &'h Store,
     disk: StoppedDisk<'h>,
-    listener: TcpListener,
+    listen: SocketAddr,
     members: KnownMembers,
     /// The machine's first identity, which all its backups have.
     identity: Identity,
     next_identity: Identity,
     keys: HomeKeys,
-    offer: Offer,
+    pub offer: Offer,
 }
 
 impl<'h> ClusterRecovery<'h> {
@@ -122,6 +127,49 @@ impl<'h> ClusterRecovery<'h> {
         locked: &'h LockedState,
         destroyed: &BTreeSet<MemberId>,
         drops_unmatched: bool,
+    ) -> Result<Self, RecoveryError> {
+        let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
+        let own = Participant::prepare(home, locked, destroyed, drops_unmatched, next_identity)?;
+        let listener = listen::open("[node] listen", own.listen).map_err(RecoveryError::failed)?;
+        Ok(Self { own, listener })
+    }
+
+    /// Has the operator `confirm` the recovery of the participants, then agrees on the plan and
+    /// writes it, unless this cosigner is left out. `keeps_waiting` is called while participants
+    /// are missing.
+    pub fn run(
+        self,
+        confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
+        keeps_waiting: impl FnMut(&Missing) -> bool,
+    ) -> Result<Plan, Failure> {
+        confirm(&self.own.offer.participants)?;
+        Ok(self.recover(keeps_waiting)?)
+    }
+
+    fn recover(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
+        let Self { own, listener } = self;
+        let KnownMembers { me, cluster, certificates } = &own.members;
+
+        let accepted = certificates.clone().for_cluster_recovery();
+        let setup =
+            |it| command_setup(cluster, *me, &own.identity, it).map_err(RecoveryError::Failed);
+        let (listening, dialling) = (setup(accepted.clone().with_visitors(*me))?, setup(accepted)?);
+        let plan =
+            exchange::agree(listener, listening, dialling, own.offer.clone(), keeps_waiting)?;
+
+        own.write(&plan)?;
+        Ok(plan)
+    }
+}
+
+impl<'h> Participant<'h> {
+    /// `next_identity` replaces this cosigner's certificate.
+    pub fn prepare(
+        home: &'h Home,
+        locked: &'h LockedState,
+        destroyed: &BTreeSet<MemberId>,
+        drops_unmatched: bool,
+        next_identity: Identity,
     ) -> Result<Self, RecoveryError> {
         let (Some(own), Some(state), Some(mut members)) =
             (&locked.settings.node, &locked.state, known_members(home)?)
@@ -137,15 +185,12 @@ impl<'h> ClusterRecovery<'h> {
         if !disk.can_be_proven() {
             return Err(RecoveryError::NoBootRecord);
         }
-        let listener = listen::open("[node] listen", own.listen).map_err(RecoveryError::failed)?;
 
         let keystore = open_keys(home, own)?;
         let identity = keystore.identity().map_err(LoadError::from)?;
         let keys = HomeKeys::read(home, keystore)?;
         let identity = Identity::from_bytes(&identity).map_err(RecoveryError::failed)?;
         members.certificates.set_own(own.id, identity.pin(), []).map_err(RecoveryError::failed)?;
-
-        let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
         let known = members.certificates.iter();
         let offer = Offer {
             participants: &all - destroyed,
@@ -157,32 +202,25 @@ impl<'h> ClusterRecovery<'h> {
             member_list: render_cluster(&members.cluster),
             drops_unmatched,
         };
-        Ok(Self { home, state, disk, listener, members, identity, next_identity, keys, offer })
+        Ok(Self {
+            home,
+            state,
+            disk,
+            listen: own.listen,
+            members,
+            identity,
+            next_identity,
+            keys,
+            offer,
+        })
     }
 
-    /// Has the operator `confirm` the recovery of the participants, then agrees on the plan and
-    /// writes it, unless this cosigner is left out. `keeps_waiting` is called while participants
-    /// are missing.
-    pub fn run(
-        self,
-        confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
-        keeps_waiting: impl FnMut(&Missing) -> bool,
-    ) -> Result<Plan, Failure> {
-        confirm(&self.offer.participants)?;
-        Ok(self.recover(keeps_waiting)?)
-    }
-
-    fn recover(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
-        let Self { home, state, disk, listener, members, identity, next_identity, keys, offer } =
-            self;
+    /// Writes the plan on which all participants have agreed, unless it leaves this cosigner out.
+    pub fn write(self, plan: &Plan) -> Result<(), RecoveryError> {
+        let Self { home, state, disk, members, next_identity, keys, .. } = self;
         let KnownMembers { me, cluster, mut certificates } = members;
-
-        let accepted = certificates.clone().for_cluster_recovery();
-        let setup = |it| command_setup(&cluster, me, &identity, it).map_err(RecoveryError::Failed);
-        let (listening, dialling) = (setup(accepted.clone().with_visitors(me))?, setup(accepted)?);
-        let plan = exchange::agree(listener, listening, dialling, offer, keeps_waiting)?;
         if plan.left_out.contains_key(&me) {
-            return Ok(plan);
+            return Ok(());
         }
 
         for member in cluster.members().keys().copied() {
@@ -191,18 +229,17 @@ impl<'h> ClusterRecovery<'h> {
             certificates.replace_all(member, current, previous).map_err(RecoveryError::failed)?;
         }
 
-        let stopped = plan.keys.iter().map(|key| (&key.chain, key.key, key.record(wall())));
+        let stopped = plan.keys.iter().map(|key| (&key.chain, key.key, key.record(home.now())));
         let isolate = || -> Result<(), PersistError> {
             store_recovery(home)?;
             // Between these two writes of certificates, neither previous nor recovered peers connect.
             write_certificates(home, &cluster, &certificates)?;
-            keys.keep_planned_shares(home, &plan)?;
+            keys.keep_planned_shares(home, plan)?;
             recreate_cluster(state, &plan.participants())?;
             write_approval(home, None)?;
             remove_secret(&home.next_certificate_key())?;
             Ok(replace_private(&home.certificate_key(), &next_identity.to_bytes())?)
         };
-        disk.recover(stopped, isolate).map_err(RecoveryError::Interrupted)?;
-        Ok(plan)
+        disk.recover(stopped, isolate).map_err(RecoveryError::Interrupted)
     }
 }

@@ -49,3 +49,13 @@ pub use membership::changes::{Welcome, ask_for_welcomes, check_change, list_for,
 pub use membership::join::{Candidate, join_cluster};
 pub use signals::survive_hangup;
 pub use status::backups::{BackupRecord, ask_statuses, changes_since_backup, inventory_of};
+
+/// The parts of a running cosigner that need no thread or socket. The simulation runs them too.
+pub mod parts {
+    pub use crate::chains::chain_key;
+    pub use crate::runtime::incarnation_keeper::{KeeperStorage, Task};
+    pub use crate::runtime::writers::{WriteQueue, WriterHandle};
+    pub use crate::shares::maker::{first_generations_input, generations_input, unserved_input};
+    pub use crate::shares::storage::{KeyShares, RunningHome};
+    pub use crate::start::disk::{StartedDisk, StartedMember};
+}

@@ -7,6 +7,7 @@
 //! The signing engine has its own thread and runtime. Raft, the gRPC service and the operator's
 //! endpoints run on the background runtime.
 
+pub(crate) mod disk;
 mod state;
 
 use std::collections::BTreeMap;
@@ -25,7 +26,7 @@ use cosigner_home::config::{NodeSettings, Settings};
 use cosigner_home::directory::read_histories;
 use cosigner_home::incarnation_store::IncarnationStore;
 use cosigner_home::load::{Loaded, LoadedService};
-use cosigner_home::rollback::{BootRecordWriter, Watermarks, start_standalone};
+use cosigner_home::rollback::{BootRecordWriter, Watermarks};
 use cosigner_home::store::Store;
 use cosigner_monitor::RequestStats;
 use cosigner_net::node::Control;
@@ -169,12 +170,12 @@ impl RunningCosigner {
             Some((membership, own)) => {
                 StartupState::for_member(&home, own, membership, &chains, &raft, &memory)?
             }
-            None => StartupState::for_standalone(start_standalone(&home, &mut chains)?, &raft)?,
+            None => StartupState::for_standalone(&home, &mut chains, &raft)?,
         };
         let history_saver = HistorySaver::start(&history, &home);
 
         // Start the threads that block: watermark writers, whole keys, incarnations.
-        let me = startup.options.me;
+        let me = startup.disk.options.me;
         let mut parts = ChainParts::new(&home, history.clone());
         for (chain, loaded) in chains {
             parts.add(
@@ -182,7 +183,7 @@ impl RunningCosigner {
                 startup.member_list().as_deref(),
                 chain,
                 loaded,
-                &startup.watermarks,
+                &startup.disk.watermarks,
                 &events,
             )?;
         }
@@ -192,14 +193,17 @@ impl RunningCosigner {
         let (cluster, network, raft_parts, incarnations) = MemberState::split(startup.member);
 
         for (name, writer) in parts.handles {
-            startup.boot_record.add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
+            startup
+                .disk
+                .boot_record
+                .add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
         }
-        let start = startup.options.start;
-        let watermarks = startup.watermarks;
+        let start = startup.disk.options.start;
+        let watermarks = startup.disk.watermarks;
         let (incarnations, boot_record) = start_incarnation_keeper(
             home.clone(),
             incarnations,
-            startup.boot_record,
+            startup.disk.boot_record,
             watermarks,
             &start,
             &events,
@@ -208,13 +212,13 @@ impl RunningCosigner {
 
         // Save the location only after the boot record there has begun. If the start crashes before
         // that, the next start still finds both the previous and the new location.
-        startup.boot_record_places.save(&home);
+        startup.disk.boot_record_places.save(&home);
         // A standalone signer's boot record stays locked until the process exits.
         boot_record.map(|writer| tokio::spawn(writer.keep_in_place()));
 
         // Build the engine and the thread that carries out its effects.
-        startup.options.chains = parts.starting;
-        let engine = Engine::new(startup.options, SysRng, Instant::now(), wall());
+        startup.disk.options.chains = parts.starting;
+        let engine = Engine::new(startup.disk.options, SysRng, Instant::now(), wall());
         let deferred_work = deferred_work(raft_commands, history, &raft, &parts.facts);
         let compute = Compute::start(events.clone()).map_err(DaemonError::System)?;
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };

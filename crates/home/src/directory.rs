@@ -2,6 +2,7 @@
 
 mod approval;
 mod history_files;
+mod machine;
 mod owner;
 mod removed_chains;
 mod seen_votes;
@@ -10,12 +11,16 @@ use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use cosigner_core::access::{exposed_at, writable_at};
 use cosigner_core::fs::{LockFile, shell_quote};
+use cosigner_core::types::UnixMillis;
 
 pub use approval::{Approval, NodeAddresses, read_approval, write_approval};
 pub use history_files::{read_histories, write_history};
+pub use machine::Machine;
+use machine::ThisMachine;
 use owner::describe_other_owner;
 pub(crate) use owner::{chown_command, explain_denial};
 pub use seen_votes::{EncodedVote, SeenVotesFile, StoredVotes};
@@ -34,9 +39,10 @@ const INCOMPLETE_HOME: &str = ". A home directory needs cosigner.toml and state/
     init`";
 
 /// The path of a cosigner's home directory. The directory is not guaranteed to exist or be valid.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Home {
     root: PathBuf,
+    machine: Arc<dyn Machine>,
 }
 
 /// Held while a process is using a home. The kernel releases it however the process exits.
@@ -80,7 +86,27 @@ impl Home {
         let rest = root.strip_prefix("~").ok().filter(|_| !root.exists());
         let expanded = rest.and_then(|rest| Some(user_home?.join(rest)));
         let root = expanded.as_deref().unwrap_or(root);
-        Self { root: std::path::absolute(root).unwrap_or_else(|_| root.to_owned()) }
+        let root = std::path::absolute(root).unwrap_or_else(|_| root.to_owned());
+        Self::on(Arc::new(ThisMachine), root)
+    }
+
+    /// The home at this absolute path of a machine.
+    pub const fn on(machine: Arc<dyn Machine>, root: PathBuf) -> Self {
+        Self { root, machine }
+    }
+
+    /// The home at another absolute path of the same machine.
+    pub(crate) fn at(&self, root: &Path) -> Self {
+        Self::on(Arc::clone(&self.machine), root.to_owned())
+    }
+
+    pub fn machine(&self) -> &dyn Machine {
+        &*self.machine
+    }
+
+    /// The wall-clock time on this home's machine.
+    pub fn now(&self) -> UnixMillis {
+        self.machine.now()
     }
 
     pub fn root(&self) -> &Path {

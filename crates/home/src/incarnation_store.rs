@@ -189,13 +189,13 @@ impl IncarnationStore {
 
     /// Durably records that this disk is proven: stores the new tag, and clears the rolled-back,
     /// trusted and lost flags. Write the tag to the boot record only after this returns.
-    pub fn prove(&mut self, tag: &Tag) -> Result<(), StoreError> {
+    pub fn prove(&mut self, tag: &Tag, boot: Option<BootId>) -> Result<(), StoreError> {
         let batch = Batch::new().put(NAMESPACE, TAG_COPY, &tag.0);
         let batch = if self.has_stopped { batch } else { batch.put(NAMESPACE, TAG, &tag.0) };
-        let batch = match BootId::present() {
-            Ok(boot) => put_proven_in(batch, boot),
+        let batch = match boot {
+            Some(boot) => put_proven_in(batch, boot),
             // Without a boot ID, no later start can know that it is the first since a reboot.
-            Err(_) => batch.delete(NAMESPACE, PROVEN_IN),
+            None => batch.delete(NAMESPACE, PROVEN_IN),
         };
         let batch = batch.delete(NAMESPACE, ROLLED_BACK).delete(NAMESPACE, WAITING_RECORD);
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, LOST))
@@ -564,7 +564,7 @@ mod tests {
         // The incarnation of a non-member is ignored on reading.
         let strangers = SignedIncarnation::sign(&theirs, three, later).unwrap();
         writer.record(&[signed_incarnation.clone(), strangers]).unwrap();
-        writer.prove(&Tag([6; 16])).unwrap();
+        writer.prove(&Tag([6; 16]), BootId::present().ok()).unwrap();
         assert_eq!(read().unwrap().trusted, None, "for one start");
 
         store.commit_blocking(put_trusted(Batch::new(), boot)).unwrap();
@@ -576,7 +576,7 @@ mod tests {
         let begun = read().unwrap();
         assert_eq!((begun.tag, begun.trusted), (None, None), "what proved it does so no more");
 
-        writer.prove(&Tag([5; 16])).unwrap();
+        writer.prove(&Tag([5; 16]), BootId::present().ok()).unwrap();
         let recorded = BTreeMap::from([(two, signed_incarnation)]);
         let tag = Some(Tag([5; 16]));
         let proven_in = BootId::present().ok();
@@ -653,7 +653,7 @@ mod tests {
             let (store, certificates, _) = new_state(&directory);
             let read = || read_incarnations(&store, &certificates).unwrap();
             let mut writer = IncarnationStore::new(store.clone(), &read());
-            writer.prove(&tag).unwrap();
+            writer.prove(&tag, BootId::present().ok()).unwrap();
             writer.begin_waiting(incarnation(2), &tag, &record).unwrap();
             for key in [TAG, STOP_RECORD] {
                 assert_eq!(store.get(NAMESPACE, key).unwrap(), None, "0.3.0 must find no proof");
@@ -664,8 +664,11 @@ mod tests {
         };
 
         assert_eq!(after(&|writer| writer.record(&[])), (Some(record), Some(tag)));
-        assert_eq!(after(&|writer| writer.prove(&tag)), (None, Some(tag)));
-        assert_eq!(after(&|writer| writer.prove(&tag).and_then(|()| writer.end())), (None, None));
+        assert_eq!(after(&|writer| writer.prove(&tag, BootId::present().ok())), (None, Some(tag)));
+        assert_eq!(
+            after(&|writer| writer.prove(&tag, BootId::present().ok()).and_then(|()| writer.end())),
+            (None, None)
+        );
         assert_eq!(after(&|writer| writer.begin(incarnation(3))), (None, None));
         assert_eq!(after(&|writer| writer.write(put_unproven(Batch::new()))), (None, None));
         for key in [TAG, TAG_COPY] {
@@ -696,7 +699,9 @@ mod tests {
         earlier_release_starts(5);
         assert_eq!(read().tag, None, "after an upgrade");
 
-        IncarnationStore::new(store.clone(), &read()).prove(&Tag([6; 16])).unwrap();
+        IncarnationStore::new(store.clone(), &read())
+            .prove(&Tag([6; 16]), BootId::present().ok())
+            .unwrap();
         assert_eq!(read().tag, Some(Tag([6; 16])));
 
         earlier_release_starts(7);
@@ -721,7 +726,7 @@ mod tests {
         store.commit_blocking(put_incarnation(Batch::new(), incarnation)).unwrap();
         let read = || read_incarnations(&store, &certificates).unwrap();
         let mut writer = IncarnationStore::new(store.clone(), &read());
-        writer.prove(&Tag([6; 16])).unwrap();
+        writer.prove(&Tag([6; 16]), BootId::present().ok()).unwrap();
 
         for (member, is_proven) in [(left, true), (two, false)] {
             writer

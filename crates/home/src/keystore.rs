@@ -29,6 +29,7 @@ use cosigner_core::types::{
 };
 use zeroize::Zeroizing;
 
+use crate::directory::Home;
 use crate::store::{Batch, StoreError};
 use record::SealedMembers;
 use records::Records;
@@ -90,7 +91,7 @@ impl Keystore {
     ///
     /// Fails if the shares do not belong to `me` in the list, or on a disk error.
     pub fn create(
-        path: &Path,
+        home: &Home,
         me: MemberId,
         identity: &[u8],
         cluster: &Cluster,
@@ -101,7 +102,7 @@ impl Keystore {
             sealed_shares.push((chain, seal_checked(me, cluster, chain, share)?));
         }
 
-        let records = Records::create(path, None)?;
+        let records = Records::new(home.machine().create_store(&home.keys())?, None);
         let members = SealedMembers::new(me, cluster).encode();
         let mut batch = records.put(Batch::new(), IDENTITY_NAMESPACE, IDENTITY, identity)?;
         batch = records.put(batch, IDENTITY_NAMESPACE, MEMBERS, &members)?;

@@ -521,8 +521,10 @@ fn open_state(
     certificates: &Certificates,
 ) -> Result<(Store, StoredIncarnations), LoadError> {
     let path = home.state_db();
-    let state =
-        Store::open(&path).map_err(|source| LoadError::State { path: path.clone(), source })?;
+    let state = home
+        .machine()
+        .open_store(&path)
+        .map_err(|source| LoadError::State { path: path.clone(), source })?;
     let incarnations = check_owner(&state, member.id, member.certificate)
         .and_then(|()| read_incarnations(&state, certificates))
         .map_err(|source| LoadError::Incarnation { path, source })?;

@@ -33,11 +33,8 @@ mod start_count;
 mod start_mark;
 mod watermarks;
 
-use std::time::SystemTime;
-
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::Start;
-use cosigner_core::types::UnixMillis;
 
 use crate::load::Loaded;
 
@@ -76,8 +73,4 @@ pub fn check_disk_of(loaded: &Loaded) -> Result<(), RollbackError> {
         Some((membership, node)) => MemberStart::check(home, node, membership, chains),
         None => standalone::check_disk(home, chains),
     }
-}
-
-pub(crate) fn now() -> UnixMillis {
-    SystemTime::now().into()
 }

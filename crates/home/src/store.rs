@@ -10,6 +10,7 @@
 mod batch;
 mod buffers;
 mod cached_log;
+mod database;
 mod directory;
 #[cfg(test)]
 mod power_cut;
@@ -33,7 +34,9 @@ use cached_log::CachedLog;
 use writer::Writer;
 
 pub use batch::Batch;
-pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use database::Sled;
+pub use database::{CommitCallback, Database, Entries};
+pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES, StoredRange};
 pub use replacement::remove_spare;
 
 /// The size of sled's page cache.
@@ -58,18 +61,15 @@ pub(crate) type SyncFile = Box<dyn FnMut(&File) -> io::Result<()> + Send>;
 /// the last clone waits for the queued writes.
 #[derive(Clone)]
 pub struct Store {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    // Declared first, so that the thread is joined before the database handle is dropped.
-    writer: Writer,
-    db: Db,
-    // Declared last, so that it follows the database's own cleanup.
-    _buffers: FreeBuffersOnDrop,
+    database: Arc<dyn Database>,
 }
 
 impl Store {
+    /// A store on any database.
+    pub const fn on(database: Arc<dyn Database>) -> Self {
+        Self { database }
+    }
+
     /// Creates an empty store in a directory that is empty or does not exist yet. Fails if the
     /// directory contains anything, or on an I/O error.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
@@ -129,7 +129,7 @@ impl Store {
             .map_err(|source| StoreError::io("sync the database file in", path, source))?;
 
         let writer = Writer::start(db.clone(), file, path, sync)?;
-        Ok(Self { shared: Arc::new(Shared { writer, db, _buffers: FreeBuffersOnDrop }) })
+        Ok(Self::on(Arc::new(Sled { writer, db, _buffers: FreeBuffersOnDrop })))
     }
 
     /// Returns the value of a key.
@@ -138,10 +138,8 @@ impl Store {
     /// visible. Fails with [`StoreError::Invalid`] if the value's checksum does not match. After a
     /// write has failed, every read returns the error of that write.
     pub fn get(&self, namespace: &str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.shared.writer.poison.check()?;
         let stored_key = record::key(namespace, key)?;
-        let value =
-            self.shared.db.get(&stored_key).map_err(|error| StoreError::engine("read", &error))?;
+        let value = self.database.get(&stored_key)?;
         value.map(|value| record::open_value(&stored_key, &value)).transpose()
     }
 
@@ -156,11 +154,9 @@ impl Store {
 
     /// Returns every entry with its namespace, except the format record.
     pub fn all_entries(&self) -> Result<Vec<(String, Entry)>, StoreError> {
-        self.shared.writer.poison.check()?;
-
         let mut all = Vec::new();
-        for item in self.shared.db.iter() {
-            let (stored_key, value) = item.map_err(|error| StoreError::engine("read", &error))?;
+        for item in self.database.entries(None)? {
+            let (stored_key, value) = item?;
             let value = record::open_value(&stored_key, &value)?;
             let (namespace, key) = record::split(&stored_key)?;
             // Every store writes its own format record.
@@ -181,12 +177,10 @@ impl Store {
         namespace: &str,
         keys: impl RangeBounds<&'k [u8]>,
     ) -> Result<impl DoubleEndedIterator<Item = Result<Entry, StoreError>>, StoreError> {
-        self.shared.writer.poison.check()?;
         let range = record::range(namespace, keys)?;
-        let found = (!range.is_empty()).then(|| self.shared.db.range(range));
 
-        Ok(found.into_iter().flatten().map(move |item| {
-            let (stored_key, value) = item.map_err(|error| StoreError::engine("read", &error))?;
+        Ok(self.database.entries(Some(range))?.map(move |item| {
+            let (stored_key, value) = item?;
             let value = record::open_value(&stored_key, &value)?;
             Ok((record::strip(namespace, &stored_key)?, value))
         }))
@@ -202,7 +196,7 @@ impl Store {
         batch: Batch,
     ) -> impl Future<Output = Result<(), StoreError>> + Send + 'static {
         let (sender, receiver) = tokio::sync::oneshot::channel();
-        let queued = self.shared.writer.submit(
+        let queued = self.database.submit(
             batch,
             Box::new(move |result| {
                 // The caller may have stopped waiting, which does not undo the write.
@@ -210,23 +204,22 @@ impl Store {
             }),
         );
 
-        let poison = self.shared.writer.poison.clone();
         async move {
             queued?;
-            receiver.await.unwrap_or_else(|_| Err(poison.error()))
+            receiver.await.unwrap_or(Err(StoreError::WriterDied))
         }
     }
 
     /// Like [`Self::commit`], for callers outside a runtime. Returns when the batch is durable.
     pub fn commit_blocking(&self, batch: Batch) -> Result<(), StoreError> {
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        self.shared.writer.submit(
+        self.database.submit(
             batch,
             Box::new(move |result| {
                 let _ = sender.send(result);
             }),
         )?;
-        receiver.recv().unwrap_or_else(|_| Err(self.shared.writer.poison.error()))
+        receiver.recv().unwrap_or(Err(StoreError::WriterDied))
     }
 }
 

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{BootRecordError, Sharing, place};
-use crate::fs::LockFile;
+use crate::fs::{LockFile, announce_write};
 
 /// The locked file of a boot record. A logout or another stopping systemd unit may empty the
 /// directory. The next write then recreates the file with its content and its locks.
@@ -43,10 +43,12 @@ impl BootRecordFile {
     }
 
     pub(super) fn set_len(&self, bytes: u64) -> io::Result<()> {
+        announce_write(&self.path);
         self.file().set_len(bytes)
     }
 
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        announce_write(&self.path);
         self.ensure_exists()?.write_all_at(bytes, offset)
     }
 

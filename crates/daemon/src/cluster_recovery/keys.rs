@@ -23,7 +23,6 @@ use cosigner_home::rollback::{PersistError, RollbackError};
 use cosigner_home::store::Store;
 
 use super::RecoveryError;
-use crate::clock::wall;
 use crate::raft::read_settled_signatures;
 
 pub(super) struct HomeKeys {
@@ -62,7 +61,7 @@ impl HomeKeys {
             let listed = self.listed(&chain, key);
             let record = read_record(home, &chain, &key).map_err(RollbackError::from)?;
             let replicated = listed.and_then(|listed| last_replicated(state, listed));
-            let record = merge(record.as_ref(), [replicated.as_ref()], wall()).or(record);
+            let record = merge(record.as_ref(), [replicated.as_ref()], home.now()).or(record);
 
             let own = settings.chains.iter().find(|served| served.id == chain);
             let may_be_new_id = own.is_none_or(ChainSettings::may_be_new_id);

@@ -190,8 +190,11 @@ impl EngineThread {
             let has_written = !writes.is_empty();
             for (chain, transition) in writes {
                 steps::reached("write begun");
-                let written =
-                    self.threads.writers.get(&chain).is_some_and(|writer| writer.write(transition));
+                let written = self
+                    .threads
+                    .writers
+                    .get(&chain)
+                    .is_some_and(|writer| writer.handle().write(transition));
                 if !written {
                     self.handle_input(Input::WriteFailed { chain });
                 }

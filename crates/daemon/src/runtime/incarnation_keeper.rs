@@ -30,7 +30,7 @@ use crate::error::DaemonError;
 use crate::runtime::event::EngineEvent;
 
 /// What the engine asks this thread to store.
-pub(crate) enum Task {
+pub enum Task {
     /// Record a peer's new incarnation, and the one that it replaces.
     Store(SignedIncarnation, Option<Incarnation>),
     /// Begin a new incarnation of this cosigner.
@@ -52,12 +52,12 @@ pub(crate) enum Task {
 }
 
 /// The storage that the thread owns.
-pub(crate) struct KeeperStorage {
-    pub(crate) home: Home,
-    pub(crate) setup: Arc<Setup>,
-    pub(crate) incarnation_store: IncarnationStore,
-    pub(crate) boot_record: BootRecordWriter,
-    pub(crate) watermarks: Watermarks,
+pub struct KeeperStorage {
+    pub home: Home,
+    pub setup: Arc<Setup>,
+    pub incarnation_store: IncarnationStore,
+    pub boot_record: BootRecordWriter,
+    pub watermarks: Watermarks,
 }
 
 /// A handle to the thread.
@@ -67,9 +67,7 @@ pub(crate) struct IncarnationKeeper {
 }
 
 impl IncarnationKeeper {
-    /// Starts the thread. If the disk is already known to be current, or has a waiting record,
-    /// begins the boot record first. Sends on `disk_is_current` as soon as the disk is known to be
-    /// current.
+    /// Starts the thread. Sends on `disk_is_current` as soon as the disk is known to be current.
     pub(crate) fn start(
         mut storage: KeeperStorage,
         start: &Start,
@@ -81,11 +79,9 @@ impl IncarnationKeeper {
         let mut report_current = move || {
             let _ = sender.take().map(|sender| sender.send(()));
         };
+        storage.start(start)?;
         if matches!(start, Start::StateCurrent(_)) {
-            storage.prove()?;
             report_current();
-        } else {
-            storage.boot_record.begin_waiting(storage.incarnation_store.seq())?;
         }
 
         let (tasks, queue) = mpsc::channel();
@@ -119,8 +115,16 @@ impl IncarnationKeeper {
 }
 
 impl KeeperStorage {
+    /// Begins the boot record, if the disk is known to be current or has a waiting record.
+    pub fn start(&mut self, start: &Start) -> Result<(), PersistError> {
+        match start {
+            Start::StateCurrent(_) => self.prove(),
+            Start::StateRecovery(_) => self.boot_record.begin_waiting(self.incarnation_store.seq()),
+        }
+    }
+
     /// Writes the record of a planned stop, as the last write of this process.
-    pub(crate) fn record_stop(mut self, stop: PlannedStop) {
+    pub fn record_stop(mut self, stop: PlannedStop) {
         let confirmers = name_members(&stop.confirmers());
         match self.boot_record.record_stop(stop, &mut self.incarnation_store) {
             Ok(()) => warn!(
@@ -134,7 +138,7 @@ impl KeeperStorage {
     }
 
     /// Runs one task. Returns the input that reports its result, if the engine expects one.
-    fn execute(&mut self, task: Task) -> Option<Input> {
+    pub fn execute(&mut self, task: Task) -> Option<Input> {
         let result = match task {
             Task::MarkSuperseded => {
                 if let Err(error) = self.incarnation_store.mark_superseded() {
@@ -208,7 +212,7 @@ impl KeeperStorage {
     /// Begins an incarnation above one that this disk did not know. The disk is thus stale, and is
     /// first marked as rolled back, so that the operator can no longer declare it current (I8).
     fn begin(&mut self, number: u64) -> Result<SignedIncarnation, PersistError> {
-        let incarnation = next_incarnation(number)?;
+        let incarnation = next_incarnation(&self.home, number)?;
         self.incarnation_store.refute()?;
         self.incarnation_store.begin(incarnation)?;
         self.boot_record.set_incarnation(incarnation);
@@ -239,10 +243,11 @@ impl KeeperStorage {
             warn!(why = %error, "could not write recovery.json");
         }
 
-        let tag = self.boot_record.waiting_tag().map_or_else(Tag::random, Ok).map_err(|error| {
+        let random_tag = || self.home.machine().random_id().map(Tag);
+        let tag = self.boot_record.waiting_tag().map_or_else(random_tag, Ok).map_err(|error| {
             format!("cannot get random numbers from the operating system: {error}")
         })?;
-        self.incarnation_store.prove(&tag)?;
+        self.incarnation_store.prove(&tag, self.home.machine().boot_id().ok())?;
         self.boot_record.begin(&tag, self.incarnation_store.seq())
     }
 }

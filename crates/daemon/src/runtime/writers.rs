@@ -23,15 +23,24 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use crate::runtime::event::EngineEvent;
 
-/// Writes the records of one chain, in order. Of several queued records, only the newest is
-/// written, because its receipt covers the others. A slow disk therefore does not fall behind.
+/// The thread that runs a [`WriteQueue`].
 pub(crate) struct Writer {
-    jobs: mpsc::Sender<Job>,
+    handle: WriterHandle,
     thread: JoinHandle<()>,
 }
 
-/// A second handle to a writer, for the boot record.
-pub(crate) struct WriterHandle(mpsc::Sender<Job>);
+/// Writes the records of one chain, in order. Of several queued records, only the newest is
+/// written, because its receipt covers the others. A slow disk therefore does not fall behind.
+pub struct WriteQueue {
+    chain: ChainId,
+    file: WritableWatermark,
+    jobs: mpsc::Receiver<Job>,
+    lookahead: Option<Job>,
+}
+
+/// Adds jobs to a [`WriteQueue`].
+#[derive(Clone)]
+pub struct WriterHandle(mpsc::Sender<Job>);
 
 enum Job {
     Write(Transition),
@@ -44,67 +53,90 @@ impl Writer {
     /// and its duration after the receipt is sent, so no signature waits for it.
     pub(crate) fn start(
         chain: ChainId,
-        mut file: WritableWatermark,
+        file: WritableWatermark,
         events: UnboundedSender<EngineEvent>,
         observe: impl Fn(&Record, Duration) + Send + 'static,
     ) -> io::Result<Self> {
-        let (jobs, queue) = mpsc::channel::<Job>();
         // Linux limits thread names to 15 bytes.
         let name = format!("watermark-{chain}").chars().take(15).collect();
+        let (handle, mut queue) = WriteQueue::new(chain, file);
 
         let thread = std::thread::Builder::new().name(name).spawn(move || {
-            let mut lookahead = None;
-            while let Some(job) = next_job(&queue, &mut lookahead) {
-                let chain = chain.clone();
+            while let Some(job) = next_job(&queue.jobs, &mut queue.lookahead) {
                 let started = Instant::now();
-                let (written, next) = match job {
-                    Job::Write(next) => (file.commit(&next).map(Some), Some(next)),
-                    Job::AttachSlot(slot) => (file.prove(slot).map(|()| None), None),
-                };
-                let ended = Instant::now();
+                let (input, next) = queue.execute(job);
+                let duration = started.elapsed();
 
-                let input = match written {
-                    Ok(None) => continue,
-                    Ok(Some(receipt)) => Input::Written { chain, receipt },
-                    Err(error) => {
-                        error!(%chain, why = %error, "the watermark was not written");
-                        Input::WriteFailed { chain }
-                    }
-                };
-
+                let Some(input) = input else { continue };
                 if events.send(EngineEvent::Input(input)).is_err() {
                     return;
                 }
                 if let Some(next) = next {
-                    observe(next.record(), ended.saturating_duration_since(started));
+                    observe(next.record(), duration);
                 }
             }
         })?;
 
-        Ok(Self { jobs, thread })
+        Ok(Self { handle, thread })
     }
 
-    /// Queues a record. Returns `false` if the thread has exited.
-    pub(crate) fn write(&self, transition: Transition) -> bool {
-        self.jobs.send(Job::Write(transition)).is_ok()
-    }
-
-    pub(crate) fn handle(&self) -> WriterHandle {
-        WriterHandle(self.jobs.clone())
+    pub(crate) const fn handle(&self) -> &WriterHandle {
+        &self.handle
     }
 
     /// Waits until all queued jobs are done.
     pub(crate) fn finish(self) {
-        drop(self.jobs);
+        drop(self.handle);
         if self.thread.join().is_err() {
             error!("a watermark thread has panicked");
         }
     }
 }
 
+impl WriteQueue {
+    pub fn new(chain: ChainId, file: WritableWatermark) -> (WriterHandle, Self) {
+        let (sender, jobs) = mpsc::channel();
+        (WriterHandle(sender), Self { chain, file, jobs, lookahead: None })
+    }
+
+    pub fn has_job(&mut self) -> bool {
+        self.lookahead = self.lookahead.take().or_else(|| self.jobs.try_recv().ok());
+        self.lookahead.is_some()
+    }
+
+    /// Waits for a job, and runs it. Returns the input that reports its result, if there is one.
+    pub fn run_job(&mut self) -> Option<Input> {
+        let job = next_job(&self.jobs, &mut self.lookahead)?;
+        self.execute(job).0
+    }
+
+    /// Also returns the record of a write.
+    fn execute(&mut self, job: Job) -> (Option<Input>, Option<Transition>) {
+        let (written, next) = match job {
+            Job::Write(next) => (self.file.commit(&next).map(Some), Some(next)),
+            Job::AttachSlot(slot) => (self.file.prove(slot).map(|()| None), None),
+        };
+
+        let chain = self.chain.clone();
+        let input = match written {
+            Ok(receipt) => receipt.map(|receipt| Input::Written { chain, receipt }),
+            Err(error) => {
+                error!(%chain, why = %error, "the watermark was not written");
+                Some(Input::WriteFailed { chain })
+            }
+        };
+        (input, next)
+    }
+}
+
 impl WriterHandle {
+    /// Queues a record. Returns `false` if the writer has exited.
+    pub fn write(&self, transition: Transition) -> bool {
+        self.0.send(Job::Write(transition)).is_ok()
+    }
+
     /// Passes the boot record's slot to the writer.
-    pub(crate) fn attach_boot_record_slot(self, slot: BootRecordSlot) {
+    pub fn attach_boot_record_slot(self, slot: BootRecordSlot) {
         // A writer that has exited writes nothing more.
         let _ = self.0.send(Job::AttachSlot(slot));
     }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::key_share::KeyShare;
+use cosigner_core::privval::{Dialect, VoteEncoding};
 use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Stored};
 use cosigner_core::wipe::with_wiped_stack;
@@ -29,7 +30,7 @@ use cosigner_home::Home;
 use cosigner_home::commands::MemberChange;
 use cosigner_home::config::{NewChain, with_own_rpc};
 use cosigner_home::keystore::HeldGeneration;
-use cosigner_home::load::{KnownShares, generation_of};
+use cosigner_home::load::{KnownShares, StoredShares, generation_of};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
@@ -491,14 +492,14 @@ impl HomeShareStore {
 
         let changed_chain = chain.clone();
         let me = self.me;
-        let served = self.chains.get(chain).cloned();
+        let served = self.chains.get(chain).map(|facts| (facts.dialect, facts.vote_encoding));
         let (output, input) = self
             .blocking(move |home, known| {
                 known.remove(&changed_chain);
                 let shares = home.open()?;
                 let output = change(&shares)?;
                 let input = match served {
-                    Some(facts) => generations_input(&shares, me, &facts, &changed_chain)?,
+                    Some(encodings) => generations_input(&shares, me, encodings, &changed_chain)?,
                     // The peers learn of the key at once, although this process does not serve the
                     // chain.
                     None => unserved_input(home, &shares, me, &changed_chain)?,
@@ -541,7 +542,7 @@ fn not_in_settings(chain: &ChainId, reason: &CallError) -> String {
 
 /// The engine input that describes a chain that this process does not serve. The engine reports it
 /// to the peers.
-fn unserved_input(
+pub fn unserved_input(
     home: &RunningHome,
     shares: &KeyShares<'_>,
     me: MemberId,
@@ -559,10 +560,10 @@ fn unserved_input(
 ///
 /// Returns `None` while a cosigner that is no longer a holder still has its shares. The engine then
 /// keeps them, because the peers may still need them.
-fn generations_input(
+pub fn generations_input(
     shares: &KeyShares<'_>,
     me: MemberId,
-    facts: &KeyFacts,
+    (dialect, vote_encoding): (Dialect, VoteEncoding),
     chain: &ChainId,
 ) -> Result<Option<Input>, CallError> {
     let Some(ChainShares { listed, held, generations, unsettled }) = shares.chain_shares(chain)?
@@ -572,15 +573,28 @@ fn generations_input(
 
     let input = || {
         let key = ChainKey::new(me, &listed, held.key_hash, held.share)?;
-        let key = key.with_dialect(facts.dialect).with_vote_encoding(facts.vote_encoding);
+        let key = key.with_dialect(dialect).with_vote_encoding(vote_encoding);
         let others = other_generations(me, &key, generations)?;
         Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
     };
     input().map(Some).map_err(CallError::failed)
 }
 
+/// The engine input with the other generations of a key that a process has loaded, if it has any.
+pub fn first_generations_input(
+    me: MemberId,
+    key: &Arc<ChainKey>,
+    shares: &mut StoredShares,
+) -> Result<Option<Input>, ChainKeyError> {
+    let held = shares.generations.remove(&key.chain).unwrap_or_default();
+    let others = other_generations(me, key, held)?;
+    let unsettled = shares.unsettled.remove(&key.chain);
+    let is_needed = !others.is_empty() || unsettled.is_some();
+    Ok(is_needed.then(|| Input::Generations { key: Arc::clone(key), others, unsettled }))
+}
+
 /// Builds the keys of all held generations except the active one, which is `key`.
-pub(crate) fn other_generations(
+fn other_generations(
     me: MemberId,
     key: &ChainKey,
     generations: Vec<HeldGeneration>,

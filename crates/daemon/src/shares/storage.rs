@@ -51,18 +51,18 @@ const NEWER_SHARES_ACTIVE: &str = "newer shares are already active";
 
 /// The home directory of a running cosigner, with the cipher that reopens its `keys/`.
 #[derive(Clone)]
-pub(crate) struct RunningHome {
-    pub(crate) home: Home,
-    pub(crate) settings: SettingsFile,
-    pub(crate) cipher: KeysCipher,
-    pub(crate) watermarks: Watermarks,
+pub struct RunningHome {
+    pub home: Home,
+    pub settings: SettingsFile,
+    pub cipher: KeysCipher,
+    pub watermarks: Watermarks,
     /// The inactive chains of which this process has received its first share.
-    pub(crate) newly_held: Arc<Mutex<BTreeSet<ChainId>>>,
+    pub newly_held: Arc<Mutex<BTreeSet<ChainId>>>,
 }
 
 /// The open shares of a home directory. Only one instance can exist at a time, and its methods
 /// block. Errors are messages for the operator.
-pub(crate) struct KeyShares<'h> {
+pub struct KeyShares<'h> {
     home: &'h Home,
     settings: &'h SettingsFile,
     watermarks: &'h Watermarks,
@@ -73,8 +73,8 @@ pub(crate) struct KeyShares<'h> {
 impl RunningHome {
     /// Opens the shares. Fails if another process or thread has them open, or if they cannot be
     /// read.
-    pub(crate) fn open(&self) -> Result<KeyShares<'_>, CallError> {
-        let stored = StoredKeys::open(&self.home.keys())?;
+    pub fn open(&self) -> Result<KeyShares<'_>, CallError> {
+        let stored = StoredKeys::of(&self.home)?;
         let keystore = stored.read_again(&self.cipher)?;
         let Self { home, settings, watermarks, newly_held, .. } = self;
         Ok(KeyShares { home, settings, watermarks, newly_held, keystore })
@@ -82,24 +82,24 @@ impl RunningHome {
 
     /// Reads the watermark file of a chain's key. Returns `None` if the chain is not in the member
     /// list or has no file.
-    pub(crate) fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, CallError> {
+    pub fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, CallError> {
         let cluster = self.home.cluster()?;
         cluster.keys().get(chain).map_or(Ok(None), |key| self.watermark_of(key))
     }
 
     /// Reads the watermark file of a key that need not be in the member list.
-    pub(crate) fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, CallError> {
+    pub fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, CallError> {
         read_watermark(&self.home, &key.chain, &key.public_key.id())
     }
 
     /// This cosigner's settings for a chain, as far as a peer that is new to the chain may copy
     /// them.
-    pub(crate) fn settings_of(&self, chain: &ChainId) -> Result<String, CallError> {
+    pub fn settings_of(&self, chain: &ChainId) -> Result<String, CallError> {
         let path = self.home.cosigner_toml();
         shared_settings(&read_text(&path)?, &path, chain).map_err(CallError::failed)
     }
 
-    pub(crate) fn needs_own_rpc(&self, chain: &ChainId) -> Result<bool, CallError> {
+    pub fn needs_own_rpc(&self, chain: &ChainId) -> Result<bool, CallError> {
         let chains = self.home.settings(&Overrides::default())?.chains;
         Ok(chains.iter().any(|configured| configured.id == *chain && configured.needs_own_rpc))
     }
@@ -108,7 +108,7 @@ impl RunningHome {
     ///
     /// A suspended or recovered chain is added only now, because its record does not show whether
     /// peers serve it. A previous holder never adds it, because its operator has taken it out.
-    pub(crate) fn adopt_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), CallError> {
+    pub fn adopt_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), CallError> {
         let is_interrupted = |Stored { record, .. }| {
             (record.suspended_at().is_some() || record.recovery_stop().is_some())
                 && !record.is_removed()
@@ -127,19 +127,15 @@ impl RunningHome {
 impl KeyShares<'_> {
     /// Overwrites deleted shares, which could otherwise still be read from the disk. On a disk
     /// error, the remaining shares stay intact.
-    pub(crate) fn purge(self) -> Result<(), CallError> {
+    pub fn purge(self) -> Result<(), CallError> {
         self.keystore.purge().map_err(CallError::failed)
     }
 
-    pub(crate) fn known(
-        &self,
-        cluster: &Cluster,
-        chain: &ChainId,
-    ) -> Result<KnownShares, CallError> {
+    pub fn known(&self, cluster: &Cluster, chain: &ChainId) -> Result<KnownShares, CallError> {
         known_shares(&self.keystore, cluster, chain).map_err(CallError::failed)
     }
 
-    pub(crate) fn has_share(&self, chain: &ChainId) -> Result<bool, CallError> {
+    pub fn has_share(&self, chain: &ChainId) -> Result<bool, CallError> {
         Ok(self.keystore.has_share(chain)?)
     }
 
@@ -161,11 +157,7 @@ impl KeyShares<'_> {
     }
 
     /// Finds the share with this public part, in any generation.
-    pub(crate) fn share(
-        &self,
-        chain: &ChainId,
-        public: &[u8],
-    ) -> Result<Option<KeyShare>, CallError> {
+    pub fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<KeyShare>, CallError> {
         let Some(ChainShares { held, generations, .. }) = self.chain_shares(chain)? else {
             return Ok(None);
         };
@@ -176,7 +168,7 @@ impl KeyShares<'_> {
 
     /// Stores a share of an additional generation, without activating it. If the key is new to this
     /// cosigner, its watermark is written first, and is at least `first`.
-    pub(crate) fn hold(
+    pub fn hold(
         &self,
         key: ClusterKey,
         share: &KeyShare,
@@ -217,7 +209,7 @@ impl KeyShares<'_> {
 
     /// Adds a whole key: writes its watermark, then the member list, then its `tables` in
     /// `cosigner.toml`. Returns `Ok(Some(reason))` if only the tables could not be written.
-    pub(crate) fn list_whole(
+    pub fn list_whole(
         &self,
         key: ClusterKey,
         first: (Record, AddedBy),
@@ -249,7 +241,7 @@ impl KeyShares<'_> {
 
     /// Adds the key of chain `from` under another ID, as an inactive key. If the ID has had this
     /// key before, it keeps its watermark and its share.
-    pub(crate) fn copy_key(
+    pub fn copy_key(
         &self,
         from: &ChainId,
         key: &ClusterKey,
@@ -304,7 +296,7 @@ impl KeyShares<'_> {
     ///
     /// Returns `Ok(Some(reason))` if only `cosigner.toml` could not be written. Fails without a
     /// change if this generation is outdated, or if this cosigner's share of it is missing.
-    pub(crate) fn activate(
+    pub fn activate(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -362,7 +354,7 @@ impl KeyShares<'_> {
 
     /// Wipes the shares of all generations before `generation`, which must be the active one. Fails
     /// if another generation is active by now, or on a disk error.
-    pub(crate) fn forget_previous(
+    pub fn forget_previous(
         &self,
         chain: &ChainId,
         generation: Generation,
@@ -380,7 +372,7 @@ impl KeyShares<'_> {
 
     /// Applies a membership change: writes the next member list, and seals the shares to it.
     /// Returns the list with the addresses that this cosigner uses.
-    pub(crate) fn change_members(&self, change: &MemberChange) -> Result<Cluster, CallError> {
+    pub fn change_members(&self, change: &MemberChange) -> Result<Cluster, CallError> {
         change.write(self.home, &self.keystore).map_err(CallError::Failed)
     }
 
@@ -390,7 +382,7 @@ impl KeyShares<'_> {
 
     /// Merges the peers' watermark records into this cosigner's own, for a chain that it does not
     /// serve.
-    pub(crate) fn merge_records(
+    pub fn merge_records(
         &self,
         chain: &ChainId,
         records: &[Record],
@@ -419,7 +411,7 @@ impl KeyShares<'_> {
     }
 
     /// Records that this cosigner knows everything that the previous holders have signed.
-    pub(crate) fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
+    pub fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
         self.keystore.set_unsettled(chain, None).map_err(CallError::failed)
     }
 

@@ -87,6 +87,7 @@ mod tests {
 
     use super::super::tests::{chain, cluster, id, share};
     use super::*;
+    use crate::directory::Home;
 
     const RANDOM: &[u8] = &[7; 32];
     const PASSPHRASE: &[u8] = b"correct horse\n";
@@ -95,7 +96,8 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let path = home.path().join("keys");
         let shares = [(&chain(), &share(2))];
-        Keystore::create(&path, id(2), b"the identity", &cluster(), &shares).unwrap();
+        Keystore::create(&Home::new(home.path()), id(2), b"the identity", &cluster(), &shares)
+            .unwrap();
         (home, path)
     }
 

@@ -10,7 +10,8 @@ use super::cipher::RecordCipher;
 use super::generations::UNSETTLED;
 use super::records::{Records, read_head};
 use super::{Keystore, KeystoreError};
-use crate::store::{Batch, Entry, Store};
+use crate::directory::Home;
+use crate::store::{Batch, Entry, Store, StoreError};
 
 /// Lets a process that has already read `keys/` open it again without the secret.
 #[derive(Clone, Debug, Default)]
@@ -26,9 +27,17 @@ pub struct StoredKeys {
 }
 
 impl StoredKeys {
+    pub fn of(home: &Home) -> Result<Self, KeystoreError> {
+        Self::new(&home.keys(), home.machine().open_store(&home.keys()))
+    }
+
     pub fn open(path: &Path) -> Result<Self, KeystoreError> {
-        let store = Store::open(path)
-            .map_err(|source| KeystoreError::Open { path: path.to_owned(), source })?;
+        Self::new(path, Store::open(path))
+    }
+
+    fn new(path: &Path, opened: Result<Store, StoreError>) -> Result<Self, KeystoreError> {
+        let store =
+            opened.map_err(|source| KeystoreError::Open { path: path.to_owned(), source })?;
         let head = read_head(&store)?;
         Ok(Self { path: path.to_owned(), store, head })
     }
@@ -48,7 +57,7 @@ impl StoredKeys {
     }
 
     /// Creates `keys/` from the records among these entries.
-    pub(crate) fn restore(path: &Path, entries: &[BackupEntry]) -> Result<(), KeystoreError> {
+    pub(crate) fn restore(home: &Home, entries: &[BackupEntry]) -> Result<(), KeystoreError> {
         let mut batch = Batch::new();
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::KeyRecord) {
             let mut parts = entry.name.splitn(2, |byte| *byte == 0);
@@ -59,7 +68,7 @@ impl StoredKeys {
             batch = batch.put(namespace, key, &entry.value);
         }
 
-        Ok(Store::create(path)?.commit_blocking(batch)?)
+        Ok(home.machine().create_store(&home.keys())?.commit_blocking(batch)?)
     }
 
     /// Whether this cosigner does not yet know everything that was signed before the key's holders

@@ -51,9 +51,9 @@ struct KeystoreFixture {
 
 fn keystore() -> KeystoreFixture {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("keys");
-    Keystore::create(&path, id(2), b"secret", &cluster(), &[(&chain(), &share(2))]).unwrap();
-    KeystoreFixture { store: Keystore::open(&path).unwrap(), _directory: directory }
+    let home = Home::new(directory.path());
+    Keystore::create(&home, id(2), b"secret", &cluster(), &[(&chain(), &share(2))]).unwrap();
+    KeystoreFixture { store: Keystore::open(&home.keys()).unwrap(), _directory: directory }
 }
 
 #[track_caller]
@@ -250,11 +250,11 @@ fn keystore_names_the_edited_field_of_the_member_list() {
 #[test]
 fn keystore_refuses_the_share_of_another_cosigner() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("keys");
-    let refused = Keystore::create(&path, id(2), b"x", &cluster(), &[(&chain(), &share(3))]);
+    let home = Home::new(directory.path());
+    let refused = Keystore::create(&home, id(2), b"x", &cluster(), &[(&chain(), &share(3))]);
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("does not belong to cosigner 2 but to cosigner 3"), "{refused}");
-    assert!(!path.exists());
+    assert!(!home.keys().exists());
 }
 
 #[test]

@@ -15,7 +15,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use cosigner_core::state_current::{INCARNATIONS, PlannedStop};
@@ -26,6 +25,7 @@ use cosigner_engine::log::{error, warn};
 use super::error::PersistError;
 use super::inventory::Inventory;
 use super::start_mark::StartMark;
+use crate::directory::Home;
 use crate::incarnation_store::IncarnationStore;
 
 /// How often to check for a removed boot record, and recreate it.
@@ -36,7 +36,7 @@ type SlotReceiver = Box<dyn FnOnce(BootRecordSlot) + Send + Sync>;
 
 /// Begins the boot record and gives each writer its slot in it.
 pub struct BootRecordWriter {
-    watermarks: PathBuf,
+    home: Home,
     /// The writers of the open files, by file name.
     writers: BTreeMap<String, SlotReceiver>,
     boot_record: Option<BootRecord>,
@@ -56,10 +56,10 @@ impl BootRecordWriter {
     pub(super) const fn new(
         boot_record: Option<BootRecord>,
         previous_record: Option<BootRecord>,
-        watermarks: PathBuf,
+        home: Home,
     ) -> Self {
         Self {
-            watermarks,
+            home,
             writers: BTreeMap::new(),
             boot_record,
             previous_record,
@@ -96,7 +96,7 @@ impl BootRecordWriter {
         let Some((boot_record, tag)) = self.boot_record.as_mut().zip(self.waiting_tag) else {
             return Ok(());
         };
-        let files = Inventory::read(&self.watermarks)?;
+        let files = Inventory::read(&self.home.watermarks())?;
         if files.has_damaged() {
             return boot_record.disown().map_err(Into::into);
         }
@@ -135,7 +135,7 @@ impl BootRecordWriter {
         self.incarnation_slot = None;
         self.unconfigured_slots.clear();
 
-        let files = Inventory::read(&self.watermarks)?;
+        let files = Inventory::read(&self.home.watermarks())?;
         let mut disk = files.counts(incarnation_write_count);
         // A standalone signer has no peers to ask, so it keeps the counts of earlier starts.
         if *tag == Tag::STANDALONE {
@@ -145,7 +145,7 @@ impl BootRecordWriter {
             }
             // Include unreadable files. Restoring an older, readable copy of one is then detected
             // too.
-            disk.extend(files.counts_of_damaged());
+            disk.extend(files.counts_of_damaged(self.home.now()));
         }
 
         // The boot record would miss writes to this file, so a rollback of those writes would not
@@ -206,7 +206,7 @@ impl BootRecordWriter {
             return Ok(());
         }
 
-        let write_counts = Inventory::read(&self.watermarks)?.counts(0);
+        let write_counts = Inventory::read(&self.home.watermarks())?.counts(0);
         for slot in &mut self.unconfigured_slots {
             if let Some(write_count) = write_counts.get(slot.name()) {
                 slot.note(*write_count)?;
@@ -227,7 +227,7 @@ impl BootRecordWriter {
         store.end()?;
         self.record_incarnation_count(store.seq())?;
 
-        let write_counts = Inventory::read(&self.watermarks)?.counts(store.seq());
+        let write_counts = Inventory::read(&self.home.watermarks())?.counts(store.seq());
         store.record_stop(&stop.record(&write_counts))?;
         Ok(self.record_incarnation_count(store.seq())?)
     }
@@ -266,6 +266,8 @@ mod tests {
     fn boot_record_does_not_prove_a_disk_with_an_unreadable_written_file() {
         let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let disk = tempfile::tempdir().unwrap();
+        let home = Home::new(disk.path());
+        std::fs::create_dir_all(home.watermarks()).unwrap();
         let open = || BootRecord::open(boot_record_dir.path(), &[7; 32]).unwrap();
         let previous_tag = Tag([1; 16]);
         let current_tag = Tag([2; 16]);
@@ -277,8 +279,7 @@ mod tests {
         let mark = || StartMark::new(&open(), Incarnation { number: 1, id: [1; 16] });
         let start_mark = mark();
         let mut boot_record_writer =
-            BootRecordWriter::new(Some(open()), None, disk.path().to_owned())
-                .with_start_mark(Some(start_mark));
+            BootRecordWriter::new(Some(open()), None, home).with_start_mark(Some(start_mark));
         boot_record_writer.add_writer(name, drop);
         boot_record_writer.begin(&current_tag, 1).unwrap();
         drop(boot_record_writer);

@@ -15,12 +15,11 @@ mod cluster_recovery;
 use cosigner_core::added_key::FirstRecord;
 use cosigner_core::state_current::DiskVerdict;
 use cosigner_core::types::{ChainId, KeyId};
-use cosigner_core::watermark::{BootId, BootRecord, FileCondition, FileError, Tag, Transition};
+use cosigner_core::watermark::{BootRecord, FileCondition, FileError, Tag, Transition};
 
 use super::error::{PersistError, RollbackError};
 use super::inventory::Inventory;
 use super::member::MemberEvidence;
-use super::now;
 use super::places::{BootRecordPlaces, save_boot_record_dir};
 use super::standalone::Standalone;
 use super::watermarks::Watermarks;
@@ -110,7 +109,7 @@ impl<'t> StoppedDisk<'t> {
             return false;
         };
         incarnations.proven_in.is_some()
-            && incarnations.proven_in == BootId::present().ok()
+            && incarnations.proven_in == self.home.machine().boot_id().ok()
             && !evidence.boot_records().any(BootRecord::is_of_this_boot)
     }
 
@@ -211,7 +210,7 @@ impl<'t> StoppedDisk<'t> {
         }
 
         let state = member.state;
-        let boot = BootId::present().map_err(RollbackError::persist)?;
+        let boot = self.home.machine().boot_id().map_err(RollbackError::persist)?;
         member.prove()?;
         state.commit_blocking(put_trusted(Batch::new(), boot)).map_err(RollbackError::persist)?;
         Ok(DiskVerdict::Current)
@@ -296,7 +295,7 @@ impl<'t> StoppedDisk<'t> {
         match &self.signer {
             Signer::Member(_) => 0,
             Signer::Standalone(standalone) => {
-                standalone.disk.count_above_every_copy(chain, key, now())
+                standalone.disk.count_above_every_copy(chain, key, self.home.now())
             }
         }
     }
@@ -322,8 +321,8 @@ impl Member<'_> {
     }
 
     fn prove_in(self, mut store: IncarnationStore) -> Result<(), PersistError> {
-        let tag = Tag::random()?;
-        store.prove(&tag)?;
+        let tag = Tag(self.home.machine().random_id()?);
+        store.prove(&tag, self.home.machine().boot_id().ok())?;
         let counts = Inventory::read(&self.home.watermarks())?.counts(store.seq());
 
         let mut boot_records = self.evidence.previous.into_iter().chain(self.evidence.current);

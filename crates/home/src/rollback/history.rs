@@ -5,7 +5,6 @@ use cosigner_core::types::{ChainId, KeyId};
 use cosigner_core::watermark::{FileError, Stored, list};
 use cosigner_engine::history::History;
 
-use super::now;
 use crate::directory::{Home, read_histories};
 
 /// The history that earlier processes stored for a key. It is empty if the chain has had another
@@ -15,7 +14,7 @@ pub fn history_of(home: &Home, chain: &ChainId, key: &KeyId) -> Result<History, 
     Ok(if stored.any(|file| file.chain == *chain && file.key != *key) {
         History::default()
     } else {
-        History::new([chain], now(), &read_histories(home))
+        History::new([chain], home.now(), &read_histories(home))
     })
 }
 

@@ -8,11 +8,10 @@ use std::path::Path;
 
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{INCARNATIONS, WriteCounts};
-use cosigner_core::types::{ChainId, KeyId};
+use cosigner_core::types::{ChainId, KeyId, UnixMillis};
 use cosigner_core::watermark::{FileError, Stored, list, sequence_at};
 use cosigner_engine::log::warn;
 
-use super::now;
 use crate::load::LoadedChain;
 
 /// The length of [`Stored::file_name`]. Files with other names are not watermarks, and their names
@@ -59,10 +58,10 @@ impl Inventory {
     }
 
     /// For each unreadable file, a write count that is higher than in any earlier copy.
-    pub(super) fn counts_of_damaged(&self) -> WriteCounts {
+    pub(super) fn counts_of_damaged(&self, now: UnixMillis) -> WriteCounts {
         let names = self.damaged.iter().filter_map(|error| error.path.file_name()?.to_str());
         let names = names.filter(|name| name.len() == FILE_NAME_BYTES);
-        names.map(|name| (name.to_owned(), sequence_at(now()))).collect()
+        names.map(|name| (name.to_owned(), sequence_at(now))).collect()
     }
 
     /// The readable files of all keys that are not in `configured`.

@@ -23,6 +23,7 @@ use crate::incarnation_store::StoredIncarnations;
 /// A cosigner's watermark files and boot records. The boot records stay locked until this is
 /// dropped.
 pub(super) struct MemberEvidence {
+    boot: Option<BootId>,
     pub(super) files: Inventory,
     /// The boot record in the directory that this process uses.
     pub(super) current: Option<BootRecord>,
@@ -41,21 +42,26 @@ impl MemberEvidence {
         name: CertificatePin,
     ) -> Result<Self, RollbackError> {
         let files = Inventory::read(&home.watermarks())?;
-        if let Some(dir) = places.owned_by_another_user() {
+        if let Some(dir) = places.owned_by_another_user(home.machine()) {
             return Err(RollbackError::StartedByAnotherUser(dir.to_owned()));
         }
 
         let open_in = |dir: &Option<PathBuf>| {
-            dir.as_ref().map_or(Ok(None), |dir| open_boot_record(dir, name))
+            dir.as_ref().map_or(Ok(None), |dir| open_boot_record(home, dir, name))
         };
-        Ok(Self { files, current: open_in(&places.current)?, previous: open_in(&places.previous)? })
+        Ok(Self {
+            boot: home.machine().boot_id().ok(),
+            files,
+            current: open_in(&places.current)?,
+            previous: open_in(&places.previous)?,
+        })
     }
 
     /// Combines both sides into the input of the core's verdict. The fields that depend on the
     /// operator's settings keep their defaults.
     pub(super) fn disk(&self, incarnations: &StoredIncarnations) -> DiskAtStart<'_> {
         DiskAtStart {
-            boot: BootId::present().ok(),
+            boot: self.boot,
             current: self.current.as_ref().and_then(BootRecord::content),
             previous: self.previous.as_ref().and_then(BootRecord::content),
             tag: incarnations.tag,
@@ -80,10 +86,12 @@ impl MemberEvidence {
 /// Opens the boot record, or returns `None` if none can be kept. Fails if another process holds it:
 /// this home is then a copy, and must not supersede the running process (I8).
 pub(super) fn open_boot_record(
+    home: &Home,
     dir: &Path,
     name: CertificatePin,
 ) -> Result<Option<BootRecord>, RollbackError> {
-    match BootRecord::open(dir, &name.0) {
+    let boot = home.machine().boot_id().map_err(|source| BootRecordError::NoBootId { source });
+    match boot.and_then(|boot| BootRecord::open_in_boot(dir, &name.0, boot)) {
         Ok(boot_record) => Ok(Some(boot_record)),
         Err(error @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(error)),
         Err(error) => {

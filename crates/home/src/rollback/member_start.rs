@@ -15,10 +15,8 @@ use std::collections::BTreeMap;
 use cosigner_core::recovery::UnservedWatermark;
 use cosigner_core::state_current::{DiskAtStart, DiskVerdict, Holders, Start, WaitingStart};
 use cosigner_core::types::{CertificatePin, ChainId, Incarnation, Threshold, name_members};
-use cosigner_core::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Tag, Unproven};
+use cosigner_core::watermark::{self, BootRecord, BootRecordError, Sharing, Tag, Unproven};
 use cosigner_engine::log::{info, warn};
-use getrandom::SysRng;
-use rand_core::TryRng as _;
 
 use super::OpenDisk;
 use super::boot_record_writer::BootRecordWriter;
@@ -61,7 +59,7 @@ impl MemberStart {
         let member_start =
             Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
                 .inspect_err(|_| places.save_if_unset(home))?;
-        disown_forgotten_boot_records(&places, membership)?;
+        disown_forgotten_boot_records(home, &places, membership)?;
         Ok(member_start)
     }
 
@@ -82,7 +80,8 @@ impl MemberStart {
         };
         lock_keys_for_cluster(current, file_names(chains).filter(is_held), membership)?;
 
-        forgotten_boot_records(&places, membership.name()).try_for_each(|record| record.map(drop))
+        forgotten_boot_records(home, &places, membership.name())
+            .try_for_each(|record| record.map(drop))
     }
 
     fn judge_in(
@@ -123,7 +122,7 @@ impl MemberStart {
         } else if !disk.is_proven() && !is_lost {
             log_unproven_reason(membership, &disk, start, current);
         }
-        log_trust_disk_outcome(incarnations, disk.is_proven());
+        log_trust_disk_outcome(incarnations, &disk);
         if is_never_restored {
             warn_if_setting_is_ignored(start, current);
         }
@@ -171,9 +170,9 @@ impl MemberStart {
 
         let (incarnation, waiting_tag) = match waiting {
             Some(waiting) => {
-                begin_waiting(waiting, own, store).map(|(own, tag)| (own, Some(tag)))?
+                begin_waiting(&home, waiting, own, store).map(|(own, tag)| (own, Some(tag)))?
             }
-            None => (begin_incarnation(start, own, store)?, None),
+            None => (begin_incarnation(&home, start, own, store)?, None),
         };
 
         // Write counts that jump would no longer match the boot record.
@@ -194,7 +193,7 @@ impl MemberStart {
         }
 
         let mark = current.as_ref().map(|boot_record| StartMark::new(boot_record, incarnation));
-        let boot_record = BootRecordWriter::new(current, None, home.watermarks())
+        let boot_record = BootRecordWriter::new(current, None, home)
             .with_waiting_tag(waiting_tag)
             .with_start_mark(mark);
         Ok((OpenDisk { start, watermarks, unconfigured_chains, boot_record, places }, incarnation))
@@ -231,6 +230,7 @@ fn has_lost_state(
 /// Stores and returns a new incarnation if state recovery is needed. A process whose disk is known
 /// to be current keeps the previous incarnation.
 fn begin_incarnation(
+    home: &Home,
     start: Start,
     own: Incarnation,
     store: &mut IncarnationStore,
@@ -238,7 +238,7 @@ fn begin_incarnation(
     let Start::StateRecovery(plan) = start else { return Ok(own) };
 
     // Each state recovery needs a new incarnation, above any that this disk has recorded.
-    let next = next_incarnation(own.number.saturating_add(1))?;
+    let next = next_incarnation(home, own.number.saturating_add(1))?;
     let stored = if plan.is_operator_trusted() {
         store.begin_operator_trusted(next)
     } else {
@@ -251,14 +251,15 @@ fn begin_incarnation(
 
 /// Stores the waiting record, and returns the incarnation and the tag of this process.
 fn begin_waiting(
+    home: &Home,
     waiting: WaitingStart,
     own: Incarnation,
     store: &mut IncarnationStore,
 ) -> Result<(Incarnation, Tag), RollbackError> {
     let WaitingStart { record, kept_tag, keeps_incarnation } = waiting;
     let next_number = own.number.saturating_add(1);
-    let incarnation = if keeps_incarnation { own } else { next_incarnation(next_number)? };
-    let tag = kept_tag.map_or_else(Tag::random, Ok).map_err(RollbackError::persist)?;
+    let incarnation = if keeps_incarnation { own } else { next_incarnation(home, next_number)? };
+    let tag = kept_tag.map_or_else(|| home.machine().random_id().map(Tag), Ok)?;
 
     store.begin_waiting(incarnation, &tag, &record).map_err(RollbackError::persist)?;
     Ok((incarnation, tag))
@@ -285,12 +286,13 @@ fn has_key(membership: &Membership, file: &UnservedWatermark) -> bool {
 ///
 /// Also links the current directory, so that later starts can invalidate this boot record in turn.
 fn disown_forgotten_boot_records(
+    home: &Home,
     places: &BootRecordPlaces,
     membership: &Membership,
 ) -> Result<(), RollbackError> {
-    places.link_current();
+    places.link_current(home.machine());
 
-    for forgotten in forgotten_boot_records(places, membership.name()) {
+    for forgotten in forgotten_boot_records(home, places, membership.name()) {
         let forgotten = forgotten?;
         disown(forgotten.as_ref())?;
         forgotten.iter().for_each(StartMark::remove_beside);
@@ -300,12 +302,13 @@ fn disown_forgotten_boot_records(
 
 /// Opens this cosigner's boot records in directories that its state does not name, one at a time.
 fn forgotten_boot_records(
+    home: &Home,
     places: &BootRecordPlaces,
     name: CertificatePin,
 ) -> impl Iterator<Item = Result<Option<BootRecord>, RollbackError>> {
-    places.all_for_current_user().into_iter().filter_map(move |dir| {
+    places.all_for_current_user(home.machine()).into_iter().filter_map(move |dir| {
         let is_forgotten = BootRecord::is_in(&dir, &name.0) && !places.contains(&dir);
-        is_forgotten.then(|| open_boot_record(&dir, name))
+        is_forgotten.then(|| open_boot_record(home, &dir, name))
     })
 }
 
@@ -344,15 +347,15 @@ fn holders(membership: &Membership) -> Holders {
 
 /// Logs whether `state trust-disk` applies to this start. It applies only while the boot record
 /// that the command wrote still proves the disk.
-fn log_trust_disk_outcome(incarnations: &StoredIncarnations, is_proven: bool) {
+fn log_trust_disk_outcome(incarnations: &StoredIncarnations, disk: &DiskAtStart<'_>) {
     let Some(boot) = incarnations.trusted else { return };
 
-    if is_proven {
+    if disk.is_proven() {
         warn!(
             "trusting this disk because `cosigner state trust-disk` was run. If the disk is stale, \
              this cosigner can double-sign"
         );
-    } else if BootId::present().ok() != Some(boot) {
+    } else if disk.boot != Some(boot) {
         warn!(
             "ignoring `cosigner state trust-disk`, because the machine has rebooted since it was \
              run"
@@ -449,10 +452,8 @@ fn lock_keys_for_cluster(
 
 /// Creates an incarnation with a random ID. The caller chooses a `number` above every incarnation
 /// that this disk has recorded.
-pub fn next_incarnation(number: u64) -> Result<Incarnation, getrandom::Error> {
-    let mut id = [0; 16];
-    SysRng.try_fill_bytes(&mut id)?;
-    Ok(Incarnation { number, id })
+pub fn next_incarnation(home: &Home, number: u64) -> Result<Incarnation, getrandom::Error> {
+    Ok(Incarnation { number, id: home.machine().random_id()? })
 }
 
 #[cfg(test)]
@@ -461,7 +462,7 @@ mod tests {
     use std::path::Path;
 
     use cosigner_core::types::{Cluster, KeyId, Member, MemberId, UnixMillis};
-    use cosigner_core::watermark::{Record, WatermarkFile, file_name};
+    use cosigner_core::watermark::{BootId, Record, WatermarkFile, file_name};
     use cosigner_engine::protocol::{Certificates, Identity};
 
     use super::*;
@@ -593,7 +594,8 @@ mod tests {
         let Membership { cluster, state, certificates, incarnations, .. } = membership(dir.path());
         let recovery = unproven(cluster.signers(), false);
         let mut store = IncarnationStore::new(state.clone(), &incarnations);
-        let mut start = |start, own| begin_incarnation(start, own, &mut store).unwrap();
+        let home = Home::new(dir.path());
+        let mut start = |start, own| begin_incarnation(&home, start, own, &mut store).unwrap();
         let stored =
             || crate::incarnation_store::read_incarnations(&state, &certificates).unwrap().own;
 

@@ -19,12 +19,13 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
+use cosigner_core::fs::announce_write;
 use cosigner_engine::log::warn;
 use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 
 use super::service_user::ServiceUser;
-use crate::directory::Home;
+use crate::directory::{Home, Machine};
 
 /// The file in `state/` that names the directory of the previous start. Commands and manual starts
 /// have a different environment from a service, so they could not derive it.
@@ -38,10 +39,6 @@ const ROOT_UID: u32 = 0;
 
 /// Where logind creates the directories of login sessions.
 const LOGIN_RUNTIME_ROOT: &str = "/run/user";
-
-/// In a debug build, this environment variable names a directory that replaces `/` in machine-wide
-/// paths. Tests set it, so that they neither read nor change the boot records of other processes.
-const TEST_ROOT: &str = "BOOT_RECORD_TEST_ROOT";
 
 /// The directories that may hold a boot record of this home.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,10 +55,13 @@ impl BootRecordPlaces {
     /// Chooses the directories from the environment and the saved location. `setting` is
     /// `witness_dir` from `cosigner.toml`.
     pub fn locate(home: &Home, setting: Option<&Path>) -> Self {
+        let machine = home.machine();
+
         // systemd separates multiple directories with colons.
-        let unit_dir = env_var("RUNTIME_DIRECTORY")
+        let unit_dir = machine
+            .variable("RUNTIME_DIRECTORY")
             .and_then(|directories| std::env::split_paths(&directories).next());
-        let fallback = || service_memory_dir(home).or_else(dir_visible_to_services);
+        let fallback = || service_memory_dir(home).or_else(|| dir_visible_to_services(machine));
         Self::choose([setting.map(Path::to_owned), unit_dir], saved_dir(home), fallback)
     }
 
@@ -80,9 +80,13 @@ impl BootRecordPlaces {
 
     /// Both directories, plus every directory that another start by this user could have used. A
     /// restored disk may have saved a different directory, and a new state has saved none.
-    pub(super) fn all_for_current_user(&self) -> BTreeSet<PathBuf> {
-        let mut defaults = default_dirs();
-        defaults.extend(ServiceUser::for_root().iter().flat_map(|user| default_dirs_of(user.uid)));
+    pub(super) fn all_for_current_user(&self, machine: &dyn Machine) -> BTreeSet<PathBuf> {
+        let mut defaults = default_dirs(machine);
+        defaults.extend(
+            ServiceUser::for_root(machine)
+                .iter()
+                .flat_map(|user| default_dirs_of(machine, user.uid)),
+        );
         let linked: Vec<PathBuf> = defaults.iter().flat_map(|dir| linked_from(dir)).collect();
         self.all().map(Path::to_owned).chain(defaults).chain(linked).collect()
     }
@@ -90,12 +94,13 @@ impl BootRecordPlaces {
     /// Links the current directory from a default one, in memory, unless it is a default itself. A
     /// disk from before the directory was chosen does not name it. Without the link, a start from
     /// that disk would leave a boot record here that keeps proving a later disk snapshot.
-    pub(super) fn link_current(&self) {
-        let Some(dir) = self.current.as_ref().filter(|dir| !default_dirs().contains(*dir)) else {
+    pub(super) fn link_current(&self, machine: &dyn Machine) {
+        let Some(dir) = self.current.as_ref().filter(|dir| !default_dirs(machine).contains(*dir))
+        else {
             return;
         };
 
-        let linked = dir_visible_to_services().ok_or_else(|| io::ErrorKind::NotFound.into());
+        let linked = dir_visible_to_services(machine).ok_or_else(|| io::ErrorKind::NotFound.into());
         if let Err(error) = linked.and_then(|default_dir| link(&default_dir, dir)) {
             warn!(
                 why = %error,
@@ -107,17 +112,17 @@ impl BootRecordPlaces {
 
     /// The directory of the previous start, if another user ran that start. The current user cannot
     /// invalidate the boot record there.
-    pub(super) fn owned_by_another_user(&self) -> Option<&Path> {
-        self.inaccessible_to(geteuid().as_raw())
+    pub(super) fn owned_by_another_user(&self, machine: &dyn Machine) -> Option<&Path> {
+        self.inaccessible_to(machine, geteuid().as_raw())
     }
 
-    fn inaccessible_to(&self, user: u32) -> Option<&Path> {
+    fn inaccessible_to(&self, machine: &dyn Machine, user: u32) -> Option<&Path> {
         // Any user can create a directory with this name, so its owner proves nothing.
-        let own = shared_memory_dir(user);
+        let own = shared_memory_dir(machine, user);
         self.all().filter(|dir| user != ROOT_UID && *dir != own).find(|dir| {
             let Ok(owner) = dir.metadata().map(|metadata| metadata.uid()) else { return false };
             let was_used =
-                self.previous.as_deref() == Some(*dir) || *dir == shared_memory_dir(owner);
+                self.previous.as_deref() == Some(*dir) || *dir == shared_memory_dir(machine, owner);
             was_used && owner != user
         })
     }
@@ -157,16 +162,18 @@ impl BootRecordPlaces {
 }
 
 /// The directories that a start by this user may use if none is configured.
-fn default_dirs() -> BTreeSet<PathBuf> {
-    default_dirs_of(geteuid().as_raw())
+fn default_dirs(machine: &dyn Machine) -> BTreeSet<PathBuf> {
+    default_dirs_of(machine, geteuid().as_raw())
 }
 
-fn default_dirs_of(user: u32) -> BTreeSet<PathBuf> {
-    let own =
-        [machine_path(&format!("{LOGIN_RUNTIME_ROOT}/{user}/cosigner")), shared_memory_dir(user)];
+fn default_dirs_of(machine: &dyn Machine, user: u32) -> BTreeSet<PathBuf> {
+    let own = [
+        machine.path(&format!("{LOGIN_RUNTIME_ROOT}/{user}/cosigner")),
+        shared_memory_dir(machine, user),
+    ];
     own.into_iter()
-        .chain(login_dir())
-        .chain(runtime_directories(&machine_path("/run"), user))
+        .chain(login_dir(machine))
+        .chain(runtime_directories(&machine.path("/run"), user))
         .collect()
 }
 
@@ -191,35 +198,16 @@ fn linked_from(default_dir: &Path) -> Vec<PathBuf> {
     own.filter_map(|entry| fs::read_link(entry.path()).ok()).collect()
 }
 
-/// Resolves a machine-wide path. A release build cannot be redirected, because hiding a boot record
-/// would hide a rollback.
-pub(super) fn machine_path(path: &str) -> PathBuf {
-    let root = if cfg!(test) {
-        Some("/dev/null".into())
-    } else if cfg!(debug_assertions) {
-        env_var(TEST_ROOT)
-    } else {
-        None
-    };
-    root.map_or_else(|| path.into(), |root| Path::new(&root).join(path.trim_start_matches('/')))
-}
-
-fn env_var(name: &str) -> Option<OsString> {
-    // Unit tests choose their own directories, and must not find those of the login session.
-    if cfg!(test) {
-        return None;
-    }
-    std::env::var_os(name).filter(|value| !value.is_empty())
-}
-
-fn login_dir() -> Option<PathBuf> {
-    env_var("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
+fn login_dir(machine: &dyn Machine) -> Option<PathBuf> {
+    machine.variable("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
 }
 
 /// A directory of this user that a later start as a service can see. That start must be able to
 /// read and invalidate the boot record there.
-fn dir_visible_to_services() -> Option<PathBuf> {
-    login_dir().filter(|dir| !is_hidden_from_services(dir)).or_else(private_memory_dir)
+fn dir_visible_to_services(machine: &dyn Machine) -> Option<PathBuf> {
+    login_dir(machine)
+        .filter(|dir| !is_hidden_from_services(dir))
+        .or_else(|| private_memory_dir(machine))
 }
 
 /// `ProtectHome=yes` in a systemd unit hides the directories of login sessions.
@@ -243,8 +231,8 @@ fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
     outer.into_iter().chain(inner).filter(|(_, owner)| *owner == user).map(|(dir, _)| dir).collect()
 }
 
-fn shared_memory_dir(user: u32) -> PathBuf {
-    machine_path(&format!("/dev/shm/cosigner-{user}"))
+fn shared_memory_dir(machine: &dyn Machine, user: u32) -> PathBuf {
+    machine.path(&format!("/dev/shm/cosigner-{user}"))
 }
 
 pub(super) fn save_boot_record_dir(home: &Home, dir: &Path) -> io::Result<()> {
@@ -254,15 +242,17 @@ pub(super) fn save_boot_record_dir(home: &Home, dir: &Path) -> io::Result<()> {
 
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(home.state().join(SAVED_DIR_FILE))?.write_all(dir.as_os_str().as_bytes())
+    let path = home.state().join(SAVED_DIR_FILE);
+    announce_write(&path);
+    options.open(path)?.write_all(dir.as_os_str().as_bytes())
 }
 
 /// Returns a directory in memory that only this user can access, and creates it if necessary. Every
 /// machine and container has `/dev/shm`, but another user may already have created a directory with
 /// this name there.
-fn private_memory_dir() -> Option<PathBuf> {
+fn private_memory_dir(machine: &dyn Machine) -> Option<PathBuf> {
     let user = geteuid().as_raw();
-    let dir = shared_memory_dir(user);
+    let dir = shared_memory_dir(machine, user);
     // The directory may already exist. The check below decides whether it is usable.
     let _ = DirBuilder::new().mode(0o700).create(&dir);
     if_private_to(user, dir)
@@ -272,7 +262,7 @@ fn private_memory_dir() -> Option<PathBuf> {
 /// then read and invalidate root's boot record.
 fn service_memory_dir(home: &Home) -> Option<PathBuf> {
     let ServiceUser { uid, gid } = ServiceUser::for_root_in(home)?;
-    let dir = shared_memory_dir(uid);
+    let dir = shared_memory_dir(home.machine(), uid);
     if DirBuilder::new().mode(0o700).create(&dir).is_ok() {
         lchown(&dir, Some(uid), Some(gid)).ok()?;
     }
@@ -310,15 +300,17 @@ mod tests {
     fn previous_boot_record_directory_is_accessible_only_to_owner_and_root() {
         let root = tempfile::tempdir().unwrap();
         let user = geteuid().as_raw();
+        let home = Home::new(root.path());
         let dir = Some(root.path().to_owned());
         let moved = BootRecordPlaces { current: None, previous: dir.clone() };
         assert_eq!(
-            [user + 1, user, 0].map(|uid| moved.inaccessible_to(uid)),
+            [user + 1, user, 0].map(|uid| moved.inaccessible_to(home.machine(), uid)),
             [dir.as_deref(), None, None]
         );
         // The settings may name a directory that no start could ever have used.
         assert_eq!(
-            BootRecordPlaces { current: dir, previous: None }.inaccessible_to(user + 1),
+            BootRecordPlaces { current: dir, previous: None }
+                .inaccessible_to(home.machine(), user + 1),
             None
         );
     }

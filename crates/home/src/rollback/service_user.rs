@@ -5,8 +5,7 @@ use std::fs;
 
 use rustix::process::geteuid;
 
-use super::places::machine_path;
-use crate::directory::Home;
+use crate::directory::{Home, Machine};
 
 const NAME: &str = "cosigner";
 const HOME: &str = "/var/lib/cosigner";
@@ -20,17 +19,18 @@ pub struct ServiceUser {
 impl ServiceUser {
     /// Returns the user if this process is root, and `home` is the unit's home directory.
     pub fn for_root_in(home: &Home) -> Option<Self> {
-        let packaged = machine_path(HOME).canonicalize().ok()?;
-        Self::for_root().filter(|_| home.root().canonicalize().is_ok_and(|root| root == packaged))
+        let packaged = home.machine().path(HOME).canonicalize().ok()?;
+        Self::for_root(home.machine())
+            .filter(|_| home.root().canonicalize().is_ok_and(|root| root == packaged))
     }
 
     /// Returns the user if it exists, and this process is root.
-    pub(super) fn for_root() -> Option<Self> {
+    pub(super) fn for_root(machine: &dyn Machine) -> Option<Self> {
         if !geteuid().is_root() {
             return None;
         }
 
-        Self::from_passwd(&fs::read_to_string(machine_path("/etc/passwd")).ok()?)
+        Self::from_passwd(&fs::read_to_string(machine.path("/etc/passwd")).ok()?)
     }
 
     /// Finds the user in the text of `/etc/passwd`.

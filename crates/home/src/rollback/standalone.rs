@@ -75,7 +75,7 @@ impl Standalone {
         served: Keys,
     ) -> Result<Self, RollbackError> {
         let noted = noted_lost_writes(home);
-        let seen = counts_in_boot_records(&places);
+        let seen = counts_in_boot_records(home, &places);
         let missing_start = StartCount::missing_from_disk(home, &places);
 
         // A home for the gRPC service alone may have no directory for watermarks.
@@ -84,7 +84,7 @@ impl Standalone {
             inventory => inventory?.readable,
         };
 
-        let started = served_in_this_boot(&places, &served);
+        let started = served_in_this_boot(home, &places, &served);
         // After a reboot, only the history can show that a watermark was rolled back.
         let is_first_use_in_this_boot = |file: &&Stored| {
             served.get(&file.chain) == Some(&file.key) && !started.contains(&file.chain)
@@ -142,7 +142,7 @@ impl Standalone {
         let current = open_in(&self.places.current)?;
         let previous = open_in(&self.places.previous)?;
 
-        check_no_other_home(&self.places, keys)?;
+        check_no_other_home(&self.home, &self.places, keys)?;
         Ok(BootRecords { current, previous })
     }
 
@@ -181,9 +181,9 @@ impl Standalone {
 }
 
 /// The highest write count of each file in any boot record of this user.
-fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
+fn counts_in_boot_records(home: &Home, places: &BootRecordPlaces) -> WriteCounts {
     let mut counts = WriteCounts::new();
-    for dir in places.all_for_current_user() {
+    for dir in places.all_for_current_user(home.machine()) {
         // A cluster member that keeps its boot record in another directory is a different signer,
         // not an earlier start of this signer.
         let is_own_dir = places.contains(&dir);
@@ -208,8 +208,8 @@ fn counts_in_boot_records(places: &BootRecordPlaces) -> WriteCounts {
     counts
 }
 
-fn served_in_this_boot(places: &BootRecordPlaces, served: &Keys) -> BTreeSet<ChainId> {
-    let dirs = places.all_for_current_user();
+fn served_in_this_boot(home: &Home, places: &BootRecordPlaces, served: &Keys) -> BTreeSet<ChainId> {
+    let dirs = places.all_for_current_user(home.machine());
     let has_started = |name: String| dirs.iter().any(|dir| BootRecord::has_started_in(dir, &name));
     let started = served.iter().filter(|(chain, key)| has_started(file_name(chain, key)));
     started.map(|(chain, _)| chain.clone()).collect()
@@ -218,8 +218,14 @@ fn served_in_this_boot(places: &BootRecordPlaces, served: &Keys) -> BTreeSet<Cha
 /// Fails if another standalone signer is using one of `keys` and keeps its boot record in another
 /// directory. The caller must take its own locks first, so that when two signers start at once, at
 /// least one sees the other.
-fn check_no_other_home(places: &BootRecordPlaces, keys: &Keys) -> Result<(), RollbackError> {
-    for dir in places.all_for_current_user().iter().filter(|dir| !places.contains(dir)) {
+fn check_no_other_home(
+    home: &Home,
+    places: &BootRecordPlaces,
+    keys: &Keys,
+) -> Result<(), RollbackError> {
+    for dir in
+        places.all_for_current_user(home.machine()).iter().filter(|dir| !places.contains(dir))
+    {
         for (chain, key) in keys {
             BootRecord::check_unlocked_in(dir, &file_name(chain, key))
                 .map_err(RollbackError::Running)?;

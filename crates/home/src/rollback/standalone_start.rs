@@ -19,6 +19,7 @@ use cosigner_core::types::ChainId;
 use cosigner_core::watermark::{WatermarkFile, file_name, sequence_at};
 use cosigner_engine::log::warn;
 
+use super::OpenDisk;
 use super::boot_record_writer::BootRecordWriter;
 use super::error::RollbackError;
 use super::inventory::{Inventory, Keys, keys_of};
@@ -27,7 +28,6 @@ use super::places::BootRecordPlaces;
 use super::standalone::{BootRecords, Standalone};
 use super::start_count::StartCount;
 use super::watermarks::Watermarks;
-use super::{OpenDisk, now};
 use crate::directory::Home;
 use crate::load::{LoadedChain, LoadedWatermark};
 
@@ -69,7 +69,7 @@ pub fn start_standalone(
         start: Start::StateCurrent(receipt),
         unconfigured_chains,
         watermarks: Watermarks::after_verdict(home),
-        boot_record: BootRecordWriter::new(current, previous, home.watermarks()),
+        boot_record: BootRecordWriter::new(current, previous, home.clone()),
         places,
     })
 }
@@ -109,7 +109,8 @@ fn leave_out(
     // A damaged file cannot be marked, and may be readable again when its chain is added back. It
     // is recorded as stale instead. `state raise` clears that, just as it activates a key that was
     // left out.
-    note_lost_writes(home, inventory.counts_of_damaged()).map_err(RollbackError::persist)?;
+    note_lost_writes(home, inventory.counts_of_damaged(home.now()))
+        .map_err(RollbackError::persist)?;
     let stale = disk.notes_before_change(files.iter().map(name));
     note_lost_writes(home, stale.clone()).map_err(RollbackError::persist)?;
 
@@ -118,7 +119,7 @@ fn leave_out(
     let mut counts = inventory.counts(0);
     for file in files.iter().filter(|file| is_active(file)) {
         let count = counts.entry(name(file)).or_default();
-        *count = count.saturating_add(1).max(sequence_at(now()));
+        *count = count.saturating_add(1).max(sequence_at(home.now()));
     }
     record_each(judged, &files, &counts)?;
 
@@ -162,7 +163,7 @@ fn count_start(Standalone { home, places, .. }: &Standalone) {
         return;
     }
 
-    if let Err(error) = StartCount::record_start(home, places, sequence_at(now())) {
+    if let Err(error) = StartCount::record_start(home, places, sequence_at(home.now())) {
         warn!(
             why = %error,
             "cannot record this start, so a rollback will be detected only for the chains that the \

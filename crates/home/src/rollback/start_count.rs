@@ -51,7 +51,8 @@ impl StartCount {
     pub(super) fn missing_from_disk(home: &Home, places: &BootRecordPlaces) -> Option<Self> {
         let name = Self::on_disk(home)?.file_name(home);
         let read = |dir: PathBuf| fs::read_to_string(dir.join(&name)).ok()?.parse().ok();
-        let count: u64 = places.all_for_current_user().into_iter().filter_map(read).max()?;
+        let count: u64 =
+            places.all_for_current_user(home.machine()).into_iter().filter_map(read).max()?;
 
         // Read the disk again, because a concurrent start writes the disk before the memory.
         Self::on_disk(home)

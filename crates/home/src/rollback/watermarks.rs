@@ -27,14 +27,13 @@ use cosigner_core::watermark::{
 use cosigner_engine::log::info;
 
 use super::error::{PersistError, RollbackError};
-use super::now;
 use crate::directory::Home;
 use crate::load::LoadedWatermark;
 
 /// Write access to the watermarks of a home whose verdict has been recorded.
 #[derive(Clone, Debug)]
 pub struct Watermarks {
-    dir: PathBuf,
+    home: Home,
     /// Whether a boot record matches every file.
     is_proven: bool,
     /// Whether these are a cluster member's files, and no start mark rules out a restore.
@@ -56,7 +55,7 @@ pub fn create_first_watermarks<'w>(
     home: &Home,
     watermarks: impl IntoIterator<Item = (&'w ChainId, &'w KeyId, &'w Record)>,
 ) -> Result<(), FileError> {
-    let Watermarks { dir, .. } = Watermarks::for_new_home(home)?;
+    let dir = Watermarks::for_new_home(home)?.home.watermarks();
     watermarks
         .into_iter()
         .try_for_each(|(chain, key, record)| WatermarkFile::create(&dir, chain, key, record))
@@ -65,7 +64,7 @@ pub fn create_first_watermarks<'w>(
 impl Watermarks {
     /// Write access to files that may be stale copies.
     pub(super) fn after_verdict(home: &Home) -> Self {
-        Self { dir: home.watermarks(), is_proven: false, may_be_restored: false }
+        Self { home: home.clone(), is_proven: false, may_be_restored: false }
     }
 
     /// Makes [`Self::open`] drop the approval of each pause if the disk may be restored.
@@ -97,7 +96,8 @@ impl Watermarks {
     ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
         let (state, record, receipt) = match loaded {
             LoadedWatermark::Intact(file) => {
-                let (mut file, record, mut receipt) = open_for_writing(file, !self.is_proven)?;
+                let (mut file, record, mut receipt) =
+                    self.open_for_writing(file, !self.is_proven)?;
                 if let Some(doubted) = self.doubt(&record) {
                     receipt = file.commit(&doubted)?;
                 }
@@ -108,13 +108,12 @@ impl Watermarks {
                 (FileState::Damaged(repair), best.as_ref().map(without_approval), None)
             }
             LoadedWatermark::Absent => {
-                let dir = self.dir.clone();
                 let chain = chain.clone();
-                (FileState::Absent { dir, chain, key }, None, None)
+                (FileState::Absent { chain, key }, None, None)
             }
         };
 
-        Ok((WritableWatermark(Some(state)), record, receipt))
+        Ok((WritableWatermark { home: self.home.clone(), state: Some(state) }, record, receipt))
     }
 
     /// Drops a pause's approval from a file that may have missed a resume. The peers pass it back,
@@ -141,12 +140,12 @@ impl Watermarks {
         key: &KeyId,
         first: &FirstRecord,
     ) -> Result<(), FileError> {
-        self.create_after(chain, key, first.record(), sequence_at(now()))
+        self.create_after(chain, key, first.record(), sequence_at(self.home.now()))
     }
 
     /// Changes a file that is not open.
     pub fn commit(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Result<(), FileError> {
-        let (mut file, ..) = WatermarkFile::open(&self.dir, chain, key)?;
+        let (mut file, ..) = WatermarkFile::open(&self.home.watermarks(), chain, key)?;
         file.commit(next).map(drop)
     }
 
@@ -158,20 +157,24 @@ impl Watermarks {
         recovered: &Transition,
     ) -> Result<(), PersistError> {
         let next = |local: Option<&Record>, is_damaged| {
-            transition(local, KeyEvent::StoreUnserved { learnt: recovered, is_damaged }, now())
+            transition(
+                local,
+                KeyEvent::StoreUnserved { learnt: recovered, is_damaged },
+                self.home.now(),
+            )
         };
 
-        match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
+        match WatermarkFile::open_for_recovery(&self.home.watermarks(), chain, key) {
             Ok(Opened::Whole(file)) => {
-                let (mut file, local, _) = open_for_writing(file, true)?;
+                let (mut file, local, _) = self.open_for_writing(file, true)?;
                 file.commit(&next(Some(&local), false)?)?;
             }
             Ok(Opened::Damaged { best, mend: repair }) => {
                 let best = best.as_ref().map(without_approval);
-                repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
+                repair.commit(&next(best.as_ref(), true)?, sequence_at(self.home.now()))?;
             }
             Err(FileError { fault: Fault::Missing, .. }) => {
-                self.create_after(chain, key, recovered.record(), sequence_at(now()))?;
+                self.create_after(chain, key, recovered.record(), sequence_at(self.home.now()))?;
             }
             Err(error) => return Err(error.into()),
         }
@@ -191,9 +194,11 @@ impl Watermarks {
             "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
         );
 
-        let (mut file, record, _) =
-            open_for_writing(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
-        let next = transition(Some(&record), KeyEvent::LeaveOut, now());
+        let (mut file, record, _) = self.open_for_writing(
+            WatermarkFile::read(&self.home.watermarks(), chain, key)?,
+            !is_stale,
+        )?;
+        let next = transition(Some(&record), KeyEvent::LeaveOut, self.home.now());
         file.commit(&next.map_err(RollbackError::persist)?)?;
         unconfigured.record = file.record().clone();
         Ok(())
@@ -203,10 +208,19 @@ impl Watermarks {
     /// not jump to the current time. Another Unix user may own a boot record with a higher count,
     /// which this process cannot read, and a jump would hide the rollback from that record.
     pub(super) fn rewrite(&self, chain: &ChainId, key: &KeyId) -> Result<(), FileError> {
-        match WatermarkFile::read(&self.dir, chain, key) {
+        match WatermarkFile::read(&self.home.watermarks(), chain, key) {
             Err(FileError { fault: Fault::Missing, .. }) => Ok(()),
             file => file?.begin().map(drop),
         }
+    }
+
+    /// Opening counts as a write. With `jump_count_to_now`, the count also jumps to the current time.
+    fn open_for_writing(
+        &self,
+        file: ReadFile,
+        jump_count_to_now: bool,
+    ) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
+        if jump_count_to_now { file.begin_after(self.home.now()) } else { file.begin() }
     }
 
     /// Creates a file whose write count continues from `count`.
@@ -217,7 +231,7 @@ impl Watermarks {
         record: &Record,
         count: u64,
     ) -> Result<(), FileError> {
-        WatermarkFile::create_after(&self.dir, chain, key, record, count)
+        WatermarkFile::create_after(&self.home.watermarks(), chain, key, record, count)
     }
 
     pub(super) fn replace(
@@ -227,7 +241,7 @@ impl Watermarks {
         next: &Transition,
         count: u64,
     ) -> Result<(), FileError> {
-        WatermarkFile::replace(&self.dir, chain, key, next, count)
+        WatermarkFile::replace(&self.home.watermarks(), chain, key, next, count)
     }
 }
 
@@ -236,16 +250,12 @@ fn without_approval(record: &Record) -> Record {
     doubt_pause(record).record().clone()
 }
 
-/// Opening counts as a write. With `jump_count_to_now`, the count also jumps to the current time.
-fn open_for_writing(
-    file: ReadFile,
-    jump_count_to_now: bool,
-) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
-    if jump_count_to_now { file.begin_after(now()) } else { file.begin() }
+/// The watermark file of a configured chain.
+pub struct WritableWatermark {
+    home: Home,
+    /// `None` after a failed repair or creation.
+    state: Option<FileState>,
 }
-
-/// The watermark file of a configured chain. Holds `None` after a failed repair or creation.
-pub struct WritableWatermark(Option<FileState>);
 
 enum FileState {
     Open(Box<WatermarkFile>),
@@ -253,7 +263,6 @@ enum FileState {
     Damaged(Repair),
     /// Created by the first write, which is the result of state recovery.
     Absent {
-        dir: PathBuf,
         chain: ChainId,
         key: KeyId,
     },
@@ -263,29 +272,37 @@ impl WritableWatermark {
     /// Writes a record, which is durable when this returns. After a failure, every later write
     /// fails.
     pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
-        let (file, receipt) = match self.0.take() {
+        let (file, receipt) = match self.state.take() {
             Some(FileState::Open(mut file)) => {
                 let written = file.commit(transition);
-                self.0 = Some(FileState::Open(file));
+                self.state = Some(FileState::Open(file));
                 return written;
             }
-            Some(FileState::Damaged(repair)) => repair.commit(transition, sequence_at(now()))?,
-            Some(FileState::Absent { dir, chain, key }) => {
-                let record = transition.record();
-                WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(now()))?;
+            Some(FileState::Damaged(repair)) => {
+                repair.commit(transition, sequence_at(self.home.now()))?
+            }
+            Some(FileState::Absent { chain, key }) => {
+                let (dir, record) = (self.home.watermarks(), transition.record());
+                WatermarkFile::create_after(
+                    &dir,
+                    &chain,
+                    &key,
+                    record,
+                    sequence_at(self.home.now()),
+                )?;
                 let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
                 (file, receipt)
             }
             None => return Err(poisoned()),
         };
 
-        self.0 = Some(FileState::Open(Box::new(file)));
+        self.state = Some(FileState::Open(Box::new(file)));
         Ok(receipt)
     }
 
     /// Attaches the file's boot record slot, which counts every write from now on.
     pub fn prove(&mut self, slot: BootRecordSlot) -> Result<(), FileError> {
-        match &mut self.0 {
+        match &mut self.state {
             Some(FileState::Open(file)) => file.prove(slot),
             // The file was never written, so the disk cannot be known to be current.
             _ => Err(poisoned()),
@@ -308,14 +325,21 @@ mod tests {
 
     use super::*;
 
+    fn watermarks_dir() -> (tempfile::TempDir, PathBuf) {
+        let root = tempfile::tempdir().unwrap();
+        let dir = Home::new(root.path()).watermarks();
+        fs::create_dir_all(&dir).unwrap();
+        (root, dir)
+    }
+
     fn watermarks(dir: &Path) -> Watermarks {
-        Watermarks { dir: dir.to_owned(), is_proven: false, may_be_restored: false }
+        Watermarks::after_verdict(&Home::new(dir.ancestors().nth(2).unwrap()))
     }
 
     #[test]
     fn a_first_watermark_is_not_created_beside_another() {
-        let dir = tempfile::tempdir().unwrap();
-        let home = Home::new(dir.path());
+        let (_root, dir) = watermarks_dir();
+        let home = Home::new(&dir);
         fs::create_dir_all(home.watermarks()).unwrap();
         let create = |name| {
             let chain = ChainId::new(name).unwrap();
@@ -352,11 +376,11 @@ mod tests {
         let key = KeyId::from_bytes([8; 32]);
         let found = record_at(9).with_ceiling(Height::new(70).ok()).with_min_generation(3);
         for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
-            let dir = tempfile::tempdir().unwrap();
-            WatermarkFile::create(dir.path(), &chain, &key, &record_at(5)).unwrap();
-            fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
-            watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&found)).unwrap();
-            let record = peek(dir.path(), &chain, &key).unwrap().record;
+            let (_root, dir) = watermarks_dir();
+            WatermarkFile::create(&dir, &chain, &key, &record_at(5)).unwrap();
+            fs::write(dir.join(file_name(&chain, &key)), damage).unwrap();
+            watermarks(&dir).store_recovered(&chain, &key, &recovered(&found)).unwrap();
+            let record = peek(&dir, &chain, &key).unwrap().record;
             assert_eq!(
                 (record.configured_ceiling(), record.min_generation()),
                 (found.configured_ceiling(), 3)
@@ -374,20 +398,20 @@ mod tests {
         let approval = |record: &Record| record.ledger().pause_approval;
         assert!(approval(paused.record()).is_some());
 
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(file_name(&chain, &key));
-        WatermarkFile::create(dir.path(), &chain, &key, paused.record()).unwrap();
+        let (_root, dir) = watermarks_dir();
+        let path = dir.join(file_name(&chain, &key));
+        WatermarkFile::create(&dir, &chain, &key, paused.record()).unwrap();
         let mut content = fs::read(&path).unwrap();
         content[100] ^= 1;
         fs::write(&path, content).unwrap();
 
-        let opened = WatermarkFile::open_for_recovery(dir.path(), &chain, &key).unwrap();
+        let opened = WatermarkFile::open_for_recovery(&dir, &chain, &key).unwrap();
         let Opened::Damaged { best, mend: repair } = opened else { panic!("not damaged") };
         let loaded = LoadedWatermark::Damaged { best, repair };
-        let (_, served, _) = watermarks(dir.path()).open(&chain, key, loaded).unwrap();
+        let (_, served, _) = watermarks(&dir).open(&chain, key, loaded).unwrap();
 
-        watermarks(dir.path()).store_recovered(&chain, &key, &recovered(&record_at(4))).unwrap();
-        for record in [served.unwrap(), peek(dir.path(), &chain, &key).unwrap().record] {
+        watermarks(&dir).store_recovered(&chain, &key, &recovered(&record_at(4))).unwrap();
+        for record in [served.unwrap(), peek(&dir, &chain, &key).unwrap().record] {
             assert_eq!(
                 (record.configured_ceiling(), approval(&record)),
                 (Height::new(70).ok(), None)
@@ -401,10 +425,10 @@ mod tests {
         let key = KeyId::from_bytes([8; 32]);
         for case in ["missing", "intact", "one slot damaged", "empty"] {
             for (local, found) in [(5, 9), (9, 5), (9, 9)] {
-                let dir = tempfile::tempdir().unwrap();
-                let path = dir.path().join(file_name(&chain, &key));
+                let (_root, dir) = watermarks_dir();
+                let path = dir.join(file_name(&chain, &key));
                 if case != "missing" {
-                    WatermarkFile::create(dir.path(), &chain, &key, &record_at(local)).unwrap();
+                    WatermarkFile::create(&dir, &chain, &key, &record_at(local)).unwrap();
                     let mut content = fs::read(&path).unwrap();
                     assert_eq!(content.len(), SLOT_BYTES * 2);
                     match case {
@@ -414,13 +438,13 @@ mod tests {
                     }
                     fs::write(&path, content).unwrap();
                 }
-                watermarks(dir.path())
+                watermarks(&dir)
                     .store_recovered(&chain, &key, &recovered(&record_at(found)))
                     .unwrap();
                 let own_can_be_read = case == "intact" || case == "one slot damaged";
                 let expected = if own_can_be_read { local.max(found) } else { found };
                 assert_eq!(
-                    peek(dir.path(), &chain, &key).unwrap().record.hrs(),
+                    peek(&dir, &chain, &key).unwrap().record.hrs(),
                     record_at(expected).hrs()
                 );
             }

@@ -45,6 +45,11 @@ impl Batch {
         self.with(record::range(namespace, keys).map(Change::DeleteRange))
     }
 
+    #[cfg(test)]
+    pub(super) fn put_sealed(self, stored_key: Vec<u8>, sealed: Vec<u8>) -> Self {
+        self.with(Ok(Change::One(stored_key, Some(sealed))))
+    }
+
     fn with(mut self, change: Result<Change, StoreError>) -> Self {
         match change {
             Ok(change) => self.changes.push(change),
@@ -63,11 +68,14 @@ impl Batch {
         }
     }
 
-    /// Reduces the changes to one per key. `db` must not change meanwhile, so only the writer
-    /// thread may call this.
-    pub(super) fn into_sled_batch(self, db: &Db) -> Result<sled::Batch, StoreError> {
-        let mut outcome: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
-        for change in self.changes {
+    /// Reduces the changes to one per key: its sealed value, or `None` to delete it. `keys_in` lists
+    /// the keys of the database, which must not change meanwhile.
+    pub fn outcome(
+        self,
+        keys_in: impl Fn(StoredRange) -> Result<Vec<Vec<u8>>, StoreError>,
+    ) -> Result<BTreeMap<Vec<u8>, Option<Vec<u8>>>, StoreError> {
+        let mut outcome = BTreeMap::new();
+        for change in self.validate()?.changes {
             match change {
                 Change::One(stored_key, sealed) => {
                     outcome.insert(stored_key, sealed);
@@ -77,17 +85,22 @@ impl Batch {
                     for (_, value) in outcome.range_mut(range.clone()) {
                         *value = None;
                     }
-                    for stored_key in db.range(range).keys() {
-                        let stored_key =
-                            stored_key.map_err(|error| StoreError::engine("read", &error))?;
-                        outcome.insert(stored_key.to_vec(), None);
-                    }
+                    outcome.extend(keys_in(range)?.into_iter().map(|key| (key, None)));
                 }
             }
         }
+        Ok(outcome)
+    }
+
+    /// Only the writer thread may call this, so that `db` does not change meanwhile.
+    pub(super) fn into_sled_batch(self, db: &Db) -> Result<sled::Batch, StoreError> {
+        let keys_in = |range| {
+            let keys = db.range(range).keys().map(|key| key.map(|key| key.to_vec()));
+            keys.collect::<Result<_, _>>().map_err(|error| StoreError::engine("read", &error))
+        };
 
         let mut batch = sled::Batch::default();
-        for (stored_key, value) in outcome {
+        for (stored_key, value) in self.outcome(keys_in)? {
             match value {
                 Some(sealed) => batch.insert(stored_key, sealed),
                 None => batch.remove(stored_key),

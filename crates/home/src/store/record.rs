@@ -20,7 +20,7 @@ const VERSION: u8 = 1;
 const CHECKSUM_BYTES: usize = 8;
 
 /// A range of stored keys. sled panics on some empty ranges, so check `is_empty` first.
-pub(super) type StoredRange = Range<Vec<u8>>;
+pub type StoredRange = Range<Vec<u8>>;
 
 pub(super) fn key(namespace: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     let mut stored = prefix(namespace)?;

@@ -65,7 +65,7 @@ impl Store {
 
         self.check_log_alone(path)?;
         // Reading may have queued writes, which must not reach the old log after it is overwritten.
-        self.shared.db.flush().map_err(|error| StoreError::engine("flush", &error))?;
+        self.database.flush()?;
         Ok(directory::remove_snapshots(path)?)
     }
 

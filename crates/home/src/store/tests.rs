@@ -189,9 +189,9 @@ fn corrupted_value_is_reported_instead_of_returned() {
     store.commit_blocking(Batch::new().put("n", b"k", b"value")).unwrap();
 
     let stored_key = record::key("n", b"k").unwrap();
-    let mut sealed = store.shared.db.get(&stored_key).unwrap().unwrap().to_vec();
+    let mut sealed = store.database.get(&stored_key).unwrap().unwrap();
     *sealed.last_mut().unwrap() ^= 1;
-    store.shared.db.insert(&stored_key, sealed).unwrap();
+    store.commit_blocking(Batch::new().put_sealed(stored_key, sealed)).unwrap();
 
     assert_refused(store.get("n", b"k"), "is damaged");
     assert_refused(store.scan("n", ..), "is damaged");

@@ -9,10 +9,7 @@ use std::thread::{self, JoinHandle};
 use cosigner_core::wipe::with_wiped_stack;
 use sled::Db;
 
-use super::{Batch, StoreError, SyncFile};
-
-/// Called when a batch is durable or has failed.
-pub(super) type CommitCallback = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
+use super::{Batch, CommitCallback, StoreError, SyncFile};
 
 /// Holds the first write error. After a failed write or fsync, the contents of the disk are
 /// unknown. The store therefore never retries and fails every later call, until the process

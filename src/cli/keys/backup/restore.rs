@@ -88,7 +88,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     check_home_unused(home)?;
     let is_piped = args.file == Path::new("-");
     let backup = if is_piped { read_piped(args)? } else { read_file(args)? };
-    let restore = backup.plan(&args.state_heights, args.state_later)?;
+    let restore = backup.plan(&args.state_heights, args.state_later, home.now())?;
 
     let question = if restore.is_standalone() {
         "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \

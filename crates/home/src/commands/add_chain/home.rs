@@ -25,7 +25,6 @@ use crate::directory::Home;
 use crate::failure::Failure;
 use crate::keystore::Keystore;
 use crate::load::{LoadError, LockedState, lock_state, open_keys};
-use crate::rollback::now;
 use crate::settings::SettingsFile;
 
 /// A member's home directory, which stays locked until this value is dropped.
@@ -193,7 +192,7 @@ impl LockedHome {
         let (by, renamed_from) = (AddedBy::Operator(origin), None);
         let addition =
             KeyAddition { home, keystore, list, key: cluster_key, has_share, by, renamed_from };
-        let watermark = addition.plan(floor, now()).map_err(|error| {
+        let watermark = addition.plan(floor, home.now()).map_err(|error| {
             let Failure { exit, message } = error.into();
             Failure::new(exit, format!("{}: {message}", self.root().display()))
         })?;

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use cosigner_core::fs::shell_quote;
-use cosigner_core::types::{ChainId, Height, KeyId};
+use cosigner_core::types::{ChainId, Height, KeyId, UnixMillis};
 use cosigner_core::watermark::Record;
 use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
@@ -27,7 +27,6 @@ use crate::config::Overrides;
 use crate::directory::Home;
 use crate::failure::Failure;
 use crate::keystore::{BackupEntry, BackupFileError, EntryKind, SealedBackup, StoredKeys};
-use crate::rollback::now;
 
 /// A decrypted backup. `R` is the record that [`super::write_backup`] has put in its manifest.
 pub struct OpenedBackup<R> {
@@ -67,9 +66,10 @@ impl<R: DeserializeOwned> OpenedBackup<R> {
         self,
         state_heights: &[(Option<ChainId>, Height)],
         state_later: bool,
+        now: UnixMillis,
     ) -> Result<Restore<R>, Failure> {
         let watermarks = match &self.manifest.standalone_keys {
-            Some(keys) => initial_watermarks(keys, state_heights, state_later)?,
+            Some(keys) => initial_watermarks(keys, state_heights, state_later, now)?,
             None if state_later || !state_heights.is_empty() => {
                 return Err(Failure::usage(
                     "this backup is from a cosigner in a cluster, which recovers its state from \
@@ -108,7 +108,7 @@ impl<R> Restore<R> {
 
         let Self { backup: OpenedBackup { manifest, entries }, watermarks } = self;
         let out = StagedOutput::create(home.root(), hooks.note)?;
-        let unfinished = Home::new(&out.unfinished);
+        let unfinished = home.at(&out.unfinished);
         let mut names = BTreeSet::from(["state".to_owned(), record_file.to_owned()]);
 
         for (name, content) in files(entries) {
@@ -129,8 +129,8 @@ impl<R> Restore<R> {
                 let certificate = listed_certificate.ok_or_else(|| {
                     Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
                 })?;
-                StoredKeys::restore(&unfinished.keys(), entries).map_err(Failure::failed)?;
-                write_empty_state(&unfinished, node.id, certificate, now(), hooks)?;
+                StoredKeys::restore(&unfinished, entries).map_err(Failure::failed)?;
+                write_empty_state(&unfinished, node.id, certificate, home.now(), hooks)?;
                 names.insert("keys".to_owned());
             }
             None => write_standalone_state(&unfinished, watermarks)?,
@@ -159,6 +159,7 @@ fn initial_watermarks(
     keys: &BTreeMap<ChainId, [u8; 32]>,
     state_heights: &[(Option<ChainId>, Height)],
     state_later: bool,
+    now: UnixMillis,
 ) -> Result<Vec<(ChainId, KeyId, Record)>, Failure> {
     let names = || keys.keys().map(ChainId::as_str).collect::<Vec<_>>().join(", ");
     let only_chain = if keys.len() == 1 { keys.keys().next() } else { None };
@@ -179,8 +180,8 @@ fn initial_watermarks(
 
     let watermark = |(chain, key): (&ChainId, &[u8; 32])| {
         let record = match heights.get(chain) {
-            Some(height) => Record::floor(*height, now()),
-            None if state_later => Record::staged(now()),
+            Some(height) => Record::floor(*height, now),
+            None if state_later => Record::staged(now),
             None => {
                 return Err(Failure::usage(format!(
                     "a backup contains no signing state. Add --state-height {chain}=H with a \

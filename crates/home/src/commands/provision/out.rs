@@ -102,7 +102,7 @@ impl Drop for StagedOutput {
     }
 }
 
-pub(super) fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
+fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
     let mut bytes = [0; BYTES];
     getrandom::fill(&mut bytes)
         .map_err(|error| Failure::failed(format!("could not get random bytes: {error}")))?;

@@ -5,15 +5,14 @@ use std::path::Path;
 
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::types::{
-    CertificatePin, ChainId, Cluster, ClusterKey, Incarnation, KeyId, MemberId, PublicKey,
-    UnixMillis,
+    CertificatePin, ChainId, Cluster, ClusterKey, KeyId, MemberId, PublicKey, UnixMillis,
 };
 use cosigner_core::watermark::Record;
 use cosigner_engine::protocol::Identity;
 use cosigner_net::transport::noise::{self, PeerId};
 
 use super::members::standalone_ops_listen;
-use super::out::{make_directory, random};
+use super::out::make_directory;
 use super::{Cosigner, DealtKey, NewKey, StagedOutput, check_absent, home_of, write_file};
 use crate::commands::hooks::Hooks;
 use crate::config::{NewChain, NewCosigner, NewHome, render_cluster};
@@ -22,8 +21,10 @@ use crate::failure::Failure;
 use crate::identities::{NoiseIdentityError, read_noise_identity};
 use crate::incarnation_store::{put_incarnation, put_lost, put_owner};
 use crate::keystore::Keystore;
-use crate::rollback::{StartCount, create_first_watermark, create_first_watermarks};
-use crate::store::{Batch, Store};
+use crate::rollback::{
+    StartCount, create_first_watermark, create_first_watermarks, next_incarnation,
+};
+use crate::store::Batch;
 
 /// A new cluster, with one home directory for each cosigner.
 pub struct NewCluster<'a> {
@@ -100,7 +101,7 @@ pub fn write_one_member(
     hooks: &Hooks,
 ) -> Result<(), Failure> {
     let out = StagedOutput::create(home.root(), hooks.note)?;
-    write_member(&Home::new(&out.unfinished), cosigner, identity, cluster, None, hooks)?;
+    write_member(&home.at(&out.unfinished), cosigner, identity, cluster, None, hooks)?;
     // Move the member list last, because its presence marks the home directory as complete.
     out.finish(&["keys", "state", "cosigner.toml", "cluster.toml"].map(str::to_owned))
 }
@@ -121,14 +122,14 @@ pub fn write_joining(
     };
 
     let out = StagedOutput::create(home.root(), hooks.note)?;
-    let unfinished = Home::new(&out.unfinished);
+    let unfinished = home.at(&out.unfinished);
     write_file(&unfinished.cosigner_toml(), settings_of(member, None).render().as_bytes())?;
     let mut names = vec!["keys".to_owned(), "state".to_owned()];
 
     // I8: use the current time in milliseconds as the incarnation number. A previous machine with
     // this member ID may have raised its own number unnoticed, and a higher number would supersede
     // this cosigner.
-    let batch = first_incarnation(member.id, listed.certificate, now.0)?;
+    let batch = first_incarnation(home, member.id, listed.certificate, now.0)?;
     if identity.pin() == listed.certificate {
         // A new cosigner has never signed, so its empty state is accurate and it can answer its
         // peers.
@@ -141,7 +142,7 @@ pub fn write_joining(
         names.push("certificate.key".to_owned());
     }
 
-    Keystore::create(&unfinished.keys(), member.id, &identity.to_bytes(), cluster, &[])
+    Keystore::create(&unfinished, member.id, &identity.to_bytes(), cluster, &[])
         .map_err(Failure::failed)?;
 
     // Move the settings last, because their presence marks the home directory as complete.
@@ -169,7 +170,7 @@ fn write_member(
     let share =
         first.and_then(|first| Some((&first.listed.chain, first.shares.get(&cosigner.id)?)));
     let shares: Vec<_> = share.into_iter().collect();
-    Keystore::create(&home.keys(), cosigner.id, &identity.to_bytes(), cluster, &shares)
+    Keystore::create(home, cosigner.id, &identity.to_bytes(), cluster, &shares)
         .map_err(Failure::failed)?;
 
     make_state(home)?;
@@ -204,7 +205,7 @@ pub fn write_standalone_home(home: &Home, key: &NewKey, hooks: &Hooks) -> Result
     let settings = NewHome { node: None, ops_listen: standalone_ops_listen(), chain: Some(chain) };
 
     let out = StagedOutput::create(home.root(), hooks.note)?;
-    let unfinished = Home::new(&out.unfinished);
+    let unfinished = home.at(&out.unfinished);
     make_state(&unfinished)?;
     write_watermark(&unfinished, key.chain(), key.public_key(), key.record())?;
     StartCount::first().and_then(|first| first.write(&unfinished)).map_err(Failure::failed)?;
@@ -254,17 +255,19 @@ fn write_database(
     identity: &Identity,
     hooks: &Hooks,
 ) -> Result<(), Failure> {
-    let state = Store::create(&home.state_db())?;
-    state.commit_blocking(first_incarnation(me, identity.pin(), 1)?)?;
+    let state = home.machine().create_store(&home.state_db())?;
+    state.commit_blocking(first_incarnation(home, me, identity.pin(), 1)?)?;
     (hooks.create_raft_state)(&state, hooks.first_raft_generation)
 }
 
 fn first_incarnation(
+    home: &Home,
     me: MemberId,
     certificate: CertificatePin,
     number: u64,
 ) -> Result<Batch, Failure> {
-    let incarnation = Incarnation { number, id: random()? };
+    let incarnation = next_incarnation(home, number)
+        .map_err(|error| Failure::failed(format!("could not get random bytes: {error}")))?;
     Ok(put_incarnation(put_owner(Batch::new(), me, certificate), incarnation))
 }
 
@@ -282,7 +285,12 @@ pub(crate) fn write_empty_state(
     let is_one_of_two = home.cluster()?.members().len() == 2;
     let raft_generation =
         if is_one_of_two { hooks.first_raft_generation } else { later_generation(now, hooks) };
-    write_state(home, put_lost(first_incarnation(me, certificate, 1)?), raft_generation, hooks)
+    write_state(
+        home,
+        put_lost(first_incarnation(home, me, certificate, 1)?),
+        raft_generation,
+        hooks,
+    )
 }
 
 /// The Raft generation for a state that is created after the cluster. Peers treat a member with a
@@ -300,7 +308,7 @@ fn write_state(
     hooks: &Hooks,
 ) -> Result<(), Failure> {
     make_state(home)?;
-    let state = Store::create(&home.state_db())?;
+    let state = home.machine().create_store(&home.state_db())?;
     (hooks.create_raft_state)(&state, raft_generation)?;
     Ok(state.commit_blocking(first)?)
 }

@@ -1,6 +1,7 @@
 //! The format of Horcrux shards. A shard is the same kind of share as ours, in plaintext.
 
 use std::path::Path;
+use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -17,7 +18,6 @@ use crate::commands::hooks::Hooks;
 use crate::config::NewChain;
 use crate::failure::Failure;
 use crate::keystore::HeldShare;
-use crate::rollback::now;
 
 /// The contents of `CHAIN_shard.json`. The fields are borrowed, so that no unwiped copy of the
 /// secret is left in memory.
@@ -90,7 +90,8 @@ impl HorcruxShard {
     ) -> KeyImport {
         let Self { member, public_key, share } = self;
         let chain = settings.chain.clone();
-        let first = given.or_else(|| Some(Record::at_mark(highest(marks)?, now())));
+        let first =
+            given.or_else(|| Some(Record::at_mark(highest(marks)?, SystemTime::now().into())));
         let past = first.as_ref().map(SigningHistory::from_record);
 
         #[expect(clippy::disallowed_methods, reason = "secret exit: a live import")]

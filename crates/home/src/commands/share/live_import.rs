@@ -24,7 +24,6 @@ use crate::config::Overrides;
 use crate::directory::{Home, HomeError};
 use crate::failure::Failure;
 use crate::load::{KnownMembers, known_members};
-use crate::rollback::now;
 
 /// A member whose cosigner is running.
 pub struct RunningMember<'h> {
@@ -95,7 +94,7 @@ impl<'h> RunningMember<'h> {
         let mut lost_records = Vec::new();
         for KeyImport { key, .. } in &imports {
             let key = Arrival::running(&key.chain, key.public_key.id(), AddedBy::Operator(origin));
-            lost_records.push(key.admit(self.home)?.lost_record(now()));
+            lost_records.push(key.admit(self.home)?.lost_record(self.home.now()));
         }
         let imports = imports.into_iter().zip(&lost_records);
         let imports = imports.map(|(KeyImport { key, shard }, lost)| match lost {

@@ -8,7 +8,6 @@ use super::disk::{warn_of_confirmers, watermark_failure};
 use super::history_check::check_votes_seen;
 use super::select::{check_unambiguous_chain, select_key};
 use crate::failure::Failure;
-use crate::rollback::now;
 
 /// How far below the watermark a new ceiling may be. A handover can overshoot its height by a few
 /// blocks. A lower ceiling is a typing error, and would spread to the peers and stop them too.
@@ -33,7 +32,7 @@ pub fn set_ceiling<'t>(
     let file_error = |error| watermark_failure(home, chain, error);
 
     let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
-    let next = match transition(Some(&record), KeyEvent::SetCeiling(height), now()) {
+    let next = match transition(Some(&record), KeyEvent::SetCeiling(height), home.now()) {
         Err(Refusal::Inactive) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: the key is staged, suspended or handed over, and changing the \
@@ -57,7 +56,7 @@ pub fn set_ceiling<'t>(
     if is_raised_or_removed {
         let ceiling = record
             .configured_ceiling()
-            .and_then(|old_ceiling| Record::floor(old_ceiling, now()).hrs());
+            .and_then(|old_ceiling| Record::floor(old_ceiling, home.now()).hrs());
         check_votes_seen(stopped, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
 

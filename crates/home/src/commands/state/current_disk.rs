@@ -11,7 +11,7 @@ use crate::directory::Home;
 use crate::failure::Failure;
 use crate::keystore::StoredKeys;
 use crate::load::{LoadError, LockedState};
-use crate::rollback::{DiskVerdict, StoppedDisk, now};
+use crate::rollback::{DiskVerdict, StoppedDisk};
 
 /// A disk from which a chain may be exported. Only [`open_current`] creates one.
 pub(crate) struct CurrentDisk<'t> {
@@ -29,7 +29,7 @@ impl CurrentDisk<'_> {
         let dir = home.watermarks();
         let file_error = |error| watermark_failure(home, chain, error);
         let stored = peek(&dir, chain, &key.id()).map_err(file_error)?;
-        let next = match transition(Some(&stored.record), KeyEvent::HandOver, now()) {
+        let next = match transition(Some(&stored.record), KeyEvent::HandOver, home.now()) {
             Err(Refusal::Staged) => {
                 return Err(Failure::refused(format!(
                     "chain {chain}: the key is still staged, so this cosigner does not know what \
@@ -139,10 +139,7 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     if !home.cluster()?.keys().get(chain).is_some_and(is_split) {
         return Ok(());
     }
-    if !StoredKeys::open(&home.keys())
-        .and_then(|keys| keys.is_unsettled(chain))
-        .map_err(LoadError::from)?
-    {
+    if !StoredKeys::of(home).and_then(|keys| keys.is_unsettled(chain)).map_err(LoadError::from)? {
         return Ok(());
     }
 

@@ -16,7 +16,6 @@ use super::history_check::{check_not_below_history, check_votes_seen};
 use super::replicated::last_replicated;
 use super::select::{check_unambiguous_chain, select_key};
 use crate::failure::Failure;
-use crate::rollback::now;
 
 /// Tells the operator how to continue if a state file is refused.
 const WITHOUT_FILE_HINT: &str = "To continue without the file, run `cosigner state raise --height \
@@ -90,7 +89,7 @@ fn write(
     let next = match transition(
         Some(&stored_record),
         KeyEvent::Import(imported_mark.as_ref()),
-        now(),
+        home.now(),
     ) {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
@@ -158,7 +157,8 @@ fn create(
     check_not_below_history(stopped, (chain, &key.id()), Some(mark.hrs()))?;
 
     let admission = admit_repair(stopped.home, chain, key.id())?;
-    let first = admission.first_record(Record::imported(mark, now()), now());
+    let now = stopped.home.now();
+    let first = admission.first_record(Record::imported(mark, now), now);
     stopped.open_disk()?.create(chain, &key.id(), &first)?;
     Ok(ImportEffect::Created(first.record().mark().cloned()))
 }

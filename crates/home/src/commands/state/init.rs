@@ -8,7 +8,6 @@ use super::disk::{admit_repair, is_exactly_at};
 use super::history_check::check_not_below_history;
 use super::select::select_key;
 use crate::failure::Failure;
-use crate::rollback::now;
 
 /// The result of [`init`].
 pub struct Init<'t> {
@@ -26,8 +25,8 @@ pub fn init<'t>(
     let StoppedHome { home, locked, .. } = stopped;
     let (chain, key) = select_key(locked, named)?;
     let record = match height {
-        Some(height) => Record::floor(height, now()),
-        None => Record::never_signed(now()),
+        Some(height) => Record::floor(height, home.now()),
+        None => Record::never_signed(home.now()),
     };
 
     let disk = stopped.open_disk()?;
@@ -41,7 +40,7 @@ pub fn init<'t>(
     {
         check_not_below_history(stopped, (chain, &key.id()), record.hrs())?;
     }
-    let first = admit_repair(home, chain, key.id())?.first_record(record.clone(), now());
+    let first = admit_repair(home, chain, key.id())?.first_record(record.clone(), home.now());
     disk.init(chain, &key.id(), &first)?;
     Ok(Init { chain, record, is_changed: true })
 }

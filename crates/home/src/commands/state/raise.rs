@@ -22,7 +22,6 @@ use super::select::{check_unambiguous_chain, select_key};
 use crate::directory::Home;
 use crate::failure::Failure;
 use crate::load::LockedState;
-use crate::rollback::now;
 
 /// What [`raise`] has changed.
 pub struct Raise {
@@ -48,14 +47,14 @@ pub fn raise(
 
     let before = read_previous(home, chain, &key, height)?;
     let disk = stopped.open_disk()?;
-    let floor = Record::floor(height, now());
+    let floor = Record::floor(height, home.now());
     if is_exactly_at(home, &disk, (chain, &key), &floor) {
         return Ok((chain.clone(), None));
     }
     warn_of_confirmers(stopped);
     let file =
         if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
-    let next = match transition(before.record.as_ref(), KeyEvent::Raise(height, file), now()) {
+    let next = match transition(before.record.as_ref(), KeyEvent::Raise(height, file), home.now()) {
         Err(Refusal::NotHigher(recorded)) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: {}. --height {height} would not raise the watermark, and a \

@@ -7,7 +7,6 @@ use crate::commands::provision::write_empty_state;
 use crate::directory::Home;
 use crate::failure::Failure;
 use crate::load::identity_of;
-use crate::rollback::now;
 
 /// Returns the ID of the cosigner that has got an empty state.
 pub fn rejoin(
@@ -33,6 +32,6 @@ pub fn rejoin(
     };
 
     confirm(me)?;
-    write_empty_state(home, me, certificate, now(), hooks)?;
+    write_empty_state(home, me, certificate, home.now(), hooks)?;
     Ok(me)
 }

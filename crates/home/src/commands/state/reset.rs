@@ -11,7 +11,6 @@ use super::describe::describe_hrs;
 use super::disk::{admit_repair, check_not_recovered};
 use super::select::select_key;
 use crate::failure::Failure;
-use crate::rollback::now;
 
 /// The watermark that a reset erases.
 pub struct ErasedWatermark {
@@ -34,7 +33,7 @@ pub fn reset(
 
     let stored = peek(&dir, chain, &id);
     let current_record = stored.as_ref().ok().map(|stored| &stored.record);
-    let next = match transition(current_record, KeyEvent::Reset, now()) {
+    let next = match transition(current_record, KeyEvent::Reset, home.now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: there is nothing to reset, because the key is staged and has not \

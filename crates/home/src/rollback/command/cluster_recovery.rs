@@ -11,8 +11,8 @@ use cosigner_core::watermark::{Fault, FileError, Transition, sequence_at};
 use super::{Signer, StoppedDisk};
 use crate::incarnation_store::{IncarnationStore, StoredIncarnations, put_lost};
 use crate::rollback::error::{PersistError, RollbackError};
+use crate::rollback::next_incarnation;
 use crate::rollback::watermarks::Watermarks;
-use crate::rollback::{next_incarnation, now};
 use crate::store::Batch;
 
 impl StoppedDisk<'_> {
@@ -35,7 +35,7 @@ impl StoppedDisk<'_> {
         member.store(put_lost(Batch::new()))?;
 
         // This machine may have a boot record of an earlier disk, which no count may contradict.
-        let count = sequence_at(now());
+        let count = sequence_at(self.home.now());
         let watermarks = Watermarks::after_verdict(self.home);
         for (chain, key, next) in stopped {
             match watermarks.replace(chain, &key, &next, count) {
@@ -53,7 +53,10 @@ impl StoppedDisk<'_> {
             ..member.incarnations.clone()
         };
         let mut store = IncarnationStore::new(member.state.clone(), &previous);
-        let own = next_incarnation(previous.own.number.saturating_add(1).max(now().0))?;
+        let own = next_incarnation(
+            self.home,
+            previous.own.number.saturating_add(1).max(self.home.now().0),
+        )?;
         store.begin(own).map_err(RollbackError::persist)?;
         store.forget(&previous.recorded.into_keys().collect()).map_err(RollbackError::persist)?;
         Ok(member.prove_in(store)?)

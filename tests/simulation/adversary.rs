@@ -313,7 +313,7 @@ impl World {
         match draw {
             0..=5 => self.request_conflicting_shares(me),
             6 => {
-                let number = self.stored_incarnation(me).number + self.rng.below(2);
+                let number = self.incarnation_of(me).number + self.rng.below(2);
                 let signed_incarnation =
                     SignedIncarnation::sign(identity(me), me, self.rng.incarnation(number))
                         .unwrap();
@@ -352,9 +352,9 @@ impl World {
         }
     }
 
-    fn stored_incarnation(&self, member: MemberId) -> Incarnation {
-        let home = self.homes.iter().find(|home| home.member == member).unwrap();
-        home.incarnations.own
+    fn incarnation_of(&self, member: MemberId) -> Incarnation {
+        let process = self.processes.values().find(|process| process.member == member);
+        process.unwrap().engine.own_incarnation()
     }
 
     fn inject_to_some(

@@ -4,18 +4,18 @@
 //! I1 to I8 are the invariants in docs/internals/design.md. A violation is reported as the property
 //! that should have held. Checks that need the history of a schedule are in [`super::oracle`].
 
+use std::fs;
+use std::path::Path;
+
 use cosigner::privval::{Fields, parse_sign_bytes};
 use cosigner::types::Signature;
-use cosigner::watermark::{self, Fault};
+use cosigner::watermark::{self, Fault, Watermarked};
 use cosigner_core::approvals::Approved;
 use cosigner_engine::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
 
-use super::disk::boot_record_seq;
-use super::home::boot_record_path;
 use super::keys::chain;
 use super::log_capture::Release;
 use super::oracle::content_hash;
-use super::start::owner;
 use super::validators::Request;
 use super::world::{Pid, World};
 
@@ -58,10 +58,12 @@ impl World {
             return self.report_if_violated(result, "raw");
         }
 
-        let durable = process.writer.durable();
-        let seq = process.writer.seq();
-        let has_boot_record = process.keeper.has_boot_record();
-        let machine = self.seats[process.seat].machine;
+        let writer = &process.disk.writers[chain()];
+        let recorded = boot_record_seq(&process.disk.boot_record_dir, &writer.file_name);
+        let is_counted = recorded >= writer.last.as_ref().map(Watermarked::seq);
+
+        let durable = process.disk.durable(chain());
+        self.oracle.note_release(member, durable.filter(|hrs| hrs.to_string() == release.hrs));
         let durable = durable.map(|hrs| hrs.to_string());
         if durable.as_ref().is_none_or(|durable| is_above(&release.hrs, durable)) {
             let property =
@@ -69,8 +71,7 @@ impl World {
             self.report_violation(property, Some(release.hrs.clone()));
         }
 
-        let path = boot_record_path(&self.machines[machine].boot_records, &owner(member));
-        if has_boot_record && boot_record_seq(&path) < seq {
+        if !is_counted {
             let property = "a share is released only after the boot record is updated (I8)";
             self.report_violation(property, Some(release.hrs.clone()));
         }
@@ -91,7 +92,7 @@ impl World {
     pub fn check_sent(&mut self, pid: Pid, message: &Message) {
         let Some(process) = self.processes.get(&pid) else { return };
         let member = process.member;
-        let durable = process.writer.durable();
+        let durable = process.disk.durable(chain());
         let has_chain_loaded = process.has_chain_loaded;
         if self.oracle.is_equivocating(member) {
             return;
@@ -153,7 +154,7 @@ impl World {
 
                 for hrs in marks.map(watermark::Mark::hrs).collect::<Vec<_>>() {
                     let stopped =
-                        self.processes.get(&pid).is_some_and(|process| process.writer.failed);
+                        self.processes.get(&pid).is_some_and(|process| process.disk.has_failed);
                     if durable < Some(hrs) && !stopped {
                         let property = "a recovery answer reports only durable watermarks (I8)";
                         self.report_violation(property, Some(hrs.to_string()));
@@ -166,7 +167,7 @@ impl World {
 
     /// Checks that the watermark on disk has not gone down (I2), and is readable after any crash.
     pub fn check_disk(&mut self, home: usize) {
-        let dir = &self.homes[home].dir;
+        let dir = &self.homes[home].dir.watermarks();
         let member = self.homes[home].member;
         let key = self.initial_key.key.id;
         match watermark::peek(dir, chain(), &key) {
@@ -250,6 +251,19 @@ impl World {
             self.report_violation(property, Some(fields.hrs().to_string()));
         }
     }
+}
+
+/// The write count of a file according to the boot record in `dir` (see
+/// `watermark::boot_record::format`).
+fn boot_record_seq(dir: &Path, file_name: &str) -> Option<u64> {
+    let mut paths = fs::read_dir(dir).ok()?.map(|entry| entry.unwrap().path());
+    let path = paths.find(|path| path.extension().is_some_and(|it| it == "witness"))?;
+    let content = fs::read(path).ok()?;
+
+    // After the header, each 128-byte entry has a count (8 bytes), a name length and a file name.
+    let mut entries = content.chunks_exact(128).skip(1);
+    let entry = entries.find(|entry| entry[9..].starts_with(file_name.as_bytes()))?;
+    Some(u64::from_be_bytes(entry[..8].try_into().unwrap()))
 }
 
 /// Compares two `height/round/step` strings.

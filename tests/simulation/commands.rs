@@ -1,19 +1,24 @@
-//! Operator commands on a stopped cosigner: `cosigner state …` and `cosigner member replace`.
-//!
-//! A start skips state recovery only if the machine's boot record has the same tag as the disk.
-//! Commands therefore clear the tag to force a state recovery, and `state trust-disk` writes a
-//! matching one.
+//! Runs the product's commands on a stopped cosigner, as its operator would: `cosigner state …`,
+//! an edit of the settings, and the setup of a new machine.
+
+use std::fs;
 
 use cosigner::types::{Height, MemberId};
-use cosigner::watermark::{
-    self, BootRecord, FileCondition, KeyState, Tag, WatermarkFile, peek, transition,
-};
+use cosigner::watermark::KeyState;
+use cosigner_daemon::commands::stopped_home;
+use cosigner_home::commands::destination::Destination;
+use cosigner_home::commands::state::{self, StoppedHome};
+use cosigner_home::failure::Failure;
+use cosigner_home::load::lock_state;
 
-use super::home::erase_boot_records;
+use super::crash::attempt;
 use super::keys::chain;
 use super::plan::{FaultKind, MS};
-use super::start::owner;
-use super::world::{Pid, World};
+use super::rollbacks::{Act, DiskHistory};
+use super::setup::{HOOKS, write_empty_member};
+use super::world::{NO_PROCESS, World};
+
+const MAX_WRITES_OF_A_COMMAND: u64 = 10;
 
 /// A handover of the key to another signer. That signer starts once no member can sign at the
 /// heights that it will use.
@@ -27,7 +32,108 @@ pub struct HandOver {
 }
 
 impl World {
-    /// Models `state raise` to a height above the chain's.
+    /// Stops a member, runs a command that may crash, and queues the next start. Returns the result
+    /// of a command that has succeeded.
+    fn run_stopped<T>(
+        &mut self,
+        member: MemberId,
+        name: &str,
+        command: impl FnOnce(StoppedHome<'_>) -> Result<T, Failure>,
+    ) -> Option<T> {
+        let seat = self.own_seat(member);
+        self.stop(seat);
+        self.allow_state_recovery(seat);
+        self.choose_launcher(seat);
+
+        let record = |world: &Self| world.home_at(seat).watermark().map(|stored| stored.record);
+        let (before, old_record) = (self.image_for_probe(seat), record(self));
+        let (home, crash) =
+            (self.home_at(seat).dir.clone(), self.draw_crash(MAX_WRITES_OF_A_COMMAND));
+        let run = || command(stopped_home(&home, &lock_state(&home)?, HOOKS.note));
+        let result = attempt(crash, run).result;
+
+        self.trace.log(self.now, NO_PROCESS, || {
+            let outcome = match &result {
+                None => format!("dies at {crash:?}"),
+                Some(Err(failure)) => self.without_root(&failure.message),
+                Some(Ok(_)) => "done".to_owned(),
+            };
+            format!("member {member} runs `{name}`: {outcome}")
+        });
+        self.stats.state_commands += 1;
+        self.stats.successful_state_commands += u64::from(matches!(result, Some(Ok(_))));
+
+        // A command records no rollback if it finds a file unreadable.
+        if old_record.is_some() && record(self) != old_record && !self.plan.is_standalone() {
+            self.note_verdict(seat);
+            self.note_act(seat, Act::Uncounted, before);
+        }
+        self.check_disk(self.seats[seat].home);
+        result?.ok()
+    }
+
+    /// Kills the seat's process, if any, without a power cut, and queues the next start.
+    fn stop(&mut self, seat: usize) {
+        match self.seats[seat].process {
+            Some(pid) => self.kill(pid, false),
+            None => self.start_later(seat),
+        }
+    }
+
+    /// Runs `state ceiling`, after which the next start must ask the peers.
+    pub fn set_ceiling(&mut self, member: MemberId, ceiling: Option<Height>) -> bool {
+        let set =
+            |home: StoppedHome<'_>| state::set_ceiling(home, Some(chain()), ceiling).map(drop);
+        let is_done = self.run_stopped(member, "state ceiling", set).is_some();
+
+        let seat = self.own_seat(member);
+        if is_done {
+            self.expect_state_current(seat, Some(false));
+            let stored = self.home_at(seat).watermark().unwrap();
+            if stored.record.configured_ceiling() != ceiling {
+                self.report_violation("`state ceiling` sets the ceiling that it reports", None);
+            }
+        }
+        self.probe(seat);
+        is_done
+    }
+
+    /// Runs `state raise`.
+    pub fn raise_to(&mut self, member: MemberId, height: i64) -> bool {
+        let height = Height::new(height).unwrap();
+        let raise = |home: StoppedHome<'_>| state::raise(home, Some(chain()), height, |_| Ok(()));
+        let is_done = self.run_stopped(member, "state raise", raise).is_some();
+
+        let seat = self.own_seat(member);
+        let watermark = self.home_at(seat).watermark().and_then(|stored| stored.record.hrs());
+        if is_done && watermark.map(|hrs| hrs.height) != Some(height) {
+            self.report_violation("`state raise` sets the watermark that it reports", None);
+        }
+        is_done
+    }
+
+    fn export(&mut self, member: MemberId) -> bool {
+        let path = self.root.join("exported.json");
+        let export = |home: StoppedHome<'_>| {
+            let out = Destination::New(&path, None);
+            state::export(home, Some(chain()), false, &out, |_, _, _| ()).map(|export| export.hrs)
+        };
+        let exported = self.run_stopped(member, "state export", export);
+        let is_written = fs::remove_file(&path).is_ok();
+
+        let seat = self.own_seat(member);
+        let state = self.home_at(seat).watermark().map(|stored| stored.record.state());
+        if is_written && state != Some(KeyState::HandedOver) {
+            self.report_violation("`state export` hands the key over before its file exists", None);
+        }
+        if exported.is_some_and(|hrs| hrs < self.oracle.highest_released(member)) {
+            self.report_violation("an export covers everything that its member has released", None);
+        }
+        self.probe(seat);
+        exported.is_some()
+    }
+
+    /// Raises a random member's watermark above the chain's height.
     pub fn raise(&mut self) {
         // After an export, or while the old signer is running, a raise would falsely declare that
         // the other signer has stopped. The command warns about this.
@@ -40,12 +146,27 @@ impl World {
         }
 
         let member = self.random_member();
-        let above = self.rng.between(1, 3);
-        let height = self.highest_height() + i64::try_from(above).unwrap();
-        let event =
-            watermark::KeyEvent::Raise(Height::new(height).unwrap(), FileCondition::Current);
-        if self.change_watermark(member, event) {
-            self.trace.log(self.now, 0, || format!("member {member} is raised to {height}"));
+        let above = i64::try_from(self.rng.between(1, 3)).unwrap();
+        self.raise_to(member, self.highest_height() + above);
+    }
+
+    /// Reacts to a standalone signer that refuses its disk. The operator may first try a reboot.
+    pub fn repair_standalone(&mut self, seat: usize) {
+        let member = self.seats[seat].member;
+        if !self.faults_ended && self.rng.per_mille(500) {
+            self.switch_off(self.seats[seat].machine);
+            return self.start_later(seat);
+        }
+
+        let released = self.oracle.highest_released(member).map_or(0, |hrs| hrs.height.get());
+        let height = self.highest_height().max(released) + 1;
+        self.raise_to(member, height);
+
+        // An interrupted command may have had its effect too.
+        let watermark = self.home_at(seat).watermark().and_then(|stored| stored.record.hrs());
+        if watermark.is_some_and(|hrs| hrs.height.get() == height) {
+            self.homes[self.seats[seat].home].history.is_known_stale = false;
+            self.note_act(seat, Act::Uncounted, None);
         }
     }
 
@@ -55,18 +176,15 @@ impl World {
         if std::mem::replace(&mut self.hand_over.has_started, true) {
             return;
         }
-
         for member in self.plan.members() {
-            let home = &self.homes[self.seats[self.own_seat(member)].home];
-            self.backups.push((member, home.copy()));
+            self.backups.push((member, self.home_of(member).copy()));
         }
 
         if self.rng.per_mille(500) {
             self.hand_over.ceiling = Height::new(self.highest_height() + 2).ok();
-        } else if !self.initial_key.is_whole() && !self.has_fault(FaultKind::HolderChanges) {
+        } else if !self.has_fault(FaultKind::HolderChanges) {
             self.hand_over.removes_chain = self.rng.per_mille(500);
         }
-
         self.limit_next_member();
     }
 
@@ -79,18 +197,17 @@ impl World {
 
         let HandOver { ceiling, removes_chain, .. } = self.hand_over;
         let lacks_limit = |member: &MemberId| {
-            let home = &self.homes[self.seats[self.own_seat(*member)].home];
-            match peek(&home.dir, chain(), &self.initial_key.key.id) {
-                Ok(stored) if ceiling.is_some() => stored.record.configured_ceiling() != ceiling,
-                Ok(stored) if removes_chain => {
-                    home.keys.is_chain_configured || stored.record.state().is_active()
+            let home = self.home_of(*member);
+            match home.watermark() {
+                Some(stored) if ceiling.is_some() => stored.record.configured_ceiling() != ceiling,
+                Some(stored) if removes_chain => {
+                    home.is_chain_configured() || stored.record.state().is_active()
                 }
-                Ok(stored) => stored.record.state() != KeyState::HandedOver,
+                Some(stored) => stored.record.state() != KeyState::HandedOver,
                 // A member that never had a share has no watermark until it receives one.
-                Err(_) => home.keys.is_chain_configured,
+                None => home.is_chain_configured(),
             }
         };
-
         let Some(member) = self.plan.members().into_iter().find(lacks_limit) else {
             let above = ceiling.map_or_else(|| self.highest_height(), Height::get);
             self.stats.handed_over_keys += 1;
@@ -99,35 +216,35 @@ impl World {
             return self.roll_back_in_turn();
         };
 
-        let is_set = match ceiling {
-            Some(_) => self.change_watermark(member, watermark::KeyEvent::SetCeiling(ceiling)),
+        let is_done = match ceiling {
+            Some(_) => self.set_ceiling(member, ceiling),
             None if removes_chain => self.remove_chain(member),
-            None => self.change_watermark(member, watermark::KeyEvent::HandOver),
+            None => self.export(member),
         };
-        self.trace
-            .log(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
 
-        let delay = self.rng.between(10, 200) * MS;
+        // After a refusal, the cosigner needs time to start and to recover its state.
+        let delay = self.rng.between(10, 200) * MS + if is_done { 0 } else { 800 * MS };
         self.run_after(delay, Self::limit_next_member);
     }
 
     /// Removes the chain from the last member's settings. The other members must keep signing.
     pub fn remove_chain_from_last_member(&mut self) {
-        let Some(member) = self.plan.members().pop_last() else { return };
-        let is_chain_configured =
-            self.homes[self.seats[self.own_seat(member)].home].keys.is_chain_configured;
-        if is_chain_configured && self.remove_chain(member) {
-            self.trace.log(self.now, 0, || format!("member {member} leaves the chain out"));
-        }
+        self.remove_chain(self.plan.members().pop_last().unwrap());
     }
 
-    /// Restarts a member without the chain in its settings.
+    /// Restarts a member without the chain in its settings. Returns `false` if it had none.
     fn remove_chain(&mut self, member: MemberId) -> bool {
-        let is_removed = self.change_watermark(member, watermark::KeyEvent::LeaveOut);
-        let home = self.seats[self.own_seat(member)].home;
-        self.homes[home].keys.is_chain_configured &= !is_removed;
-        self.stats.removed_chains += u64::from(is_removed);
-        is_removed
+        if !self.home_of(member).is_chain_configured() {
+            return false;
+        }
+
+        let seat = self.own_seat(member);
+        self.stop(seat);
+        self.allow_state_recovery(seat);
+        self.home_of(member).remove_chain();
+        self.stats.removed_chains += 1;
+        self.trace.log(self.now, 0, || format!("member {member} leaves the chain out"));
+        true
     }
 
     /// Keeps rolling back one disk after another. The cluster could only forget the handover if
@@ -140,92 +257,65 @@ impl World {
         }
     }
 
-    /// Changes a watermark file as a command does, which forces a state recovery at the next start.
-    pub fn change_watermark(&mut self, member: MemberId, event: watermark::KeyEvent<'_>) -> bool {
-        let seat = self.own_seat(member);
-        self.stop(seat);
-        let now = self.wall(seat);
-
-        let home = &mut self.homes[self.seats[seat].home];
-        let own = home.watermark().map(|stored| stored.record);
-        let Ok(next) = transition(own.as_ref(), event, now) else { return false };
-        let Ok((mut file, ..)) = WatermarkFile::open(&home.dir, chain(), &self.initial_key.key.id)
-        else {
-            return false;
-        };
-
-        let boot_records = &self.machines[self.seats[seat].machine].boot_records;
-        if let Ok(boot_record) = BootRecord::open(boot_records, &owner(member)) {
-            boot_record.disown().unwrap();
-        }
-        home.incarnations.tag = None;
-
-        let written = file.commit(&next);
-        drop(file);
-        self.expect_state_current(seat, Some(false));
-        self.check_disk(self.seats[seat].home);
-        written.is_ok()
-    }
-
-    /// Kills the seat's process, if any, without a power cut, and queues the next start.
-    fn stop(&mut self, seat: usize) {
-        match self.seats[seat].process {
-            Some(pid) => self.kill(pid, false),
-            None => self.start_later(seat),
-        }
-    }
-
-    /// Models `state trust-disk` on a cosigner that is stuck in state recovery with a healthy disk.
+    /// Runs `state trust-disk` on a cosigner that is stuck in state recovery. Its disk is healthy,
+    /// or so stale that the command must refuse it.
     pub fn trust_disk(&mut self) {
-        let is_stuck = |world: &Self, member: MemberId| {
-            let process =
-                world.seats[world.own_seat(member)].process.map(|pid| &world.processes[&pid]);
-            process.is_some_and(|process| {
+        let is_stuck = |member: &MemberId| {
+            let seat = self.own_seat(*member);
+            self.seats[seat].process.map(|pid| &self.processes[&pid]).is_some_and(|process| {
                 let has_waited =
-                    process.recovery_started_at.is_some_and(|at| at + 300 * MS < world.now);
+                    process.recovery_started_at.is_some_and(|at| at + 300 * MS < self.now);
                 has_waited && process.engine.snapshot().recovery.is_some()
             })
         };
+        let is_allowed = |member: &MemberId| {
+            !self.is_faulty(*member) || self.home_of(*member).history.is_known_stale
+        };
+        let waiting = self.plan.members().into_iter().filter(is_stuck).rfind(is_allowed);
+        let Some(member) = waiting else { return };
 
-        let members = self.plan.members().into_iter();
-        let waiting = members.filter(|id| is_stuck(self, *id) && !self.is_faulty(*id));
-        let Some(member) = waiting.collect::<Vec<MemberId>>().pop() else { return };
-
+        // Stopping the process can complete its recovery.
         let seat = self.own_seat(member);
         self.stop(seat);
-        let home = self.seats[seat].home;
-        let tag = Tag(self.rng.bytes());
-        let boot_records = &self.machines[self.seats[seat].machine].boot_records;
-        let Ok(boot_record) = BootRecord::open(boot_records, &owner(member)) else { return };
-        let home = &mut self.homes[home];
-
-        let disk = home.sequences(home.incarnations.seq);
-        if home.incarnations.lost || boot_record.contradicts(&disk).is_some() {
+        let is_stale = self.home_at(seat).history.is_known_stale;
+        if self.is_faulty(member) && !is_stale {
             return;
         }
 
-        home.incarnations.prove(tag);
-        home.incarnations.trusted = true;
-        drop(boot_record.begin(&tag, &home.sequences(home.incarnations.seq)).unwrap());
+        // The command warns that these images must not be restored while a peer is cut off.
+        self.backups
+            .retain(|(owner, copy)| *owner != member || !copy.history.is_after_planned_stop);
 
-        // Drop this member's backups that have a stop record. The command warns that they must not
-        // be restored while a peer is cut off.
-        self.backups.retain(|(owner, copy)| *owner != member || !copy.has_stop_record());
-        self.expect_state_current(seat, None);
-        self.stats.trusted += 1;
-        self.trace.log(self.now, 0, || format!("the disk of member {member} is trusted"));
+        let trust = |home: StoppedHome<'_>| state::trust_disk(home, || Ok(()));
+        let is_trusted = self.run_stopped(member, "state trust-disk", trust).is_some();
+        self.stats.trusted += u64::from(is_trusted);
+        if is_trusted && is_stale {
+            self.report_violation(
+                "`state trust-disk` refuses a disk that is known to be stale",
+                None,
+            );
+        }
     }
 
-    /// Models `state rejoin` after `state/` is lost. `keys/` survives.
+    /// Deletes a member's `state/`, and runs `state rejoin`.
     pub fn rejoin(&mut self) {
         let Some(member) = self.pick_fault_target() else { return };
-        let seat = self.own_seat(member);
-        let incarnation = self.rng.incarnation(1);
-        self.stop_for_fault(seat, member);
-        self.homes[self.seats[seat].home].lose_state(incarnation);
+        self.stop_for_fault(self.own_seat(member), member);
         self.stats.rejoined += 1;
         self.trace.log(self.now, 0, || format!("member {member} has lost its state, and rejoins"));
-        self.restart_without_state(seat, member);
+        self.lose_state(member);
+    }
+
+    pub fn lose_state(&mut self, member: MemberId) {
+        let seat = self.own_seat(member);
+        let home = &mut self.homes[self.seats[seat].home];
+        fs::remove_dir_all(home.dir.state()).unwrap();
+        state::rejoin(&home.dir, |_| Ok(()), HOOKS).unwrap();
+        home.history = DiskHistory::default();
+
+        self.expect_state_current(seat, Some(false));
+        self.oracle.note_rollback(member, self.seats[seat].home);
+        self.start_later(seat);
     }
 
     /// Replaces a machine that was lost with its keys.
@@ -236,37 +326,18 @@ impl World {
         }
     }
 
-    /// Models `member replace`: the previous machine is destroyed, and an empty one gets a peer's
-    /// member list.
+    /// Destroys a member's machine. The new one gets its certificate and a peer's member list.
     pub fn replace(&mut self, member: MemberId) {
         let seat = self.own_seat(member);
-        let incarnation = self.rng.incarnation(1);
         self.stop_for_fault(seat, member);
+        self.switch_off(self.seats[seat].machine);
 
         let others = self.homes.iter().filter(|home| home.member != member);
-        let newest = others.max_by_key(|home| home.keys.cluster.serial()).unwrap();
-        let list = newest.keys.cluster.clone();
-        self.homes[self.seats[seat].home].reset_to_new_machine(list, incarnation);
-
-        // A clone that was running on the same machine is destroyed too.
-        let machine = self.seats[seat].machine;
-        let on_machine = self
-            .processes
-            .iter()
-            .filter(|(_, process)| self.seats[process.seat].machine == machine);
-        for pid in on_machine.map(|(pid, _)| *pid).collect::<Vec<Pid>>() {
-            self.kill(pid, false);
-        }
-        erase_boot_records(&self.machines[machine].boot_records);
+        let newest = others.filter_map(|home| home.cluster()).max_by_key(|list| list.serial());
+        write_empty_member(&self.home_at(seat).dir, member, &newest.unwrap());
 
         self.stats.replaced += 1;
         self.trace.log(self.now, 0, || format!("a new machine becomes member {member}"));
-        self.restart_without_state(seat, member);
-    }
-
-    fn restart_without_state(&mut self, seat: usize, member: MemberId) {
-        self.expect_state_current(seat, Some(false));
-        self.oracle.note_rollback(member, self.seats[seat].home);
-        self.start_later(seat);
+        self.lose_state(member);
     }
 }

@@ -4,17 +4,12 @@
 //! It is asked for random blocks at the first chain's heights, so any state that the chains share
 //! by mistake shows as a conflict, an invalid signature or a denied vote.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use cosigner::privval::{Fields, sign_bytes};
 use cosigner::types::{ChainId, Height};
-use cosigner::watermark::{FileDisk, JumpLimit, Transition, WatermarkFile, Watermarked, file_name};
-use cosigner_core::provenance::Hold;
-use cosigner_engine::signing::{
-    ChainKey, Conclusion, Effect, InitialChainState, Input, SignVerdict,
-};
+use cosigner_engine::signing::{Conclusion, Effect, Input, SignVerdict};
 
 use super::checks::is_above;
 use super::keys::sign_approved;
@@ -34,38 +29,7 @@ pub struct ConsumerNode {
     highest_signed: i64,
 }
 
-/// The consumer's watermark file, and the writes that a crash would lose.
-pub struct ConsumerWriter {
-    pub file: WatermarkFile<FileDisk>,
-    queue: VecDeque<Transition>,
-}
-
-impl ConsumerWriter {
-    pub fn open(dir: &Path, key: &Arc<ChainKey>) -> (Self, InitialChainState) {
-        let path = dir.join(file_name(&CONSUMER, &key.id));
-        let disk = FileDisk::open(&path).unwrap();
-        let (file, record, receipt) =
-            WatermarkFile::open_on(disk, &path, &CONSUMER, &key.id).unwrap();
-        let state = InitialChainState {
-            key: Arc::clone(key),
-            record: Some(record),
-            receipt: Some(receipt),
-            height_jump: JumpLimit::default(),
-            hold: Hold::default(),
-        };
-        (Self { file, queue: VecDeque::new() }, state)
-    }
-
-    pub fn write_next(&mut self) -> Option<Watermarked> {
-        self.queue.pop_front().map(|next| self.file.commit(&next).unwrap())
-    }
-}
-
 impl World {
-    fn consumer_writer(&mut self, pid: Pid) -> Option<&mut ConsumerWriter> {
-        self.processes.get_mut(&pid)?.writer.consumer.as_mut()
-    }
-
     /// Asks any cosigner for a random block at the height and round of the first chain's request.
     pub fn ask_consumer_beside(&mut self, request: &Fields) {
         let [step, block] = [0, 1].map(|_| self.rng.pick(&[0, 1, 2]));
@@ -87,17 +51,6 @@ impl World {
     /// Executes an effect that concerns the consumer, and returns any other.
     pub fn execute_consumer_effect(&mut self, pid: Pid, effect: Effect) -> Option<Effect> {
         match effect {
-            Effect::Write { chain, transition } if chain == *CONSUMER => {
-                self.consumer_writer(pid)?.queue.push_back(transition);
-                let latency = self.rng.between(50, 5 * MS);
-                self.run_after(latency, move |world| {
-                    if let Some(receipt) =
-                        world.consumer_writer(pid).and_then(ConsumerWriter::write_next)
-                    {
-                        world.input(pid, Input::Written { chain, receipt });
-                    }
-                });
-            }
             Effect::UseKey { chain, approved } if chain == *CONSUMER => {
                 let result = Ok(sign_approved(&approved));
                 self.run_after(MS, move |world| world.input(pid, Input::KeyUsed { chain, result }));
@@ -115,7 +68,7 @@ impl World {
     pub fn check_consumer_release(&mut self, pid: Pid, release: &Release) {
         let Release { hrs, content, session, set, .. } = release;
         let place = format!("{hrs} of the consumer");
-        let durable = self.consumer_writer(pid).and_then(|writer| writer.file.record().hrs());
+        let durable = self.processes[&pid].disk.durable(&CONSUMER);
         if durable.is_none_or(|durable| is_above(hrs, &durable.to_string())) {
             self.report_violation(
                 "a share is released only after its write (I3)",

@@ -5,30 +5,34 @@
 //! image or a backup, or is destroyed. The chain then advances past every watermark, and nothing
 //! may be signed at the heights that it has passed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::time::Duration;
 
-use cosigner::types::{CertificatePin, Height, MemberId};
-use cosigner::watermark::{BootRecord, Opened, Record, Tag, WatermarkFile};
-use cosigner_engine::custody::Generation;
-use cosigner_engine::custody::cluster_recovery::{
-    KeyOffer, KeyPlan, Machine, Offer, OfferedShares, Plan, PlanError, ShareState,
-};
+use cosigner::types::{Height, MemberId};
+use cosigner_daemon::cluster_recovery::Participant;
+use cosigner_engine::custody::cluster_recovery::{KeyPlan, Machine, Plan, PlanError, ShareState};
 use cosigner_engine::key_state::{Command, Request, SignedSince, StartingPoint};
+use cosigner_home::keystore::StoredKeys;
+use cosigner_home::load::{known_shares, lock_state};
+use cosigner_home::rollback::DiskVerdict;
 use futures_util::future::join_all;
 
 use super::command_line::CommandLine;
-use super::home::{Home, erase_boot_records};
-use super::keys::chain;
+use super::crash::{Crash, attempt};
+use super::keys::{chain, identity, new_identity};
 use super::plan::{FaultKind, SECOND};
 use super::playbook::{is_done, request};
-use super::start::owner;
+use super::rollbacks::{Act, DiskHistory};
+use super::setup::chain_table;
 use super::tasks::WorldHandle;
 use super::validators::{Purpose, prevote};
 use super::world::{NO_PROCESS, Violation, World};
 
 /// Adding this to a seed interrupts its schedule with a disaster.
 pub const DISASTER_OFFSET: u64 = 2_000_000_000_000;
+
+const MAX_WRITES: u64 = 16;
 
 impl World {
     pub fn run_with_disaster(&mut self) -> Result<(), Violation> {
@@ -40,20 +44,21 @@ impl World {
         self.run()?;
 
         // A standalone signer has no cluster.
-        if self.plan.key_setup.n() == 1 {
+        if self.plan.is_standalone() {
             return Ok(());
         }
         self.stop_everything();
         self.replace_disks();
+        self.cancel_starts();
         let Some(participants) = self.destroy_machines() else { return Ok(()) };
 
-        let plan = self.agree(participants).map_err(|error| Violation {
+        let plan = self.recover_cluster(participants).map_err(|error| Violation {
             property: format!("a threshold of shares can be recovered: {error}"),
             hrs: None,
         })?;
         let (participants, key) = (plan.participants(), plan.keys[0].clone());
         self.trace.log(self.now, NO_PROCESS, || format!("{participants:?} recover {key:?}"));
-        participants.iter().for_each(|member| self.write_plan(*member, &key));
+        participants.iter().for_each(|member| self.start_recovered(*member, &key));
         self.validators.leader = Some(self.rng.pick(&Vec::from_iter(participants.clone())));
         self.stats.recovered_clusters += 1;
 
@@ -64,10 +69,6 @@ impl World {
         self.run()
     }
 
-    fn home_of(&self, member: MemberId) -> &Home {
-        &self.homes[self.seats[self.own_seat(member)].home]
-    }
-
     /// Cuts the power, and stops all operators and other signers.
     fn stop_everything(&mut self) {
         self.validators.highest = self.highest_height();
@@ -75,12 +76,15 @@ impl World {
             self.kill(pid, true);
         }
         self.end_tasks(NO_PROCESS);
-        self.clear_queue();
-        self.seats.iter_mut().for_each(|seat| seat.starting = false);
         self.validators.requests.clear();
         self.blocked.clear();
         self.adversary.disable();
         self.faults_ended = true;
+    }
+
+    fn cancel_starts(&mut self) {
+        self.clear_queue();
+        self.seats.iter_mut().for_each(|seat| seat.starting = false);
     }
 
     fn replace_disks(&mut self) {
@@ -93,7 +97,7 @@ impl World {
                 self.homes[home].restore(&self.rng.pick(&images).1);
             }
             if self.rng.per_mille(500) {
-                self.homes[home].lose_state(self.rng.incarnation(1));
+                self.lose_state(member);
             }
             self.oracle.note_rollback(member, home);
         }
@@ -101,7 +105,7 @@ impl World {
     }
 
     fn advance_chain(&mut self) {
-        let on_disk = self.homes.iter().filter_map(|home| self.readable_record(home)?.hrs());
+        let on_disk = self.homes.iter().filter_map(|home| home.readable_record()?.hrs());
         let signed = on_disk.chain(self.own_votes.iter().map(|vote| vote.hrs()));
         let heights = signed.map(|hrs| hrs.height.get());
         self.validators.highest = heights.fold(self.validators.highest, i64::max) + 1;
@@ -123,96 +127,89 @@ impl World {
     }
 
     fn has_threshold(&self, members: &BTreeSet<MemberId>) -> bool {
-        let all: Vec<_> = members.iter().flat_map(|member| self.shares_of(*member).held).collect();
-        all.iter().any(|held| all.iter().filter(|other| *other == held).count() >= held.1.into())
-    }
-
-    /// Mirrors `cosigner_daemon::cluster_recovery::keys`.
-    fn shares_of(&self, member: MemberId) -> OfferedShares {
-        let keys = &self.home_of(member).keys;
         if self.initial_key.is_whole() {
-            let whole = Generation { number: 1, setup: self.initial_key.key.setup };
-            return OfferedShares {
-                listed: Some(whole),
-                held: [(whole, self.plan.key_setup.t())].into(),
-                ..OfferedShares::default()
-            };
+            return members.len() >= self.plan.key_setup.t().into();
         }
-        let held = keys.known().into_iter().map(|(it, key)| (it, key.threshold.unwrap().t()));
-        OfferedShares {
-            listed: keys.active_generation(),
-            held: held.collect(),
-            ..OfferedShares::default()
-        }
-    }
 
-    fn readable_record(&self, home: &Home) -> Option<Record> {
-        match WatermarkFile::open_for_recovery(&home.dir, chain(), &self.initial_key.key.id).ok()? {
-            Opened::Whole(file) => Some(file.record().clone()),
-            Opened::Damaged { best, .. } => best,
-        }
-    }
-
-    /// A member whose newer shares are of no use is destroyed, because it has no other key.
-    fn agree(&mut self, mut participants: BTreeSet<MemberId>) -> Result<Plan, PlanError> {
-        let certificate = CertificatePin(self.rng.bytes());
-        let offer = |member: &MemberId| {
+        let held = |member: &MemberId| {
             let home = self.home_of(*member);
-            let key = KeyOffer::new(
-                chain().clone(),
-                self.initial_key.key.id,
-                self.readable_record(home).as_ref(),
-                self.shares_of(*member),
-                home.keys.is_chain_configured,
-            );
-            let participants = participants.clone();
-            let offer = Offer {
-                participants,
-                certificate,
-                previous_certificates: [].into(),
-                keys: vec![key],
-                member_list: String::new(),
-                drops_unmatched: false,
-            };
-            (*member, Machine { offer, identity: None, is_verified: true })
+            let keystore = StoredKeys::of(&home.dir).unwrap().read(None).unwrap();
+            known_shares(&keystore, &home.cluster().unwrap(), chain()).unwrap().held
         };
-        let machines = participants.iter().map(offer).collect();
-
-        match Plan::new(*participants.first().unwrap(), &machines) {
-            Err(PlanError::UnmatchedShares(member, _)) => {
-                participants.remove(&member);
-                self.agree(participants)
-            }
-            plan => plan.map(Option::unwrap),
-        }
+        let all: Vec<_> = members.iter().flat_map(held).collect();
+        all.iter().any(|(generation, key)| {
+            let copies = all.iter().filter(|(other, _)| other == generation).count();
+            copies >= key.threshold.unwrap().t().into()
+        })
     }
 
-    /// Mirrors `ClusterRecovery::run` and `StoppedDisk::recover`, then starts the cosigner.
-    fn write_plan(&mut self, member: MemberId, key: &KeyPlan) {
+    /// Runs `state recover-cluster` on these members, until no crash interrupts it. A member whose
+    /// newer shares are of no use is destroyed, because it has no other key.
+    fn recover_cluster(&mut self, mut members: BTreeSet<MemberId>) -> Result<Plan, String> {
+        let destroyed = &self.plan.members() - &members;
+        let homes = Vec::from_iter(members.iter().map(|id| (*id, self.home_of(*id).dir.clone())));
+        let locks = Vec::from_iter(homes.iter().map(|(_, home)| lock_state(home).unwrap()));
+
+        let mut participants = BTreeMap::new();
+        for ((member, home), locked) in homes.iter().zip(&locks) {
+            let next_identity = new_identity(&mut self.rng);
+            let prepared = Participant::prepare(home, locked, &destroyed, false, next_identity);
+            participants.insert(*member, prepared.map_err(|error| error.to_string())?);
+        }
+
+        let machine = |(member, own): (&MemberId, &Participant<'_>)| {
+            let identity = Some(identity(*member).pin());
+            (*member, Machine { offer: own.offer.clone(), identity, is_verified: true })
+        };
+        let machines = participants.iter().map(machine).collect();
+        let plan = match Plan::new(*members.first().unwrap(), &machines) {
+            Err(PlanError::UnmatchedShares(member, _)) => {
+                members.remove(&member);
+                None
+            }
+            plan => Some(plan.map_err(|error| error.to_string())?.unwrap()),
+        };
+
+        let mut is_complete = plan.is_some();
+        for (member, own) in participants {
+            is_complete &= plan.as_ref().is_some_and(|plan| self.write_plan(member, own, plan));
+        }
+        drop(locks);
+        if is_complete { Ok(plan.unwrap()) } else { self.recover_cluster(members) }
+    }
+
+    /// Returns `false` if the command has crashed.
+    fn write_plan(&mut self, member: MemberId, own: Participant<'_>, plan: &Plan) -> bool {
         let seat = self.own_seat(member);
-        let next = key.record(self.wall(seat));
-        let home = &mut self.homes[self.seats[seat].home];
-        if home.file().exists() {
-            WatermarkFile::replace(&home.dir, chain(), &key.key, &next, 0).unwrap();
-        } else {
-            WatermarkFile::create(&home.dir, chain(), &key.key, next.record()).unwrap();
+        let crash = self.rng.per_mille(200).then(|| Crash::draw(&mut self.rng, MAX_WRITES));
+        let stored = |world: &Self| world.home_at(seat).watermark().map(|stored| stored.record);
+        let certificate = |world: &Self| fs::read(world.home_at(seat).dir.certificate_key()).ok();
+        let before = (stored(self), certificate(self));
+
+        let is_complete = attempt(crash, || own.write(plan).unwrap()).result.is_some();
+        let is_partial = stored(self) != before.0 && certificate(self) == before.1;
+        if is_partial
+            && matches!(self.verdict_after_reboot(seat), Some(DiskVerdict::Unverified { .. }))
+        {
+            self.report_violation(
+                "a disk counts as lost until its recovery is complete (I8)",
+                None,
+            );
         }
 
-        if let Some(shares) = home.keys.known().remove(&key.generation.unwrap()) {
-            home.keys.cluster = home.keys.cluster.with_key(shares).unwrap();
+        self.stats.interrupted_recoveries += u64::from(!is_complete);
+        is_complete
+    }
+
+    fn start_recovered(&mut self, member: MemberId, key: &KeyPlan) {
+        let seat = self.own_seat(member);
+        if key.share_of(member) == ShareState::Current {
             // The operator adds a removed chain to the settings again.
-            home.keys.is_chain_configured = true;
+            self.home_at(seat).add_chain(&chain_table(chain(), &self.initial_key));
         }
 
-        let tag = Tag(self.rng.bytes());
-        home.incarnations.begin(self.rng.incarnation(home.incarnations.own.number + 1));
-        home.incarnations.recorded.clear();
-        home.incarnations.prove(tag);
-        let boot_records = &self.machines[self.seats[seat].machine].boot_records;
-        erase_boot_records(boot_records);
-        let boot_record = BootRecord::open(boot_records, &owner(member)).unwrap();
-        drop(boot_record.begin(&tag, &home.sequences(home.incarnations.seq)).unwrap());
-
+        self.homes[self.seats[seat].home].history = DiskHistory::default();
+        self.note_act(seat, Act::Uncounted, None);
         self.expect_state_current(seat, Some(true));
         self.start_later(seat);
     }

@@ -1,21 +1,17 @@
 //! Feeds inputs to a cosigner's signing engine, and executes the effects that it returns, such as
 //! messages and writes. The process may die between any two effects.
 //!
-//! Slow effects complete in a later event. Watermark writes go to the
-//! [`Writer`](super::writer::Writer), and the results of state recovery to the
-//! [`Keeper`](super::keeper::Keeper).
+//! Slow effects complete in a later event. [`disk_threads`](super::disk_threads) runs the writes.
 
 use cosigner::privval::parse_sign_bytes;
+use cosigner_daemon::parts::Task;
 use cosigner_engine::protocol::{Message, SettledSignature};
 use cosigner_engine::signing::{Effect, Input, KeyFault, Signatures};
 
-use super::disk::WriteOutcome;
-use super::keeper::PersistRequest;
 use super::keys::{chain, sign_approved, sign_whole};
 use super::log_capture;
-use super::plan::{FaultKind, MS, Micros};
+use super::plan::{FaultKind, MS};
 use super::world::{KeyUse, Pid, QueuedEvent, World};
-use super::writer::WriterCommand;
 
 impl World {
     pub fn input(&mut self, pid: Pid, input: Input) {
@@ -40,6 +36,9 @@ impl World {
             }
         }
 
+        if self.processes[&pid].engine.has_failed_to_start() {
+            return self.exit(pid, "it could not store what it has recovered");
+        }
         self.set_timer(pid);
     }
 
@@ -48,7 +47,7 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return false };
         let effects = process.engine.take_effects();
         for line in log_capture::take_log() {
-            self.trace.log(self.now, pid, || format!("logs: {line}"));
+            self.trace.log(self.now, pid, || format!("logs: {}", self.without_root(&line)));
         }
 
         for effect in &effects {
@@ -73,21 +72,11 @@ impl World {
         true
     }
 
-    fn die(&mut self, pid: Pid, when: &str) {
+    pub fn die(&mut self, pid: Pid, when: &str) {
         self.trace.log(self.now, pid, || format!("dies {when}"));
         self.stats.crashes += 1;
         let is_power_cut = self.has_fault(FaultKind::PowerCut) && self.rng.per_mille(500);
         self.kill(pid, is_power_cut);
-    }
-
-    /// Kills the process at random if a write is in progress. Returns whether it died.
-    fn maybe_die_writing(&mut self, pid: Pid, busy: bool) -> bool {
-        let dies =
-            busy && !self.faults_ended && self.rng.per_mille(2 * self.plan.rates.die_at_effect);
-        if dies {
-            self.die(pid, "while it writes");
-        }
-        dies
     }
 
     fn execute_effect(&mut self, pid: Pid, effect: Effect) {
@@ -95,23 +84,20 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
             Effect::Send { link, message } => self.send(pid, link, message),
-            Effect::Write { transition, .. } => {
-                process.writer.queue.push_back(WriterCommand::Write(transition));
-                self.begin_write(pid);
-            }
+            Effect::Write { chain, transition } => self.queue_write(pid, chain, transition),
             Effect::StoreIncarnation { signed, predecessor } => {
-                self.queue_persist(pid, PersistRequest::Store(signed, predecessor))
+                self.queue_task(pid, Task::Store(signed, predecessor))
             }
-            Effect::BeginIncarnation { number } => {
-                self.queue_persist(pid, PersistRequest::Begin(number))
-            }
+            Effect::BeginIncarnation { number } => self.queue_task(pid, Task::Begin { number }),
             Effect::Adopt { incarnations, unconfigured_chains } => {
-                self.queue_persist(pid, PersistRequest::Adopt(incarnations, unconfigured_chains));
+                self.queue_task(pid, Task::Adopt { incarnations, unconfigured_chains });
             }
-            Effect::Prove => self.queue_persist(pid, PersistRequest::Prove),
+            Effect::Prove => self.queue_task(pid, Task::Prove),
+            Effect::ForgetMembers(members) => self.queue_task(pid, Task::Forget(members)),
             Effect::Superseded { .. } => {
                 self.stats.superseded += 1;
-                self.end_superseded(pid);
+                self.queue_task(pid, Task::MarkSuperseded);
+                self.exit(pid, "it is superseded");
             }
             Effect::UseKey { approved, .. } => {
                 self.check_key_use(pid, &approved);
@@ -132,149 +118,8 @@ impl World {
             Effect::Leave { .. } => self.leave_node(pid),
             Effect::TransferLeadership(to) => self.transfer_leadership(pid, to),
             Effect::StepDown => self.step_down(pid),
-            // The simulated member list never changes.
-            Effect::RaftGeneration { .. } | Effect::Count(_) | Effect::ForgetMembers(_) => {}
+            Effect::RaftGeneration { .. } | Effect::Count(_) => {}
         }
-    }
-
-    // ---- Watermark writer thread ----
-
-    pub fn begin_write(&mut self, pid: Pid) {
-        let faults_ended = self.faults_ended;
-        let Some(process) = self.processes.get_mut(&pid) else { return };
-        if process.writer.busy {
-            return;
-        }
-
-        match process.writer.advance_to_write() {
-            Ok(true) => process.writer.busy = true,
-            Ok(false) => return,
-            Err(error) => panic!("cannot update the boot record: {error}"),
-        }
-
-        let latency = match self.rng.below(1000) {
-            _ if faults_ended => self.rng.between(50, 1000),
-            draw if draw < self.plan.rates.slow_write / 8 => self.rng.between(1000, 5000) * MS,
-            draw if draw < self.plan.rates.slow_write => self.rng.between(5, 400) * MS,
-            _ => self.rng.between(50, 3000),
-        };
-        let stall = self.disk_stall(self.seats[self.processes[&pid].seat].machine);
-        self.after(stall + latency, QueuedEvent::Write { pid });
-    }
-
-    pub fn finish_write(&mut self, pid: Pid) {
-        let busy = self.processes.get(&pid).is_some_and(|process| process.writer.busy);
-        if self.maybe_die_writing(pid, busy) {
-            return;
-        }
-
-        let fails = !self.faults_ended && self.rng.per_mille(self.plan.rates.failed_write);
-        let outcome = if fails {
-            self.rng.pick(&[
-                WriteOutcome::Lost,
-                WriteOutcome::Unacknowledged,
-                WriteOutcome::Torn(0b0101_0101),
-            ])
-        } else {
-            WriteOutcome::Complete
-        };
-
-        let Some(process) = self.processes.get_mut(&pid) else { return };
-        // `finish_slow_operations` may have completed this write already.
-        if !std::mem::replace(&mut process.writer.busy, false) {
-            return;
-        }
-
-        let home = self.seats[process.seat].home;
-        process.writer.wrong_order.set(false);
-        let written = process.writer.write(&self.homes[home], outcome);
-        let wrong_order = process.writer.wrong_order.get() && process.keeper.has_boot_record();
-
-        self.stats.writes += 1;
-        self.check_disk(home);
-        if wrong_order {
-            self.report_violation("the boot record is never ahead of its disk (I8)", None);
-        }
-
-        self.begin_write(pid);
-        let input = match written {
-            Ok(receipt) => {
-                self.trace.log(self.now, pid, || {
-                    format!("has written {:?}", receipt.hrs().map(|hrs| hrs.to_string()))
-                });
-                Input::Written { chain: chain().clone(), receipt }
-            }
-            Err(error) => {
-                self.stats.failed_writes += 1;
-                self.trace.log(self.now, pid, || format!("could not write: {}", error.fault));
-                Input::WriteFailed { chain: chain().clone() }
-            }
-        };
-        self.input(pid, input);
-    }
-
-    // ---- Incarnation keeper thread ----
-
-    fn queue_persist(&mut self, pid: Pid, request: PersistRequest) {
-        let Some(process) = self.processes.get_mut(&pid) else { return };
-        process.keeper.queue.push_back(request);
-        if !process.keeper.busy {
-            process.keeper.busy = true;
-            let latency = self.persist_latency();
-            self.after(latency, QueuedEvent::Persist { pid });
-        }
-    }
-
-    fn persist_latency(&mut self) -> Micros {
-        if !self.faults_ended && self.rng.per_mille(self.plan.rates.slow_write) {
-            self.rng.between(5, 400) * MS
-        } else {
-            self.rng.between(100, 5000)
-        }
-    }
-
-    pub fn finish_persist(&mut self, pid: Pid) {
-        let busy = self.processes.get(&pid).is_some_and(|process| process.keeper.busy);
-        if self.maybe_die_writing(pid, busy) {
-            return;
-        }
-
-        let full = !self.faults_ended && self.rng.per_mille(self.plan.rates.full_store);
-        let Some(process) = self.processes.get_mut(&pid).filter(|process| process.keeper.busy)
-        else {
-            return;
-        };
-
-        let home = &mut self.homes[self.seats[process.seat].home];
-        let description = format!("{:?}", process.keeper.queue.front());
-        let input = if full || process.keeper.failed {
-            process.keeper.failed = true;
-            process.keeper.queue.pop_front();
-            self.stats.full_disks += 1;
-            Input::AdoptionFailed
-        } else {
-            let keeper = &mut process.keeper;
-            let writer = &mut process.writer;
-            keeper
-                .execute_next(home, writer, &mut self.rng, None)
-                .expect("a request must be queued")
-        };
-
-        process.keeper.busy = !process.keeper.queue.is_empty();
-        if process.keeper.busy {
-            let latency = self.persist_latency();
-            self.after(latency, QueuedEvent::Persist { pid });
-        }
-
-        let failed = matches!(input, Input::AdoptionFailed);
-        let state_current = matches!(input, Input::Proven);
-        self.trace.log(self.now, pid, || {
-            format!("{} {description}", if failed { "could not store" } else { "has stored" })
-        });
-        self.stats.recoveries += u64::from(state_current);
-
-        self.begin_write(pid);
-        self.input(pid, input);
     }
 
     // ---- Key thread, background computation and idle time ----
@@ -385,7 +230,7 @@ impl World {
 
         self.oracle.note_received(pid, &message);
         if let Message::AskRecovery(signed_incarnation) = &message {
-            let durable = process.writer.durable();
+            let durable = process.disk.durable(chain());
             self.oracle
                 .durable_when_asked
                 .entry((pid, signed_incarnation.incarnation()))

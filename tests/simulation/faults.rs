@@ -3,9 +3,9 @@
 
 use cosigner::types::MemberId;
 
-use super::key_shares::KeyShares;
+use super::home::Home;
 use super::plan::{FaultKind, MS};
-use super::world::{Machine, Pid, QueuedEvent, Seat, World};
+use super::world::{Pid, QueuedEvent, World};
 
 /// The limit on backups taken at random times.
 const MAX_BACKUPS: usize = 16;
@@ -246,11 +246,11 @@ impl World {
     /// Whether a member that should hold a share of the newest generation has not activated one.
     pub fn has_stale_share(&self) -> bool {
         let own = self.seats.iter().filter(|seat| !seat.is_clone);
-        let all: Vec<&KeyShares> = own.map(|seat| &self.homes[seat.home].keys).collect();
-        let newest = all.iter().max_by_key(|keys| keys.active_generation()).unwrap();
-        all.iter().any(|keys| {
-            newest.has_holder(keys.me) && keys.active_generation() != newest.active_generation()
-        })
+        let all: Vec<&Home> = own.map(|seat| &self.homes[seat.home]).collect();
+        let newest = all.iter().max_by_key(|home| home.active_generation()).unwrap();
+        let (holders, generation) = (newest.holders(), newest.active_generation());
+        all.iter()
+            .any(|home| holders.contains(&home.member) && home.active_generation() != generation)
     }
 
     /// Whether the member has exactly one process, which has completed a state recovery that
@@ -286,20 +286,24 @@ impl World {
 
         let copy = self.rng.pick(&backups);
         let seat = self.own_seat(member);
+        if self.plan.is_standalone() && !self.is_detectably_stale(seat, copy.history) {
+            return;
+        }
         self.stop_for_fault(seat, member);
-        let home = self.seats[seat].home;
-        let last = self.seats[seat].disk_before_fault.as_ref().unwrap();
-        let has_changed = !last.has_same_state(&copy);
-        let is_detectable = copy.is_detectably_behind(last, self.seats[seat].has_chain_loaded);
 
+        let (home, has_changed) = (self.seats[seat].home, self.is_behind(seat, &copy));
         self.homes[home].restore(&copy);
-        self.expect_state_current(seat, is_detectable.then_some(false));
+        self.expect_state_current(seat, None);
+
         // A removed holder may have its old share again, and so be able to start.
         self.start_later(seat);
 
         self.stats.roll_backs += u64::from(has_changed);
         self.trace.log(self.now, 0, || format!("the disk of member {member} is rolled back"));
         self.oracle.note_rollback(member, home);
+        if self.plan.is_standalone() {
+            self.start_now(seat, None);
+        }
     }
 
     fn damage(&mut self) {
@@ -310,22 +314,21 @@ impl World {
         let slot = usize::try_from(self.rng.below(2)).unwrap();
         self.homes[home].damage(slot);
 
-        self.expect_state_current(seat, Some(false));
+        let is_damaged = self.homes[home].is_chain_configured();
+        self.expect_state_current(seat, is_damaged.then_some(false));
         self.stats.damages += 1;
         self.trace.log(self.now, 0, || format!("slot {slot} of member {member} is damaged"));
         self.oracle.note_rollback(member, home);
     }
 
-    /// Kills the seat's process, remembers its disk for comparison, and marks the member faulty.
+    /// Kills the seat's process, and marks the member faulty.
     pub fn stop_for_fault(&mut self, seat: usize, member: MemberId) {
         if let Some(pid) = self.seats[seat].process {
-            let is_power_cut = self.rng.per_mille(500);
+            // A standalone signer cannot detect a restore across a reboot.
+            let is_power_cut = self.rng.per_mille(500) && !self.plan.is_standalone();
             self.kill(pid, is_power_cut);
         }
 
-        let home = self.seats[seat].home;
-        let present = self.homes[home].copy();
-        self.seats[seat].disk_before_fault.get_or_insert(present);
         self.faulty = Some((member, self.now));
     }
 
@@ -338,39 +341,29 @@ impl World {
 
         let Some(member) = self.pick_fault_target() else { return };
         let own = self.own_seat(member);
-        let dir = self.root.join(format!("clone-{clones}"));
-        let mut home = self.homes[self.seats[own].home].cloned(dir);
-        let older = self.backups.iter().filter(|(owner, _)| *owner == member);
-        let older: Vec<_> = older.map(|(_, copy)| copy.clone()).collect();
-        if !older.is_empty() && self.rng.per_mille(500) {
-            home.restore(&self.rng.pick(&older));
+
+        // Only a running standalone signer, on the same machine, keeps its copy from starting.
+        let is_standalone = self.plan.is_standalone();
+        if is_standalone && self.seats[own].process.is_none() {
+            return;
         }
 
-        let machine = if self.rng.per_mille(500) {
-            self.seats[own].machine
-        } else {
-            let boot_records = self.root.join(format!("run-clone-{clones}"));
-            let skew_ms = self.machines[self.seats[own].machine].skew_ms;
-            self.machines.push(Machine { boot_records, skew_ms });
-            self.machines.len() - 1
-        };
+        let older = self.backups.iter().filter(|(owner, _)| *owner == member);
+        let older: Vec<_> = older.map(|(_, copy)| copy.clone()).collect();
+        let is_older = !older.is_empty() && self.rng.per_mille(500);
+        let copy = if is_older { self.rng.pick(&older) } else { self.home_at(own).copy() };
+
+        let mut machine = self.seats[own].machine;
+        if !is_standalone && self.rng.per_mille(600) {
+            machine = self.add_machine(self.machines[machine].skew_ms);
+        }
+        let seat = self.add_seat(member, machine, true);
+        self.homes[self.seats[seat].home].restore(&copy);
 
         self.faulty = Some((member, self.now));
         self.expect_state_current(own, None);
-        self.homes.push(home);
-        self.oracle.note_rollback(member, self.homes.len() - 1);
-        self.seats.push(Seat {
-            member,
-            home: self.homes.len() - 1,
-            machine,
-            process: None,
-            starting: false,
-            has_chain_loaded: false,
-            is_clone: true,
-            disk_before_fault: None,
-        });
-
+        self.oracle.note_rollback(member, self.seats[seat].home);
         self.stats.clones += 1;
-        self.start_later(self.seats.len() - 1);
+        if is_standalone { self.start_now(seat, None) } else { self.start_later(seat) }
     }
 }

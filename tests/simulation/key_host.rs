@@ -27,8 +27,8 @@ use serde_json::Value;
 use serde_json::value::to_raw_value;
 use tokio::sync::{Notify, oneshot};
 
+use super::home::Home;
 use super::key_commands::CommandReply;
-use super::key_shares::KeyShares;
 use super::keys::chain;
 use super::peer_calls::call_peer;
 use super::plan::{MS, Micros};
@@ -94,12 +94,7 @@ impl World {
 
         let served = has_chain_loaded.then_some((chain(), &self.initial_key.key.public_key, None));
         let keeper = Arc::new(KeyKeeper::new(me, Box::new(host), served));
-        RunningKeeper {
-            keeper,
-            shared,
-            state: None,
-            serves_new_id: self.homes[home].keys.has_new_id,
-        }
+        RunningKeeper { keeper, shared, state: None, serves_new_id: self.homes[home].has_new_id() }
     }
 
     /// Returns the process, unless it has died of a command's effects.
@@ -130,9 +125,9 @@ impl SimulatedHost {
         self.handle.with(move |world| world.deliver_queued_commands(pid).map(read)).await.unwrap()
     }
 
-    async fn with_files<T: Send + 'static>(&self, access: fn(&mut KeyShares) -> T) -> T {
+    async fn with_files<T: Send + 'static>(&self, access: fn(&Home) -> T) -> T {
         let home = self.home;
-        self.handle.with(move |world| access(&mut world.homes[home].keys)).await
+        self.handle.with(move |world| access(&world.homes[home])).await
     }
 }
 
@@ -253,7 +248,7 @@ impl ChainRpc for WorldHandle {
 #[async_trait]
 impl HomeFiles for SimulatedHost {
     async fn is_configured(&self, _: &ChainId) -> bool {
-        self.with_files(|files| files.is_chain_configured).await
+        self.with_files(Home::is_chain_configured).await
     }
 
     async fn successor(&self, _: &ChainId) -> Option<ChainId> {
@@ -262,7 +257,7 @@ impl HomeFiles for SimulatedHost {
 
     async fn remove_chain(&self, _: &ChainId) -> Result<(), CallError> {
         let pid = self.pid;
-        self.with_files(|files| files.is_chain_configured = false).await;
+        self.with_files(Home::remove_chain).await;
         self.handle.with(move |world| world.reload(pid)).await;
         Ok(())
     }
@@ -276,7 +271,7 @@ impl HomeFiles for SimulatedHost {
         let setup = self.handle.with(|world| world.plan.key_setup).await;
         let threshold = Threshold::new(setup.t(), setup.n()).unwrap();
         Ok(RenamePlan {
-            is_added: self.with_files(|files| files.has_new_id).await,
+            is_added: self.with_files(Home::has_new_id).await,
             threshold,
             setup: [0; 32],
             origin: Ok(None),
@@ -284,15 +279,19 @@ impl HomeFiles for SimulatedHost {
     }
 
     async fn add_renamed(&self, _: &Rename, _: [u8; 32], _: AddedBy) -> Result<bool, CallError> {
-        Ok(self.with_files(|files| !std::mem::replace(&mut files.has_new_id, true)).await)
+        let add = |home: &Home| {
+            let is_new = !home.has_new_id();
+            home.add_new_id();
+            is_new
+        };
+        Ok(self.with_files(add).await)
     }
 
     async fn serve_new_chains(&self) {
         self.handle
             .with(|world| {
                 let is_due = |own: &&Process| {
-                    world.homes[world.seats[own.seat].home].keys.has_new_id
-                        && !own.keys.serves_new_id
+                    world.home_at(own.seat).has_new_id() && !own.keys.serves_new_id
                 };
                 let due: Vec<Pid> =
                     world.processes.values().filter(is_due).map(|own| own.pid).collect();

@@ -3,16 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cosigner::key_share::{KeyShare, split};
 use cosigner::privval::{Dialect, RawBytes};
 use cosigner::types::{
-    Algorithm, ChainId, Cluster, ClusterKey, Member, MemberId, PublicKey, SetupHash, Signature,
-    Threshold,
+    Algorithm, ChainId, Cluster, ClusterKey, Member, MemberId, PublicKey, Signature, Threshold,
 };
 use cosigner_core::approvals::Approved;
 use cosigner_engine::protocol::Identity;
 use cosigner_engine::signing::{ChainKey, Signatures, WholeKeyInfo};
 use ed25519_dalek::{Signer as _, SigningKey};
+use rcgen::{CertificateParams, KeyPair};
+use sha2::{Digest as _, Sha256};
 
 use super::consumer::CONSUMER;
 use super::plan::{KeySetup, Plan};
@@ -21,30 +23,41 @@ use super::random::Rng;
 /// The key and its shares at the start of a schedule.
 #[derive(Clone)]
 pub struct InitialKey {
-    /// All members, including any that have no share yet.
+    pub kind: KeyKind,
+    /// All members, including any that have no share yet, and the key of each chain.
     pub cluster: Cluster,
     /// Empty for a whole key.
-    pub shares: BTreeMap<MemberId, [u8; 32]>,
-    /// The first member's view of the key.
+    pub shares: Shares,
+    /// The first member's view of the first chain's key.
     pub key: Arc<ChainKey>,
-    /// Each member's key for the second chain, if there is one.
-    pub consumer: BTreeMap<MemberId, Arc<ChainKey>>,
 }
 
-/// The key setup, the number of members without a share, whether the key is BLS, and whether it has
-/// a second chain.
-type CacheKey = (KeySetup, u16, bool, bool);
+type Shares = BTreeMap<(ChainId, MemberId), [u8; 32]>;
 
-static KEYS: LazyLock<Mutex<BTreeMap<CacheKey, InitialKey>>> = LazyLock::new(Mutex::default);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyKind {
+    setup: KeySetup,
+    /// The number of members without a share.
+    others: u16,
+    is_bls: bool,
+    has_consumer: bool,
+}
+
+const SECRET: [u8; 32] = [3; 32];
+
+/// What precedes the seed of an Ed25519 key in PKCS#8 (RFC 8410).
+const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
+static KEYS: LazyLock<Mutex<BTreeMap<KeyKind, InitialKey>>> = LazyLock::new(Mutex::default);
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
-    let make = |id| (MemberId::new(id).unwrap(), Identity::generate().unwrap());
+    let make = |id| (MemberId::new(id).unwrap(), new_identity(&mut Rng::new(id)));
     (1..=8).map(make).collect()
 });
 
 static CHAIN: LazyLock<ChainId> = LazyLock::new(|| ChainId::new("simulated-1").unwrap());
 
-static WHOLE_KEY: LazyLock<SigningKey> = LazyLock::new(|| SigningKey::from_bytes(&[3; 32]));
+static WHOLE_KEY: LazyLock<SigningKey> = LazyLock::new(|| SigningKey::from_bytes(&SECRET));
 
 pub fn chain() -> &'static ChainId {
     &CHAIN
@@ -54,81 +67,103 @@ pub fn identity(member: MemberId) -> &'static Identity {
     &IDENTITIES[&member]
 }
 
+/// An identity that depends only on the seed, as do the hashes and recovery IDs that include it.
+pub fn new_identity(rng: &mut Rng) -> Identity {
+    let key = [PKCS8_PREFIX, &rng.bytes::<32>()].concat();
+    let pair = KeyPair::try_from(key.as_slice()).unwrap();
+    let certificate = CertificateParams::default().self_signed(&pair).unwrap();
+
+    let length = u32::try_from(certificate.der().len()).unwrap().to_be_bytes();
+    Identity::from_bytes(&[&[1], &length[..], certificate.der(), &key].concat()).unwrap()
+}
+
 pub fn dialect() -> Dialect {
     Dialect { raw_bytes: RawBytes::SignBytes, ..Dialect::default() }
 }
 
+/// The whole key as CometBFT stores it.
+pub fn whole_key_file() -> String {
+    let public = WHOLE_KEY.verifying_key().to_bytes();
+    let value = |kind: &str, bytes: &[u8]| serde_json::json!({ "type": format!("tendermint/{kind}"), "value": BASE64_STANDARD.encode(bytes) });
+    let file = serde_json::json!({
+        "address": hex::encode_upper(&Sha256::digest(public)[..20]),
+        "pub_key": value("PubKeyEd25519", &public),
+        "priv_key": value("PrivKeyEd25519", &WHOLE_KEY.to_keypair_bytes()),
+    });
+    file.to_string()
+}
+
 /// The key of a schedule.
 pub fn initial_key(plan: &Plan) -> InitialKey {
-    let kind = (plan.key_setup, plan.others, plan.is_bls(), plan.has_consumer());
-    let generate = || InitialKey {
-        consumer: if plan.has_consumer() { consumer_keys(kind) } else { BTreeMap::new() },
-        ..generate_key(chain(), kind, 7)
+    let kind = KeyKind {
+        setup: plan.key_setup,
+        others: plan.others,
+        is_bls: plan.is_bls(),
+        has_consumer: plan.has_consumer(),
     };
-    KEYS.lock().unwrap().entry(kind).or_insert_with(generate).clone()
+    KEYS.lock().unwrap().entry(kind).or_insert_with(|| generate_key(kind)).clone()
 }
 
-/// Splits the same key once more, with other randomness.
-fn consumer_keys(kind: CacheKey) -> BTreeMap<MemberId, Arc<ChainKey>> {
-    let InitialKey { cluster, shares, key, .. } = generate_key(&CONSUMER, kind, 8);
-    let own_key = |me| match cluster.keys().get(&*CONSUMER) {
-        Some(listed) => {
-            let share = KeyShare::from_bytes(listed.public_key.algorithm(), &shares[&me]).unwrap();
-            Arc::new(ChainKey::new(me, listed, key.setup, share).unwrap())
-        }
-        None => Arc::clone(&key),
-    };
-    cluster.members().keys().map(|&me| (me, own_key(me))).collect()
-}
-
-fn generate_key(
-    chain: &ChainId,
-    (key_setup, others, is_bls, _): CacheKey,
-    seed: u64,
-) -> InitialKey {
+fn generate_key(kind: KeyKind) -> InitialKey {
     let new_member = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
     };
     let members = |n: u16| (1..=u64::from(n)).map(new_member).collect::<Vec<Member>>();
-    let mut cluster = Cluster::new(1, members(key_setup.n()), Vec::new()).unwrap();
 
-    let KeySetup::Shares(t, n) = key_setup else {
-        let info = WholeKeyInfo {
-            chain: chain.clone(),
-            public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
-            approvals: Threshold::majority(key_setup.n()).unwrap(),
-            setup: SetupHash([1; 32]),
-            members: cluster.members().keys().copied().collect(),
-            message_limit: Some(4096),
-        };
-        let key = Arc::new(ChainKey::whole(info).unwrap().with_dialect(dialect()));
-        return InitialKey { cluster, shares: BTreeMap::new(), key, consumer: BTreeMap::new() };
-    };
-
-    let threshold = Threshold::new(t, n).unwrap();
-    let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
-    let holders = (threshold, &cluster.members().keys().copied().collect());
-    let (public_key, dealt) =
-        split(algorithm, &[3; 32], holders, &mut Rng::new(seed), |_, _| ()).unwrap();
-    let cluster_key = ClusterKey {
-        chain: chain.clone(),
-        public_key,
-        threshold: Some(threshold),
-        generation: 1,
-        verifying_shares: dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect(),
-    };
-
-    cluster = cluster.with_key(cluster_key.clone()).unwrap();
-    if others > 0 {
-        cluster = cluster.with_members(members(n + others)).unwrap();
+    // A second chain has the same key, but shares of its own.
+    let mut cluster = Cluster::new(1, members(kind.setup.n()), Vec::new()).unwrap();
+    let (mut shares, mut rng) = (Shares::new(), Rng::new(7));
+    for chain in [chain()].into_iter().chain(kind.has_consumer.then_some(&*CONSUMER)) {
+        cluster = cluster.with_key(deal(chain, kind, &cluster, &mut shares, &mut rng)).unwrap();
+    }
+    if kind.others > 0 {
+        cluster = cluster.with_members(members(kind.setup.n() + kind.others)).unwrap();
     }
 
-    let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
-    let (me, share) = dealt.into_iter().next().unwrap();
-    let setup = cluster.key_hash(chain).unwrap();
-    let key = ChainKey::new(me, &cluster_key, setup, share).unwrap().with_dialect(dialect());
-    InitialKey { cluster, shares, key: Arc::new(key), consumer: BTreeMap::new() }
+    let (listed, setup) = (&cluster.keys()[chain()], cluster.key_hash(chain()).unwrap());
+    let key = match shares.get(&(chain().clone(), MemberId::FIRST)) {
+        Some(share) => {
+            let share = KeyShare::from_bytes(listed.public_key.algorithm(), share).unwrap();
+            ChainKey::new(MemberId::FIRST, listed, setup, share)
+        }
+        None => ChainKey::whole(WholeKeyInfo {
+            chain: chain().clone(),
+            public_key: listed.public_key.clone(),
+            approvals: Threshold::majority(kind.setup.n()).unwrap(),
+            setup,
+            members: cluster.members().keys().copied().collect(),
+            message_limit: None,
+        }),
+    };
+    InitialKey { kind, key: Arc::new(key.unwrap()), cluster, shares }
+}
+
+/// Returns a chain's entry in the member list, and adds its shares.
+fn deal(
+    chain: &ChainId,
+    kind: KeyKind,
+    cluster: &Cluster,
+    shares: &mut Shares,
+    rng: &mut Rng,
+) -> ClusterKey {
+    let whole = ClusterKey {
+        chain: chain.clone(),
+        public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
+        threshold: None,
+        generation: 1,
+        verifying_shares: BTreeMap::new(),
+    };
+    let KeySetup::Shares(t, n) = kind.setup else { return whole };
+
+    let threshold = Threshold::new(t, n).unwrap();
+    let algorithm = if kind.is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+    let holders = (threshold, &cluster.members().keys().copied().collect());
+    let (public_key, dealt) = split(algorithm, &SECRET, holders, rng, |_, _| ()).unwrap();
+    shares.extend(dealt.iter().map(|(id, share)| ((chain.clone(), *id), *share.to_bytes())));
+
+    let verifying_shares = dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect();
+    ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..whole }
 }
 
 impl InitialKey {

@@ -4,6 +4,7 @@
 use cosigner::privval::Fields;
 use cosigner::types::Height;
 
+use super::keys::chain;
 use super::plan::{FaultKind, MS, Micros, SECOND};
 use super::validators::{Purpose, prevote};
 use super::world::{Pid, QueuedEvent, World};
@@ -46,7 +47,7 @@ impl World {
             // ones.
             let is_malicious =
                 self.plan.malicious.is_some_and(|(member, _)| member == process.member);
-            let has_failed = process.writer.failed || process.keeper.failed;
+            let has_failed = process.disk.has_failed;
             if self.seats[seat].is_clone || has_failed || is_malicious {
                 self.kill(pid, false);
             }
@@ -73,7 +74,7 @@ impl World {
 
         let mut order = members;
         if self.has_fault(FaultKind::LeaveOut) {
-            order.retain(|&seat| self.homes[self.seats[seat].home].keys.is_chain_configured);
+            order.retain(|&seat| self.home_at(seat).is_chain_configured());
         }
         while !order.is_empty() {
             let index = usize::try_from(self.rng.below(order.len() as u64)).unwrap();
@@ -97,8 +98,7 @@ impl World {
     /// Completes all slow writes and key operations.
     fn finish_slow_operations(&mut self) {
         for pid in self.processes.keys().copied().collect::<Vec<Pid>>() {
-            self.after(MS, QueuedEvent::Write { pid });
-            self.after(MS, QueuedEvent::Persist { pid });
+            self.finish_slow_writes(pid);
             for _ in 0..self.processes[&pid].key_uses.len() {
                 self.after(MS, QueuedEvent::Key { pid });
             }
@@ -143,7 +143,7 @@ impl World {
         for process in self.processes.values() {
             let snapshot = process.engine.snapshot();
             let marks = snapshot.chains.values().filter_map(|chain| chain.watermark);
-            let durable = process.writer.durable();
+            let durable = process.disk.durable(chain());
             let heights = marks.chain(durable).map(|hrs| hrs.height.get());
             highest = heights.fold(highest, i64::max);
         }

@@ -1,5 +1,5 @@
 //! Captures the product's tracing events: the audit event that precedes each released share or
-//! approval, and the ordinary log if the schedule is being traced.
+//! approval, the announcement of each write, and the ordinary log if the schedule is being traced.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -63,10 +63,14 @@ fn is_release(metadata: &Metadata<'_>) -> bool {
     metadata.target() == "cosigner::gave"
 }
 
+fn is_write(metadata: &Metadata<'_>) -> bool {
+    metadata.target() == "cosigner::write"
+}
+
 impl Subscriber for CaptureSubscriber {
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         let ours = metadata.target().starts_with("cosigner");
-        if is_release(metadata) {
+        if is_release(metadata) || is_write(metadata) {
             Interest::always()
         } else if ours && *metadata.level() <= Level::INFO {
             Interest::sometimes()
@@ -76,10 +80,17 @@ impl Subscriber for CaptureSubscriber {
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        is_release(metadata) || CAPTURED.with_borrow(|captured| captured.log.is_some())
+        is_release(metadata)
+            || is_write(metadata)
+            || CAPTURED.with_borrow(|captured| captured.log.is_some())
     }
 
     fn event(&self, event: &Event<'_>) {
+        if is_write(event.metadata()) {
+            let mut path = PathField::default();
+            event.record(&mut path);
+            return super::crash::before_write(path.0.into());
+        }
         if is_release(event.metadata()) {
             let mut release = Release::default();
             event.record(&mut release);
@@ -132,6 +143,17 @@ impl Visit for Release {
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         self.set_field(field.name(), format!("{value:?}"));
+    }
+}
+
+#[derive(Default)]
+struct PathField(String);
+
+impl Visit for PathField {
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        if field.name() == "path" {
+            self.0 = format!("{value:?}");
+        }
     }
 }
 

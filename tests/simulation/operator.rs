@@ -45,7 +45,7 @@ impl World {
     fn restart_new_holders(&mut self) {
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else { continue };
-            let is_chain_configured = self.homes[self.seats[seat].home].keys.is_chain_configured;
+            let is_chain_configured = self.home_at(seat).is_chain_configured();
             if is_chain_configured
                 && !self.processes[&pid].has_chain_loaded
                 && self.rng.per_mille(self.plan.rates.restart)
@@ -61,9 +61,7 @@ impl World {
     fn replace_removed_holders(&mut self) {
         for member in self.plan.members() {
             let seat = self.own_seat(member);
-            let home = self.seats[seat].home;
-            let has_left =
-                self.homes[home].keys.is_chain_configured && !self.homes[home].keys.is_holder();
+            let has_left = self.home_at(seat).has_left();
             let is_down = self.seats[seat].process.is_none() && !self.seats[seat].starting;
             if has_left && is_down && self.is_within_fault_budget(member) && self.rng.per_mille(100)
             {
@@ -163,8 +161,8 @@ impl World {
 
     /// Picks a reshare that keeps the holders, adds one, removes one, or does both.
     fn next_request(&mut self) -> ReshareRequest {
-        let newest = self.homes.iter().max_by_key(|home| home.keys.active_generation()).unwrap();
-        let listed = newest.keys.cluster.keys()[chain()].verifying_shares.keys().copied();
+        let newest = self.homes.iter().max_by_key(|home| home.active_generation()).unwrap();
+        let listed = newest.holders().into_iter();
         let holders: BTreeSet<MemberId> = listed.collect();
         let others: Vec<MemberId> = self.plan.members().difference(&holders).copied().collect();
         let holders: Vec<MemberId> = holders.into_iter().collect();

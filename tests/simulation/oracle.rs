@@ -45,6 +45,8 @@ pub struct Oracle {
     pub released: BTreeSet<(Pid, String, u32)>,
     /// The contents for which each member has released a share or approval, by `height/round/step`.
     released_contents: BTreeMap<(MemberId, String), BTreeSet<String>>,
+    /// The highest position at which each member has released a share or approval.
+    highest_released: BTreeMap<MemberId, Option<Hrs>>,
     /// The contents for which enough shares exist to form a signature.
     completed: Contents,
     /// The contents for which a complete signature was seen.
@@ -92,6 +94,7 @@ impl Oracle {
             packages: BTreeMap::new(),
             released: BTreeSet::new(),
             released_contents: BTreeMap::new(),
+            highest_released: BTreeMap::new(),
             completed: Contents::new(),
             signed: Contents::new(),
             spent: BTreeMap::new(),
@@ -128,6 +131,14 @@ impl Oracle {
         self.rolled_back_members.insert(member);
         self.on_disk.remove(&home);
         self.damaged.insert(home);
+    }
+
+    pub fn note_release(&mut self, member: MemberId, hrs: Option<Hrs>) {
+        self.highest_released.insert(member, hrs.max(self.highest_released(member)));
+    }
+
+    pub fn highest_released(&self, member: MemberId) -> Option<Hrs> {
+        self.highest_released.get(&member).copied().flatten()
     }
 
     pub fn note_sent(&mut self, pid: Pid, message: &Message) {

@@ -2,7 +2,6 @@
 //! delay. Each stage of that phase adds random faults to the earlier ones, or repairs the network.
 
 use cosigner::types::Height;
-use cosigner::watermark;
 
 use super::home::Home;
 use super::node_link::KEEPALIVE_TIMEOUT;
@@ -107,7 +106,7 @@ impl World {
                 let stays_local = self.initial_key.key.threshold.required_limit_reports() > 1;
                 if stays_local && !self.homes.iter().any(has_ceiling) {
                     let ceiling = Height::new(self.node.height).ok();
-                    self.change_watermark(member, watermark::KeyEvent::SetCeiling(ceiling));
+                    self.set_ceiling(member, ceiling);
                 }
             }
             PersistentFault::NoLeader => self.elect(None),

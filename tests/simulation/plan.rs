@@ -80,7 +80,9 @@ pub struct Rates {
     pub full_store: u64,
     /// The process dies between two effects.
     pub die_at_effect: u64,
-    /// The process dies during startup.
+    /// A start or a command is not launched by systemd, and so has another runtime directory.
+    pub other_launcher: u64,
+    /// A start, a planned stop or a command dies between two writes.
     pub die_at_start: u64,
     /// A call to the whole key fails or signs the wrong bytes.
     pub bad_key: u64,
@@ -108,7 +110,8 @@ impl Rates {
             failed_write: rate(150, 30),
             full_store: rate(100, 200),
             die_at_effect: rate(300, 10),
-            die_at_start: rate(200, 300),
+            die_at_start: rate(300, 500),
+            other_launcher: rate(200, 700),
             bad_key: if key_setup.is_whole() { rate(300, 300) } else { 0 },
             conflict: rate(750, 700),
             extension: rate(300, 500),
@@ -140,6 +143,8 @@ pub struct Plan {
     pub faults_end_at: Micros,
     /// The clock offset of each member, in milliseconds.
     pub skews: Vec<u64>,
+    /// Whether stale images are [probed](super::rollbacks), which costs an image for each write.
+    pub has_probes: bool,
 }
 
 /// A fault or operator action that the schedule injects at a random time.
@@ -257,6 +262,7 @@ impl Plan {
             base_latency: rng.pick(&[50, 200, 1000, 5000, 20_000]),
             faults_end_at: rng.between(600, if rotates_quorum { 3000 } else { 2000 }) * MS,
             skews,
+            has_probes: rng.per_mille(400),
         }
     }
 
@@ -275,7 +281,8 @@ impl Plan {
             slow_message: rate(200, 10),
             slow_write: rate(200, 50),
             die_at_effect: rate(200, 2),
-            die_at_start: rate(100, 100),
+            die_at_start: rate(300, 400),
+            other_launcher: rate(150, 700),
             conflict: rate(900, 700),
             restart: rate(700, 300),
             ..Rates::default()
@@ -313,6 +320,7 @@ impl Plan {
             base_latency: rng.pick(&[50, 200, 1000]),
             faults_end_at: rng.between(2000, 8000) * MS,
             skews: vec![NORMAL_SKEW_MS; usize::from(key_setup.n() + others)],
+            has_probes: rng.per_mille(400),
         }
     }
 
@@ -325,6 +333,7 @@ impl Plan {
             faults: vec![Playbook, Kill, PowerCut, Partition, OneWay, BreakLink, RollBack],
             fault_interval: rng.between(50, 300) * MS,
             validators: 1,
+            has_probes: false,
             base_latency: rng.pick(&[50, 1000, 5000, 30_000]),
             skews: (0..key_setup.n()).map(|_| rng.pick(&[0, NORMAL_SKEW_MS])).collect(),
             ..Self::with_same_holders(seed, key_setup, rng)
@@ -333,13 +342,16 @@ impl Plan {
 
     /// A cluster with two chains and one key. Only the first chain is reshared.
     fn with_consumer(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
-        use FaultKind::{HandOver, Raise, Rejoin, Reshare, TrustDisk};
+        use FaultKind::{HandOver, Reshare};
         let key_setup = if key_setup.n() > 1 { key_setup } else { KeySetup::Shares(2, 3) };
         let mut plan = Self::with_same_holders(seed, key_setup, rng);
-        // The simulated commands for a stopped cosigner know only one chain.
-        plan.faults.retain(|fault| ![HandOver, Raise, Rejoin, TrustDisk].contains(fault));
+        plan.faults.retain(|fault| *fault != HandOver);
         plan.faults.extend((!key_setup.is_whole() && seed.is_multiple_of(2)).then_some(Reshare));
         Self { faults_end_at: plan.faults_end_at / 2, ..plan }
+    }
+
+    pub fn is_standalone(&self) -> bool {
+        self.key_setup.n() == 1
     }
 
     pub fn has_consumer(&self) -> bool {
@@ -446,10 +458,12 @@ impl FaultKind {
             .collect();
 
         // Stay within the fault model: a disk fault cannot be combined with a malicious member, and
-        // a standalone signer has no peers to recover from.
+        // a standalone signer has no peers that repair a damaged file.
         let disk_faults = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
-        if malicious.is_some() || key_setup.n() == 1 {
+        if malicious.is_some() {
             faults.retain(|fault| !disk_faults.contains(fault));
+        } else if key_setup.n() == 1 {
+            faults.remove(&FaultKind::Damage);
         }
 
         if faults.contains(&FaultKind::RollBack) || faults.contains(&FaultKind::Clone) {

@@ -26,6 +26,7 @@ use super::key_host::new_id;
 use super::keys::chain;
 use super::plan::{MS, Micros, Plan, SECOND};
 use super::random::Rng;
+use super::setup::chain_table;
 use super::tasks::WorldHandle;
 use super::world::{NO_PROCESS, World};
 
@@ -190,7 +191,8 @@ impl Playbook {
         self.handle
             .with(|world| {
                 world.oracle.other_signer_above = Some(world.highest_on_disk());
-                world.homes.iter_mut().for_each(|home| home.keys.is_chain_configured = true);
+                let table = chain_table(chain(), &world.initial_key);
+                world.homes.iter().for_each(|home| home.add_chain(&table));
                 world.pids().into_iter().for_each(|pid| world.kill(pid, false));
             })
             .await;

@@ -2,117 +2,148 @@
 //! after being superseded.
 //!
 //! Each process runs at a `Seat`, which pairs a member's home directory with a machine and outlives
-//! the process. A clone's seat has a copy of that directory. A process stores watermarks through
-//! its `writer` and incarnations through its `keeper`, and a kill can interrupt either.
+//! the process. A clone's seat has a copy of that directory.
 //!
 //! Each start is checked against what happened at the seat before. After a plain restart, the boot
-//! record must show that the disk is current. After a rollback it must not, so that the cosigner
-//! recovers its state from its peers.
+//! record must show that the disk is current. `rollbacks` checks the opposite case.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::disk::WriteOutcome;
-use super::home::erase_boot_records;
+use cosigner::watermark::KeyState;
+use cosigner_engine::signing::Start;
+use cosigner_home::failure::Failure;
+use cosigner_home::load::lock_state;
+
+use super::crash::{Crash, attempt};
+use super::keys::chain;
+use super::launch::{Launched, launch};
+use super::machine::Launcher;
 use super::plan::MS;
+use super::rollbacks::{Act, BootHistory};
 use super::share_maker::share_maker;
-use super::start::{StartError, StartedProcess, Startup};
 use super::world::{Pid, Process, QueuedEvent, World};
 
-/// The product's `MAX_UNRECORDED_WRITES`: how far a watermark file's write count may be ahead of
-/// the boot record. With this many `Home::unseen_writes`, the one write of a start exceeds that
-/// limit.
-const MANY_UNSEEN_WRITES: u64 = 8;
+const MAX_WRITES_OF_A_START: u64 = 12;
+/// The incarnation ends, and the stop record follows. The boot record counts both.
+const WRITES_OF_A_STOP: u64 = 4;
 
 impl World {
     pub fn start(&mut self, seat: usize) {
         self.seats[seat].starting = false;
-        if self.faults_ended && self.seats[seat].is_clone {
-            // The clone's start was still queued when the faults ended.
-            return;
-        }
-        if self.seats[seat].process.is_some() {
+        // A clone's start may still have been queued when the faults ended.
+        if self.seats[seat].process.is_some() || (self.faults_ended && self.seats[seat].is_clone) {
             return;
         }
 
-        let member = self.seats[seat].member;
-        let dies = !self.faults_ended && self.rng.per_mille(self.plan.rates.die_at_start);
-        let now = self.instant();
-        let wall = self.wall(seat);
-        let home = self.seats[seat].home;
-        let machine = self.seats[seat].machine;
-        let mut rng = self.rng.fork();
-        let pid = self.next_pid();
-        let give_up_after =
-            self.node_plan.as_ref().map_or(Some(Duration::from_secs(3)), |plan| plan.give_up_after);
-        let startup = Startup {
-            initial_key: &self.initial_key,
-            home: &mut self.homes[home],
-            boot_records: &self.machines[machine].boot_records,
-            rng: &mut rng,
-            now,
-            wall,
-            give_up_after,
-            may_die: dies,
-        };
-
-        match startup.run() {
-            Ok(started) => self.register_process(pid, seat, started),
-            Err(StartError::Died) => {
-                self.trace.log(self.now, pid, || format!("of member {member} dies at its start"));
-                self.stats.crashes += 1;
-                self.expect_state_current(seat, None);
-                self.seats[seat].disk_before_fault = None;
-                self.start_later(seat);
-            }
-            Err(StartError::NotAHolder) => {
-                self.trace.log(self.now, pid, || format!("member {member} has no share any more"));
-                self.expect_state_current(seat, None);
-            }
-            Err(StartError::Refused(reason)) => {
-                self.report_violation(format!("member {member} starts: {reason}"), None);
-            }
-        }
-
-        self.check_disk(home);
+        let crash = self.draw_crash(MAX_WRITES_OF_A_START);
+        self.start_now(seat, crash);
     }
 
-    fn register_process(&mut self, pid: Pid, seat: usize, started: StartedProcess) {
-        let StartedProcess {
-            engine,
-            writer,
-            keeper,
-            replica,
-            is_state_current,
-            has_chain_loaded,
-            shares,
-        } = started;
+    pub fn start_now(&mut self, seat: usize, crash: Option<Crash>) {
+        let (member, pid) = (self.seats[seat].member, self.next_pid());
+        let give_up_after =
+            self.node_plan.as_ref().map_or(Some(Duration::from_secs(3)), |plan| plan.give_up_after);
+        self.choose_launcher(seat);
+
+        let state = |world: &Self| world.home_at(seat).watermark().map(|it| it.record.state());
+        let (before, was_active) =
+            (self.image_for_probe(seat), state(self).is_some_and(KeyState::is_active));
+
+        let (home, rng, now) = (self.home_at(seat).dir.clone(), self.rng.fork(), self.instant());
+        let launched = attempt(crash, || launch(&home, rng, now, give_up_after)).result;
+        if let Some(Ok(launched)) = &launched {
+            self.check_verdict(seat, launched);
+        }
+        if was_active && state(self) == Some(KeyState::LeftOut) {
+            self.note_act(seat, Act::Uncounted, before);
+        }
+
+        match launched {
+            Some(Ok(launched)) => self.register_process(pid, seat, launched),
+            Some(Err(failure)) => self.handle_refusal(pid, seat, &failure),
+            None => {
+                self.trace.log(self.now, pid, || format!("of member {member} dies at {crash:?}"));
+                self.stats.crashes += 1;
+                self.allow_state_recovery(seat);
+                self.probe(seat);
+                self.start_later(seat);
+            }
+        }
+        self.check_disk(self.seats[seat].home);
+    }
+
+    /// A crash for a start, a stop or a command, in the schedules that have them.
+    pub fn draw_crash(&mut self, max_writes: u64) -> Option<Crash> {
+        let dies = !self.faults_ended && self.rng.per_mille(self.plan.rates.die_at_start);
+        dies.then(|| Crash::draw(&mut self.rng, max_writes))
+    }
+
+    /// Decides where the next start or command at a seat looks for its boot record.
+    pub fn choose_launcher(&mut self, seat: usize) {
+        let launcher = match self.rng.per_mille(self.plan.rates.other_launcher) {
+            false => Launcher::Systemd,
+            // A standalone signer finds no boot record in an unusual place after a restore.
+            true if self.plan.is_standalone() => Launcher::Shell,
+            true => self.rng.pick(&[Launcher::Shell, Launcher::Container]),
+        };
+        self.machines[self.seats[seat].machine].launch_with(launcher);
+    }
+
+    /// Checks that a start had a reason to fail, and lets the operator react.
+    fn handle_refusal(&mut self, pid: Pid, seat: usize, failure: &Failure) {
         let member = self.seats[seat].member;
+        let reason = self.without_root(&failure.message);
+        self.trace.log(self.now, pid, || format!("of member {member} is refused: {reason}"));
+        self.stats.refused_starts += 1;
+        self.allow_state_recovery(seat);
+
+        let home = self.home_at(seat);
+        if home.has_left() {
+            // The operator may replace the machine.
+        } else if self.has_neighbour(seat) {
+            if !self.seats[seat].is_clone {
+                self.start_later(seat);
+            }
+        } else if self.plan.is_standalone() && self.is_detectably_stale(seat, home.history) {
+            self.note_verdict(seat);
+            self.repair_standalone(seat);
+        } else {
+            self.report_violation(format!("member {member} starts: {reason}"), None);
+        }
+    }
+
+    /// Whether a process is running at another seat of the same machine.
+    fn has_neighbour(&self, seat: usize) -> bool {
+        let machine = self.seats[seat].machine;
+        self.processes
+            .values()
+            .any(|own| own.seat != seat && self.seats[own.seat].machine == machine)
+    }
+
+    fn register_process(&mut self, pid: Pid, seat: usize, launched: Launched) {
+        let Launched { engine, disk, running_home, replica, start, keys, inputs, locks, .. } =
+            launched;
+        let member = self.seats[seat].member;
+        let is_state_current = matches!(start, Start::StateCurrent(_));
+        let has_chain_loaded = keys.contains_key(chain());
+
         self.trace.log(self.now, pid, || {
             let how = if is_state_current { "with a current disk" } else { "in state recovery" };
-            let keys = &self.homes[self.seats[seat].home].keys;
-            format!("of member {member} begins, {how}, at seat {seat}, serves {has_chain_loaded}, {keys:?}")
+            let holders = self.home_at(seat).holders();
+            format!("of member {member} begins, {how}, at seat {seat}, serves {has_chain_loaded}, {holders:?}")
         });
 
-        // The product assumes that a watermark file far ahead of its boot record was copied from a
-        // peer. After many writes that the boot record did not count, even a plain restart may
-        // therefore need a state recovery.
-        let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
-        match self.oracle.expected_current(seat) {
-            Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
-                let property =
-                    format!("member {member} needs no state recovery after a plain restart");
-                self.report_violation(property, None);
-            }
-            Some(false) if is_state_current => {
-                let property =
-                    format!("member {member} enters state recovery after a rollback (I8)");
-                self.report_violation(property, None);
-            }
-            _ => {}
+        let property = match self.oracle.expected_current(seat) {
+            _ if self.has_neighbour(seat) => "runs only once on a machine (I8)",
+            Some(true) if !is_state_current => "needs no state recovery after a plain restart",
+            Some(false) if is_state_current => "enters state recovery after a change (I8)",
+            _ => "",
+        };
+        if !property.is_empty() {
+            self.report_violation(format!("member {member} {property}"), None);
         }
         self.expect_state_current(seat, None);
-
         self.stats.starts += 1;
         self.stats.proven_starts += u64::from(is_state_current);
 
@@ -121,8 +152,8 @@ impl World {
             seat,
             member,
             engine,
-            writer,
-            keeper,
+            disk,
+            running_home,
             replica,
             has_chain_loaded,
             share_manager: share_maker(member, pid, has_chain_loaded, &self.tasks.handle),
@@ -135,23 +166,19 @@ impl World {
             node_link: None,
             recovery_started_at: (!is_state_current).then_some(self.now),
             idle_steps: 0,
+            _locks: locks,
         };
-
         self.seats[seat].process = Some(pid);
-        self.seats[seat].has_chain_loaded = has_chain_loaded;
-        self.seats[seat].disk_before_fault = None;
         self.processes.insert(pid, process);
-        if let Some(shares) = shares {
-            self.input(pid, shares);
-        }
+        inputs.into_iter().for_each(|input| self.input(pid, input));
         self.validators.last_start = self.now;
 
-        // The process may have died while handling that input.
+        // The process may have died while handling those inputs.
         if !self.processes.contains_key(&pid) {
             return;
         }
 
-        self.begin_write(pid);
+        self.begin_writes(pid);
         self.set_timer(pid);
         self.dial_all(pid);
         if self.availability.has_started {
@@ -181,56 +208,28 @@ impl World {
         let Some(mut process) = self.processes.remove(&pid) else { return };
         self.end_tasks(pid);
         let seat = process.seat;
-        let home = self.seats[process.seat].home;
-        let is_persisting = process.keeper.busy;
-        let has_proof = process.keeper.has_boot_record() && !process.writer.failed;
 
-        if process.writer.busy {
-            let torn = WriteOutcome::Torn(u8::try_from(self.rng.below(256)).unwrap());
-            let outcome = if is_power_cut {
-                self.rng.pick(&[WriteOutcome::Lost, WriteOutcome::Unacknowledged, torn])
-            } else {
-                self.rng.pick(&[
-                    WriteOutcome::Lost,
-                    WriteOutcome::Unacknowledged,
-                    WriteOutcome::Complete,
-                ])
-            };
-            self.stats.torn += u64::from(outcome == torn && is_power_cut);
-            self.trace.log(self.now, pid, || format!("leaves a write that is {outcome:?}"));
-            // The process is dead, so it never sees the result.
-            let _ = process.writer.write(&self.homes[home], outcome);
-        }
-
-        if is_persisting {
-            let keeper = &mut process.keeper;
-            let writer = &mut process.writer;
-            // The request reaches nothing, only the disk, or both the disk and the boot record.
-            let max_steps = self.rng.below(3);
-            keeper.execute_next(&mut self.homes[home], writer, &mut self.rng, Some(max_steps));
-        }
-
-        drop(process);
-        // The next start must skip state recovery only if all of these hold. Otherwise, either
-        // result is allowed.
-        // - The process kept a boot record, and none of its watermark writes failed.
-        // - The keeper was idle. An interrupted request can leave the disk and the boot record with
+        // The next start must skip state recovery if all of these hold:
+        // - The process kept a boot record, and none of its writes failed.
+        // - The keeper was idle. An interrupted task can leave the disk and the boot record with
         //   different tags.
-        // - The machine kept its power, and therefore its boot records.
-        // - No clone shares the machine. It would use the same boot record, and could invalidate
-        //   it.
-        // - The member has peers. A standalone signer never runs state recovery.
-        let seats_on_machine =
-            self.seats.iter().filter(|other| other.machine == self.seats[seat].machine).count();
-        let expected = has_proof
-            && !is_persisting
+        // - The machine keeps its power, and therefore its boot records.
+        // - No clone shares the machine. It could invalidate the boot record.
+        let machine = self.seats[seat].machine;
+        let disk = &process.disk;
+        let is_plain = disk.is_proven
+            && !disk.has_failed
+            && disk.tasks.is_empty()
             && !is_power_cut
-            && seats_on_machine == 1
-            && self.plan.key_setup.n() > 1;
-        self.expect_state_current(seat, expected.then_some(true));
+            && self.seats.iter().filter(|other| other.machine == machine).count() == 1;
+        self.expect_state_current(seat, is_plain.then_some(true));
+
+        self.interrupt_writes(&mut process, is_power_cut);
+        drop(process);
+
         self.clean_up_after_exit(pid, seat, is_power_cut);
         if is_power_cut {
-            self.switch_off(self.seats[seat].machine);
+            self.switch_off(machine);
         }
     }
 
@@ -238,8 +237,8 @@ impl World {
     /// `silently`, as after a power cut, the peers notice the closed links late.
     fn clean_up_after_exit(&mut self, pid: Pid, seat: usize, silently: bool) {
         self.seats[seat].process = None;
-        let home = self.seats[seat].home;
-        self.check_disk(home);
+        self.check_disk(self.seats[seat].home);
+        self.probe(seat);
 
         for conn in 0..self.conns.len() {
             if self.conns[conn].ends.iter().any(|end| end.pid == pid) {
@@ -262,14 +261,13 @@ impl World {
             // The member still counts as faulty until it has completed another state recovery.
             self.faulty = Some((self.seats[seat].member, self.now));
         }
-
         if !self.seats[seat].is_clone || (!self.faults_ended && self.rng.per_mille(300)) {
             self.start_later(seat);
         }
     }
 
     /// Cuts a machine's power, which kills all its processes and erases its boot records.
-    fn switch_off(&mut self, machine: usize) {
+    pub fn switch_off(&mut self, machine: usize) {
         let on_machine = self.seats.iter().filter(|seat| seat.machine == machine);
         let pids: Vec<Pid> = on_machine.filter_map(|seat| seat.process).collect();
         for pid in pids {
@@ -278,11 +276,11 @@ impl World {
 
         for seat in 0..self.seats.len() {
             if self.seats[seat].machine == machine {
-                self.expect_state_current(seat, None);
+                self.allow_state_recovery(seat);
             }
         }
-
-        erase_boot_records(&self.machines[machine].boot_records);
+        self.machines[machine].reboot();
+        self.rollbacks.boots[machine] = BootHistory::default();
         self.stats.power_cuts += 1;
     }
 
@@ -290,49 +288,43 @@ impl World {
     fn finish_writes(&mut self, pid: Pid) -> Option<Process> {
         let mut process = self.processes.remove(&pid)?;
         self.end_tasks(pid);
-        let home = &mut self.homes[self.seats[process.seat].home];
-
-        while process.keeper.queue.front().is_some() {
-            process.keeper.execute_next(home, &mut process.writer, &mut self.rng, None);
-        }
-        while !process.writer.failed && process.writer.advance_to_write().unwrap_or(false) {
-            let _ = process.writer.write(home, WriteOutcome::Complete);
-        }
-        if let Some(consumer) = &mut process.writer.consumer {
-            while consumer.write_next().is_some() {}
-        }
+        self.drain_writes(&mut process);
         self.expect_state_current(process.seat, None);
         Some(process)
     }
 
-    /// Stops a process that has learned of a newer process of its member.
-    pub fn end_superseded(&mut self, pid: Pid) {
-        let Some(Process { seat, .. }) = self.finish_writes(pid) else { return };
-        self.homes[self.seats[seat].home].incarnations.mark_superseded();
-        self.trace.log(self.now, pid, || "stops: it is superseded".to_owned());
+    /// Stops a process that was superseded, or could not store the result of its state recovery.
+    pub fn exit(&mut self, pid: Pid, reason: &str) {
+        let Some(seat) = self.finish_writes(pid).map(|process| process.seat) else { return };
+        self.trace.log(self.now, pid, || format!("stops: {reason}"));
         self.clean_up_after_exit(pid, seat, false);
     }
 
     /// Stops a process as SIGTERM does. Its disk may then be backed up, and its machine rebooted.
     pub fn stop_gracefully(&mut self, pid: Pid) {
-        let Some(Process { seat, member, engine, mut keeper, writer, .. }) =
-            self.finish_writes(pid)
-        else {
-            return;
-        };
+        let Some(mut process) = self.finish_writes(pid) else { return };
+        let Process { seat, member, .. } = process;
 
-        let home = &mut self.homes[self.seats[seat].home];
-        let stop = engine.stop();
+        let keeper = process.disk.keeper.take();
+        let stop = process.engine.stop();
         self.trace.log(self.now, pid, || format!("stops gracefully: {stop:?}"));
-        if let Some(stop) = stop {
-            keeper.record_stop(home, stop);
-            self.stats.planned_stops += 1;
+        drop((process.disk, process._locks));
+
+        if let Some((keeper, stop)) = keeper.zip(stop) {
+            let (before, crash) = (self.image_for_probe(seat), self.draw_crash(WRITES_OF_A_STOP));
+            attempt(crash, || keeper.record_stop(stop));
+
+            let stored = lock_state(&self.home_at(seat).dir).unwrap().incarnations.unwrap();
+            if stored.stop_record.is_some() {
+                self.stats.planned_stops += 1;
+                self.homes[self.seats[seat].home].history.is_after_planned_stop = true;
+                self.note_act(seat, Act::Counted, before);
+            }
             if !self.seats[seat].is_clone && self.rng.per_mille(700) {
-                self.backups.push((member, home.copy()));
+                self.backups.push((member, self.home_at(seat).copy()));
             }
         }
 
-        drop((keeper, writer));
         self.clean_up_after_exit(pid, seat, false);
         if self.rng.per_mille(500) {
             self.switch_off(self.seats[seat].machine);
@@ -343,5 +335,11 @@ impl World {
     /// allows either result.
     pub fn expect_state_current(&mut self, seat: usize, state_current: Option<bool>) {
         self.oracle.set_expected_current(seat, state_current);
+    }
+
+    /// Stops expecting the seat's next start to skip state recovery.
+    pub fn allow_state_recovery(&mut self, seat: usize) {
+        let expected = self.oracle.expected_current(seat);
+        self.expect_state_current(seat, expected.filter(|is_current| !is_current));
     }
 }

@@ -1,5 +1,6 @@
 //! Runs one schedule, or many on all cores.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,9 @@ use super::world::{Violation, World};
 
 /// The number of schedules between progress lines.
 const PROGRESS_INTERVAL: u64 = 10_000;
+
+/// A run ends after this many failed schedules.
+const MAX_FAILURES: usize = 8;
 
 /// The result of one schedule.
 pub struct ScheduleResult {
@@ -76,7 +80,7 @@ fn run_schedule(seed: u64, parent_dir: &Path, trace: Trace) -> ScheduleResult {
 /// with the trace of the first schedule that violates a property.
 pub fn run_schedules(first: u64, runs: u64) -> String {
     let next = Arc::new(AtomicU64::new(0));
-    let failed = Arc::new(Mutex::new(None::<u64>));
+    let failed = Arc::new(Mutex::new(BTreeMap::<u64, String>::new()));
     let totals = Arc::new(Mutex::new(Stats::default()));
     let started = Instant::now();
     let cores = thread::available_parallelism().map_or(1, usize::from);
@@ -94,14 +98,12 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
                     let rate = index as f64 / started.elapsed().as_secs_f64();
                     println!("{index} schedules, {rate:.1} a second");
                 }
-                if index >= runs || failed.lock().unwrap().is_some() {
+                if index >= runs || failed.lock().unwrap().len() >= MAX_FAILURES {
                     break;
                 }
                 let result = run_schedule(first + index, parent_dir.path(), Trace::default());
                 stats.add(&result.stats);
-                if result.violation.is_some() {
-                    failed.lock().unwrap().get_or_insert(first + index);
-                }
+                failed.lock().unwrap().extend(result.violation.map(|it| (first + index, it)));
             }
             totals.lock().unwrap().add(&stats);
         })
@@ -112,8 +114,11 @@ pub fn run_schedules(first: u64, runs: u64) -> String {
         thread.join().unwrap();
     }
 
-    if let Some(seed) = *failed.lock().unwrap() {
-        panic!("{}", failure_report(seed));
+    let mut failed = std::mem::take(&mut *failed.lock().unwrap());
+    if let Some((seed, _)) = failed.pop_first() {
+        let others =
+            failed.iter().map(|(seed, property)| format!("seed {seed} also breaks: {property}\n"));
+        panic!("{}{}", failure_report(seed), others.collect::<String>());
     }
 
     let elapsed = started.elapsed();

@@ -1,27 +1,33 @@
 //! Resharing while the cluster is signing. This runs the real `custody` code on simulated versions
 //! of its two interfaces: `OtherMembers` calls the peers over the simulated links, and
-//! [`HomeShareStore`] stores shares and watermarks with the steps of
-//! `cosigner_daemon::shares::maker`.
+//! [`HomeShareStore`] calls the product's storage in the order of `cosigner_daemon::shares::maker`.
 
 use std::sync::Arc;
 
 use cosigner::key_share::KeyShare;
-use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
+use cosigner::privval::VoteEncoding;
+use cosigner::types::{ChainId, Cluster, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
+use cosigner_core::added_key::AddedBy;
+use cosigner_daemon::parts::{KeyShares, RunningHome, Task, generations_input, unserved_input};
 use cosigner_engine::call::CallError;
 use cosigner_engine::custody::{
     Bytes, Call, CallReply, Generation, ImportExtras, LocalKeyState, Member, Peers, ShareStore,
     SigningHistory,
 };
 use cosigner_engine::signing::{Input, KeyCommand, Snapshot};
+use cosigner_home::load::{KnownShares, generation_of};
 use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
 
-use super::home::Home;
+use super::crash::{Crash, attempt};
 use super::key_commands::execute;
-use super::keys::chain;
+use super::keys::{chain, dialect};
 use super::peer_calls::call_peer;
 use super::tasks::{CALL_TIMEOUT, WorldHandle};
 use super::world::{Pid, Process, World};
+
+const MAX_WRITES_OF_A_CHANGE: u64 = 3;
 
 pub type ShareMaker = Member<OtherMembers, HomeShareStore>;
 
@@ -73,18 +79,21 @@ fn answer(process: &Process, from: MemberId, call: Call) -> BoxFuture<'static, C
 impl ShareStore for HomeShareStore {
     async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
         let is_proven = self.status().await.recovery.is_none();
-        let has_chain_loaded = self.has_chain_loaded;
-        self.with_home(move |home| {
-            let min_generation =
-                home.watermark().map_or(0, |stored| stored.record.min_generation());
+        let (pid, serves) = (self.pid, self.has_chain_loaded);
+        let cluster = move |world: &mut World| {
+            Cluster::clone(&world.home_at(world.processes[&pid].seat).cluster().unwrap())
+        };
+        self.with_home_after(cluster, move |home, cluster| {
+            let KnownShares { held, unsettled } = home.open()?.known(&cluster, chain())?;
+            let stored = home.watermark_of(&cluster.keys()[chain()])?;
             Ok(LocalKeyState {
-                cluster: home.keys.cluster.clone(),
-                active: home.keys.active_generation(),
-                held: home.keys.known(),
-                is_settled: home.keys.unsettled.is_none(),
+                active: generation_of(&cluster, chain()),
+                cluster,
+                held,
+                is_settled: unsettled.is_none(),
                 is_proven,
-                min_generation,
-                serves: has_chain_loaded,
+                min_generation: stored.map_or(0, |stored| stored.record.min_generation()),
+                serves,
                 lacks_required_rpc: false,
             })
         })
@@ -92,8 +101,8 @@ impl ShareStore for HomeShareStore {
     }
 
     async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
-        let no_share = || "has no share of this key".to_owned();
-        self.with_home(move |home| home.keys.share(&public.0).ok_or_else(no_share)).await
+        let share = self.with_home(move |home| home.open()?.share(chain(), &public.0)).await?;
+        share.ok_or_else(|| CallError::failed("has no share of this key"))
     }
 
     async fn hold(
@@ -102,7 +111,10 @@ impl ShareStore for HomeShareStore {
         share: KeyShare,
         _: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
-        self.change(move |home| home.keys.hold(key, &share)).await
+        self.change(move |shares, now| {
+            shares.hold(key, &share, (Record::never_signed(now), AddedBy::Dkg), now)
+        })
+        .await
     }
 
     async fn activate(
@@ -111,7 +123,8 @@ impl ShareStore for HomeShareStore {
         generation: Generation,
         serial: u64,
     ) -> Result<Option<String>, CallError> {
-        self.change(move |home| home.keys.activate(key, generation, serial)).await.map(|()| None)
+        let warning = self.change(move |shares, _| shares.activate(key, generation, serial, None));
+        Ok(warning.await?.map(|warning| warning.to_string()))
     }
 
     async fn forget(
@@ -119,14 +132,15 @@ impl ShareStore for HomeShareStore {
         _: &ChainId,
         generation: Generation,
     ) -> Result<Option<String>, CallError> {
-        self.change(move |home| home.keys.forget_previous(generation)).await.map(|()| None)
+        self.change(move |shares, _| shares.forget_previous(chain(), generation)).await?;
+        Ok(None)
     }
 
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
         let stored = if self.has_chain_loaded {
             Some(self.command(KeyCommand::Read).await?)
         } else {
-            self.with_home(|home| Ok(home.watermark())).await?
+            self.with_home(|home| home.watermark(chain())).await?
         };
         Ok(stored.map(|stored| Bytes(stored.to_full_bytes().unwrap())))
     }
@@ -139,7 +153,7 @@ impl ShareStore for HomeShareStore {
     ) -> Result<(), CallError> {
         let reported: Vec<Stored> =
             records.iter().filter_map(|stored| Stored::from_peer_bytes(&stored.0)).collect();
-        let own = self.with_home(|home| Ok(home.watermark())).await?;
+        let own = self.with_home(|home| home.watermark(chain())).await?;
         let now = self.handle.with(|world| world.wall(0)).await;
 
         let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
@@ -154,22 +168,20 @@ impl ShareStore for HomeShareStore {
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
         if !self.has_chain_loaded {
             return self
-                .change(move |home| home.merge_watermarks(&records, min_generation, now))
+                .change(move |shares, now| {
+                    shares.merge_records(chain(), &records, min_generation, now)
+                })
                 .await;
         }
         self.command(KeyCommand::Adopt { records, min_generation }).await.map(drop)
     }
 
     async fn settle(&self, _: &ChainId) -> Result<(), CallError> {
-        self.change(|home| {
-            home.keys.unsettled = None;
-            Ok(())
-        })
-        .await
+        self.change(|shares, _| shares.settle(chain())).await
     }
 
     async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, CallError> {
-        self.with_home(|home| Ok(home.watermark().map(|stored| stored.record))).await
+        self.with_home(|home| Ok(home.watermark(chain())?.map(|stored| stored.record))).await
     }
 
     fn keep(&self, _: &ChainId, _: Bytes, _: ImportExtras) {
@@ -184,9 +196,8 @@ impl ShareStore for HomeShareStore {
         panic!("the simulation imports no whole key")
     }
 
-    /// The chain has only default settings.
     async fn settings(&self, _: &ChainId) -> Result<String, CallError> {
-        Ok(String::new())
+        self.with_home(|home| home.settings_of(chain())).await
     }
 
     async fn take_settings(
@@ -194,7 +205,9 @@ impl ShareStore for HomeShareStore {
         _: &ChainId,
         settings: String,
     ) -> Result<Option<String>, CallError> {
-        assert_eq!(settings, "");
+        if !self.has_chain_loaded {
+            self.with_home(move |home| home.adopt_settings_of(chain(), &settings)).await?;
+        }
         Ok(None)
     }
 }
@@ -216,54 +229,64 @@ impl HomeShareStore {
         self.handle.with(move |world| world.input(pid, input)).await;
     }
 
-    /// Runs an action on the home, then checks the disk.
     async fn with_home<T: Send + 'static>(
         &self,
-        action: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
+        action: impl FnOnce(&RunningHome) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
-        let pid = self.pid;
-        self.handle
-            .with(move |world| {
-                let home = world.seats[world.processes[&pid].seat].home;
-                let result = action(&mut world.homes[home]);
-                world.check_disk(home);
-                result.map_err(CallError::Failed)
-            })
-            .await
+        self.with_home_after(|_| (), |home, ()| action(home)).await
     }
 
-    /// Changes the home, then sends the engine its updated shares.
-    async fn change<T: Send + 'static>(
+    /// Reads from the world, and runs an action on the home in the same instant. The process may
+    /// die between any two writes of the action.
+    async fn with_home_after<R, T: Send + 'static>(
         &self,
-        change: impl FnOnce(&mut Home) -> Result<T, String> + Send + 'static,
+        read: impl FnOnce(&mut World) -> R + Send + 'static,
+        action: impl FnOnce(&RunningHome, R) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let pid = self.pid;
-        let count = move |world: &mut World| {
-            let home = world.seats[world.processes[&pid].seat].home;
-            let process = world.processes.get_mut(&pid).unwrap();
-            process.keeper.count_change(&mut world.homes[home]);
-        };
-        self.handle.with(count).await;
+        let run = move |world: &mut World| {
+            let dies =
+                !world.faults_ended && world.rng.per_mille(10 * world.plan.rates.die_at_effect);
+            let crash = dies.then(|| Crash::draw(&mut world.rng, MAX_WRITES_OF_A_CHANGE));
 
-        let has_chain_loaded = self.has_chain_loaded;
-        let changed = move |home: &mut Home| {
-            let writes = |home: &Home| home.watermark().map_or(0, |stored| stored.seq);
-            let before = writes(home);
-            let result = change(home)?;
-            home.unseen_writes += writes(home) - before;
-            let record = home.watermark().map(|stored| stored.record);
-            let input = if has_chain_loaded {
-                home.keys.engine_input()
+            let read = read(world);
+            let process = &world.processes[&pid];
+            let home = process.running_home.as_ref().unwrap();
+            let result = attempt(crash, || action(home, read)).result;
+
+            world.check_disk(world.seats[process.seat].home);
+            if result.is_none() {
+                world.die(pid, "while it changes its shares");
+            }
+            result
+        };
+        // The tasks of a dead process are never polled again.
+        self.handle.with(run).await.unwrap()
+    }
+
+    /// Counts a change, makes it, and then sends the engine its updated shares.
+    async fn change<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&KeyShares<'_>, UnixMillis) -> Result<T, CallError> + Send + 'static,
+    ) -> Result<T, CallError> {
+        let (pid, (counted, done)) = (self.pid, oneshot::channel());
+        self.handle.soon(move |world| world.queue_task(pid, Task::CountChange(counted)));
+        done.await.map_err(CallError::failed)?;
+
+        let is_served = self.has_chain_loaded;
+        let member = move |world: &mut World| world.processes[&pid].member;
+        let change = move |home: &RunningHome, me| {
+            let shares = home.open()?;
+            let result = change(&shares, home.home.now())?;
+            let input = if is_served {
+                generations_input(&shares, me, (dialect(), VoteEncoding::Standard), chain())
             } else {
-                home.keys.unserved().map(|key| Input::Unserved(key, record))
+                unserved_input(home, &shares, me, chain())
             };
-            Ok((result, input, format!("{:?}", home.keys)))
+            Ok((result, input?))
         };
-        let (result, input, keys) = self.with_home(changed).await?;
 
-        let log_keys =
-            move |world: &mut World| world.trace.log(world.now, pid, || format!("has {keys}"));
-        self.handle.with(log_keys).await;
+        let (result, input) = self.with_home_after(member, change).await?;
         if let Some(input) = input {
             self.send_to_engine(input).await;
         }

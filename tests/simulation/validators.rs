@@ -256,7 +256,7 @@ impl World {
     /// Whether every member has a watermark and cannot lose it. Without one, it accepts any height.
     fn all_have_watermarks(&self) -> bool {
         let faults = [FaultKind::RollBack, FaultKind::Clone, FaultKind::Damage];
-        let has_record = |process: &Process| process.writer.durable().is_some();
+        let has_record = |process: &Process| process.disk.durable(chain()).is_some();
         self.processes.len() == self.seats.len()
             && self.processes.values().all(has_record)
             && !faults.iter().any(|&fault| self.has_fault(fault))

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cosigner::privval::{Fields, RawAllowed};
 use cosigner::types::{MemberId, UnixMillis};
-use cosigner::watermark::Record;
 use cosigner_core::approvals::Approved;
+use cosigner_daemon::parts::RunningHome;
 use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
 use cosigner_engine::signing::{Engine, Input, Task};
 
@@ -20,12 +21,14 @@ use super::availability::Availability;
 use super::begin::OldSigner;
 use super::commands::HandOver;
 use super::consumer::ConsumerNode;
+use super::disk_threads::DiskThreads;
 use super::hiccups::Hiccups;
 use super::home::{DiskCopy, Home};
-use super::keeper::Keeper;
 use super::key_commands::CommandReply;
 use super::key_host::RunningKeeper;
 use super::keys::{InitialKey, initial_key};
+use super::launch::Locks;
+use super::machine::{Clock, Machine};
 use super::network::Conn;
 use super::node::Node;
 use super::node_link::NodeLink;
@@ -37,12 +40,13 @@ use super::plan::{FaultKind, MS, Micros, Plan, SECOND};
 use super::playbook::{self, PlaybookState};
 use super::random::Rng;
 use super::relay::Relay;
+use super::rollbacks::{BootHistory, Rollbacks};
+use super::setup::first_image;
 use super::share_maker::ShareMaker;
 use super::stats::Stats;
 use super::tasks::Tasks;
 use super::trace::Trace;
 use super::validators::Validators;
-use super::writer::Writer;
 
 pub type Pid = u64;
 
@@ -59,17 +63,7 @@ pub struct Seat {
     pub process: Option<Pid>,
     /// Whether a `QueuedEvent::Start` is queued.
     pub starting: bool,
-    /// Whether the last process here served the chain.
-    pub has_chain_loaded: bool,
     pub is_clone: bool,
-    /// The disk contents when the last process stopped, if a disk fault has been injected since.
-    pub disk_before_fault: Option<DiskCopy>,
-}
-
-/// A machine, with its clock skew and the directory that stands in for its tmpfs.
-pub struct Machine {
-    pub boot_records: PathBuf,
-    pub skew_ms: u64,
 }
 
 /// A pending request to sign with a whole key.
@@ -83,10 +77,9 @@ pub struct Process {
     pub seat: usize,
     pub member: MemberId,
     pub engine: Engine<Rng>,
-    /// The simulated thread that stores watermarks.
-    pub writer: Writer,
-    /// The simulated thread that stores the results of state recovery.
-    pub keeper: Keeper,
+    pub disk: DiskThreads,
+    /// `None` for a standalone signer.
+    pub running_home: Option<RunningHome>,
     /// The highest signature that Raft has delivered.
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     /// Whether the process signs for the chain.
@@ -108,6 +101,7 @@ pub struct Process {
     pub recovery_started_at: Option<Micros>,
     /// How many more steps of idle work the engine may run. Each new link resets it.
     pub idle_steps: u32,
+    pub _locks: Locks,
 }
 
 /// An entry of the event queue. `conn` indexes `World::conns`, and `side` is one of its two ends.
@@ -141,12 +135,6 @@ pub enum QueuedEvent {
     Timer {
         pid: Pid,
         at: Micros,
-    },
-    Write {
-        pid: Pid,
-    },
-    Persist {
-        pid: Pid,
     },
     Key {
         pid: Pid,
@@ -204,6 +192,8 @@ pub struct World {
     pub node_plan: Option<NodePlan>,
     pub rng: Rng,
     pub now: Micros,
+    /// `now`, as the machines see it.
+    pub clock: Clock,
     /// The instant that the engines see at virtual time 0.
     pub base: Instant,
     /// Ordered by time, then by a random tie-breaker, then by insertion.
@@ -217,7 +207,7 @@ pub struct World {
     pub old_signer: OldSigner,
     pub playbook: PlaybookState,
     pub homes: Vec<Home>,
-    pub machines: Vec<Machine>,
+    pub machines: Vec<Arc<Machine>>,
     pub seats: Vec<Seat>,
     pub processes: BTreeMap<Pid, Process>,
     pub conns: Vec<Conn>,
@@ -233,6 +223,7 @@ pub struct World {
     /// completes a state recovery that started after that time.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
+    pub rollbacks: Rollbacks,
     /// Everything that the cluster has signed.
     pub own_votes: Vec<Fields>,
     pub trace: Trace,
@@ -260,32 +251,6 @@ impl World {
     pub fn new(plan: Plan, root: PathBuf, trace: Trace) -> Self {
         let mut rng = Rng::new(plan.seed ^ 0x5eed);
         let initial_key = initial_key(&plan);
-        let initial_record = if plan.faults.contains(&FaultKind::OldSigner) {
-            Record::staged(UnixMillis(1_700_000_000_000))
-        } else {
-            Record::never_signed(UnixMillis(1_700_000_000_000))
-        };
-
-        let mut homes = Vec::new();
-        let mut machines = Vec::new();
-        let mut seats = Vec::new();
-        for (index, member) in plan.members().into_iter().enumerate() {
-            let dir = root.join(format!("home-{member}"));
-            homes.push(Home::new(dir, member, &initial_key, &initial_record, rng.incarnation(1)));
-            let boot_records = root.join(format!("run-{member}"));
-            machines.push(Machine { boot_records, skew_ms: plan.skews[index] });
-            seats.push(Seat {
-                member,
-                home: index,
-                machine: index,
-                process: None,
-                starting: false,
-                has_chain_loaded: false,
-                is_clone: false,
-                disk_before_fault: None,
-            });
-        }
-
         let validators = Validators::new(&plan, &mut rng);
         let oracle = Oracle::new(&plan);
         let adversary = Adversary::new(&plan, &mut rng);
@@ -293,6 +258,7 @@ impl World {
         let mut world = Self {
             rng,
             now: 0,
+            clock: Clock::default(),
             base: Instant::now(),
             queue: BTreeMap::new(),
             counter: 0,
@@ -304,9 +270,10 @@ impl World {
             hand_over: HandOver::default(),
             old_signer: OldSigner::default(),
             playbook: PlaybookState::default(),
-            homes,
-            machines,
-            seats,
+            homes: Vec::new(),
+            machines: Vec::new(),
+            seats: Vec::new(),
+            rollbacks: Rollbacks::default(),
             processes: BTreeMap::new(),
             conns: Vec::new(),
             by_link: BTreeMap::new(),
@@ -334,8 +301,46 @@ impl World {
             plan,
         };
 
+        let is_staged = world.has_fault(FaultKind::OldSigner);
+        for (member, skew_ms) in world.plan.members().into_iter().zip(world.plan.skews.clone()) {
+            let machine = world.add_machine(skew_ms);
+            let seat = world.add_seat(member, machine, false);
+            let image = first_image(&world.initial_key, is_staged, member, &world.root);
+            image.write_to(&world.home_at(seat).dir);
+        }
         world.schedule_initial_events();
         world
+    }
+
+    pub fn add_machine(&mut self, skew_ms: u64) -> usize {
+        let index = self.machines.len();
+        self.machines.push(Machine::new(
+            &self.root,
+            &index.to_string(),
+            &self.clock,
+            skew_ms,
+            self.rng.fork(),
+        ));
+        self.rollbacks.boots.push(BootHistory::default());
+        index
+    }
+
+    /// Adds a seat whose home directory does not exist yet.
+    pub fn add_seat(&mut self, member: MemberId, machine: usize, is_clone: bool) -> usize {
+        let home = self.homes.len();
+        let root = self.root.join(format!("home-{home}"));
+        self.homes.push(Home::new(member, &self.machines[machine], root, self.initial_key.key.id));
+        self.seats.push(Seat { member, home, machine, process: None, starting: false, is_clone });
+        self.seats.len() - 1
+    }
+
+    pub fn home_at(&self, seat: usize) -> &Home {
+        &self.homes[self.seats[seat].home]
+    }
+
+    /// A member's original home directory, as opposed to a clone's.
+    pub fn home_of(&self, member: MemberId) -> &Home {
+        self.home_at(self.own_seat(member))
     }
 
     fn schedule_initial_events(&mut self) {
@@ -396,6 +401,7 @@ impl World {
     pub fn run(&mut self) -> Result<(), Violation> {
         while let Some((key, event)) = self.queue.pop_first() {
             self.now = key.0;
+            self.clock.store(self.now, Ordering::Relaxed);
             self.stats.events += 1;
             self.handle_event(event);
             self.poll_woken_tasks();
@@ -434,8 +440,6 @@ impl World {
                     self.input(pid, Input::Timer);
                 }
             }
-            QueuedEvent::Write { pid } => self.finish_write(pid),
-            QueuedEvent::Persist { pid } => self.finish_persist(pid),
             QueuedEvent::Key { pid } => self.use_key(pid),
             QueuedEvent::Compute { pid } => self.compute(pid),
             QueuedEvent::Idle { pid } => self.idle(pid),
@@ -466,8 +470,12 @@ impl World {
 
     /// The wall-clock time on the seat's machine.
     pub fn wall(&self, seat: usize) -> UnixMillis {
-        let skew = self.machines[self.seats[seat].machine].skew_ms;
-        UnixMillis(1_700_000_000_000 + skew + self.now / 1000)
+        self.home_at(seat).dir.now()
+    }
+
+    /// Shortens the paths in a message, whose start differs between two runs of a seed.
+    pub fn without_root(&self, text: &str) -> String {
+        text.replace(self.root.to_str().unwrap(), "")
     }
 
     pub fn next_pid(&mut self) -> Pid {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use cosigner::privval::{VoteEncoding, sign_bytes};
 use cosigner::types::{Height, MemberId};
-use cosigner::watermark::{FileCondition, KeyEvent, Record, ledger};
+use cosigner::watermark::{Record, ledger};
 use cosigner_core::provenance::{ForeignVote, SignedVote};
 use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
 use cosigner_engine::protocol::{KnownWatermark, Message};
@@ -122,16 +122,12 @@ impl World {
 
     /// Runs `state ceiling --clear` or `state raise` on one cosigner.
     fn lift_on_one_disk(&mut self, stop: Stop) {
-        let event = match stop {
-            Stop::Pause => KeyEvent::SetCeiling(None),
-            _ => KeyEvent::Raise(
-                Height::new(self.highest_height() + 1).unwrap(),
-                FileCondition::Current,
-            ),
-        };
         let member = self.random_member();
         self.trace.log(self.now, NO_PROCESS, || format!("the operator lifts the stop on {member}"));
-        assert!(self.change_watermark(member, event));
+        assert!(match stop {
+            Stop::Pause => self.set_ceiling(member, None),
+            _ => self.raise_to(member, self.highest_height() + 1),
+        });
     }
 
     /// Has a member report a new pause, or that all stops are lifted.

@@ -107,19 +107,6 @@ impl View {
             .filter_map(|(id, status)| Some((status.rpc.as_ref()?.turn, id)));
         turns.min().map(|(_, id)| id)
     }
-
-    /// The cosigner that checks the blocks for votes with our key that this cluster did not sign.
-    /// This is the RPC caller, unless it has the check disabled or cannot sign. A cosigner with a
-    /// stale share may not know whom to ask.
-    pub fn chain_checker(&self, chain: &str) -> Option<u16> {
-        let candidates = self.chain_statuses(chain).filter(|(_, status)| status.checks_blocks());
-        candidates
-            .filter_map(|(id, status)| {
-                Some((status.unable.is_some(), status.rpc.as_ref()?.turn, id))
-            })
-            .min()
-            .map(|(.., id)| id)
-    }
 }
 
 #[cfg(test)]
@@ -179,22 +166,6 @@ pub(crate) mod tests {
         let took_us = ["signed", "nil", "late"].contains(&verdict).then_some(900);
         let missed = took_us.is_none() && !["forgotten", "not_in_set"].contains(&verdict);
         Vote { height, verdict: verdict.into(), at: Some(599_000), took_us, missed }
-    }
-
-    #[test]
-    fn cosigner_that_cannot_sign_checks_the_blocks_only_as_a_last_resort() {
-        let checker = |unable: &[u16]| {
-            let checking = |id: u16| {
-                let mut status = status(id, &[1, 2, 3], &json!({}));
-                let chain = &mut status.chains[0];
-                chain.rpc = Some(super::super::RpcStatus::default());
-                chain.settings.insert("chain_check".into(), "\"on\"".into());
-                chain.unable = unable.contains(&id).then(|| "its share is stale".to_owned());
-                status
-            };
-            view((1..=3).map(checking).collect(), vec![]).chain_checker("c")
-        };
-        assert_eq!([checker(&[]), checker(&[1]), checker(&[1, 2, 3])], [Some(1), Some(2), Some(1)]);
     }
 
     #[test]

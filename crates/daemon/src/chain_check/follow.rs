@@ -14,7 +14,7 @@ use cosigner_core::provenance::{Provenance, precedes_reset};
 use cosigner_core::types::{Height, Hrs, Step};
 use cosigner_engine::history::{Author, Blocks, HeightRange};
 use cosigner_home::config::ChainCheck;
-use cosigner_monitor::View;
+use cosigner_monitor::{ChainStatus, View};
 use cosigner_net::rpc::{ChainReader, Commit, Comparison, ComparisonStep, UnverifiedVote};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -45,6 +45,16 @@ pub(super) struct Turn {
     only_checks: bool,
 }
 
+/// The cosigner that checks the blocks for votes of another signer. This is the one that counts
+/// them, unless it has the check disabled or cannot sign. A cosigner with a stale share may not know
+/// whom to ask.
+fn checker<'s>(statuses: impl Iterator<Item = (u16, &'s ChainStatus)>) -> Option<u16> {
+    let candidates = statuses.filter(|(_, status)| status.checks_blocks());
+    let ranks = candidates
+        .filter_map(|(id, status)| Some((status.unable.is_some(), status.rpc.as_ref()?.turn, id)));
+    ranks.min().map(|(.., id)| id)
+}
+
 impl WatchedChain {
     /// Starts or stops following the blocks. All cosigners derive the same turn from their views.
     pub(super) fn take_turn(&self, view: &View, last_signed_height: Option<i64>) {
@@ -57,7 +67,7 @@ impl WatchedChain {
         let last_signed_height = last_signed_height.filter(|_| !is_stopped);
         let turn = Turn { last_signed_height, is_stopped, last_turn, only_checks: !counts_blocks };
 
-        let is_own_turn = counts_blocks || view.chain_checker(id) == me;
+        let is_own_turn = counts_blocks || checker(view.chain_statuses(id)) == me;
         // A cosigner that only checks starts at the counted height, and then keeps its own place.
         let checked_only = (is_own_turn && turn.only_checks).then(|| self.checked_blocks());
         self.observations().checked_only = checked_only;
@@ -197,5 +207,32 @@ impl<T: PeerTransport> ChainChecker<T> {
             chain.report_unverified(hrs);
         }
         Some((inquiry.verdict(), inquiry.author()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cosigner_monitor::RpcStatus;
+    use serde_json::json;
+
+    use super::*;
+
+    fn checking(is_able: bool) -> ChainStatus {
+        let status = json!({
+            "id": "c", "backend": "threshold", "public_key": "", "address": "", "valcons": "",
+            "threshold": 2, "members": 3, "nonces_ready": 64,
+            "counts": { "signed": 0, "repeated": 0, "denied": 0, "failed": 0 },
+            "rpc": RpcStatus::default(), "settings": { "chain_check": "\"on\"" },
+            "unable": (!is_able).then_some("its share is stale"),
+        });
+        serde_json::from_value(status).unwrap()
+    }
+
+    #[test]
+    fn cosigner_that_cannot_sign_checks_the_blocks_only_as_a_last_resort() {
+        let elected = |able: [bool; 3]| checker((1..).zip(&able.map(checking)));
+        assert_eq!(elected([true; 3]), Some(1));
+        assert_eq!(elected([false, true, true]), Some(2));
+        assert_eq!(elected([false; 3]), Some(1));
     }
 }

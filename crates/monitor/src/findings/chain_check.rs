@@ -171,7 +171,7 @@ fn blind(view: &View, own: &ChainStatus) -> Option<Finding> {
                                  it, or add another URL to `rpc` in cosigner.toml";
 
     let chain = own.id.as_str();
-    view.chain_checker(chain)?;
+    view.chain_statuses(chain).find(|(_, status)| status.checks_blocks())?;
     // Judging a vote takes answers from a threshold of cosigners. A suspended cosigner cannot sign,
     // but still answers.
     let is_suspended = |(member, status): &(u16, &ChainStatus)| {

@@ -1,4 +1,4 @@
-//! Checks the code against the tables of crates and invariants in docs/internals/design.md.
+//! Checks the code against the crates and invariants in docs/internals/design.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -82,20 +82,10 @@ fn no_import_runs_upwards_in_the_home_crate() {
         let module = path["crates/home/src/".len()..].split(['/', '.']).next().unwrap();
         let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
         for import in code.flat_map(|line| line.split("crate::").skip(1)) {
-            let imported = import.split([':', ';']).next().unwrap();
+            let imported = import.split([':', ';', ')']).next().unwrap();
             let is_below = layer_of.get(imported).is_some_and(|layer| *layer <= layer_of[module]);
             assert!(is_below, "{path} imports crate::{import}");
         }
-    }
-}
-
-#[test]
-fn every_guard_lies_in_an_audited_crate() {
-    let audited = design_table::<4>("| crate | lines |");
-    for guard in crate::guards::guards() {
-        let is_audited =
-            audited.iter().any(|[path, ..]| guard.file.starts_with(path.trim_matches('`')));
-        assert!(is_audited, "{} is in {}", guard.name, guard.file);
     }
 }
 

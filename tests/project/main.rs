@@ -5,6 +5,7 @@
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
 mod architecture;
+mod audit;
 mod codes_page;
 mod commands_page;
 mod guards;

@@ -5,7 +5,7 @@ mod chain_facts;
 mod home_files;
 mod legacy;
 mod removal;
-mod rename;
+pub(crate) mod rename;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

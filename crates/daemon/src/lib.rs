@@ -53,6 +53,7 @@ pub use status::backups::{BackupRecord, ask_statuses, changes_since_backup, inve
 /// The parts of a running cosigner that need no thread or socket. The simulation runs them too.
 pub mod parts {
     pub use crate::chains::chain_key;
+    pub use crate::key_state::rename::{renamed_key, settings_after_rename};
     pub use crate::runtime::incarnation_keeper::{KeeperStorage, Task};
     pub use crate::runtime::writers::{WriteQueue, WriterHandle};
     pub use crate::shares::maker::{first_generations_input, generations_input, unserved_input};

@@ -48,8 +48,8 @@ pub use generations::fuzz_key_record;
 #[doc(hidden)]
 pub use share_file::fuzz_share_content;
 pub use share_file::{
-    MAX_SHARE_FILE_BYTES, MAX_SHARES_PER_FILE, MIN_PASSPHRASE_CHARS, ShareContent, ShareFileError,
-    ShareHead, check_passphrase, open_share, read_head, seal_share,
+    KDF_MEMORY_KIB, MAX_SHARE_FILE_BYTES, MAX_SHARES_PER_FILE, MIN_PASSPHRASE_CHARS, Passphrase,
+    ShareContent, ShareFileError, ShareHead, check_passphrase, open_share, read_head, seal_share,
 };
 pub use stored_keys::{KeysCipher, StoredKeys};
 

@@ -3,6 +3,7 @@
 use cosigner_daemon::commands::CommandHost;
 use cosigner_daemon::raft::{FIRST_GENERATION, create_state};
 use cosigner_home::commands::hooks::Hooks;
+use cosigner_home::keystore::KDF_MEMORY_KIB;
 
 use crate::cli::common::shared_key::KeyUses;
 use crate::cli::common::{files, network};
@@ -25,4 +26,5 @@ pub(in crate::cli) const HOOKS: &Hooks = &Hooks {
     host: &CommandHost,
     create_raft_state: |store, generation| create_state(store, generation).map_err(Failure::failed),
     first_raft_generation: FIRST_GENERATION,
+    kdf_memory_kib: KDF_MEMORY_KIB,
 };

@@ -50,7 +50,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
     let written = write_backup(
         home,
         &settings,
-        &passphrase,
+        passphrase.as_str().into(),
         &out.destination(),
         (BackupRecord::FILE_NAME, record),
         note,

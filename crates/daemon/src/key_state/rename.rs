@@ -8,7 +8,7 @@ use cosigner_core::added_key::{AddedBy, Admission};
 use cosigner_core::types::{ChainId, ClusterKey, KeyId, Threshold};
 use cosigner_core::watermark::{Fault, Record, peek};
 use cosigner_engine::call::CallError;
-use cosigner_engine::custody::{Rename, ShareStore as _};
+use cosigner_engine::custody::{LocalKeyState, Rename, ShareStore as _};
 use cosigner_engine::key_state::{RenamePlan, not_served};
 use cosigner_home::Home;
 use cosigner_home::addition::Arrival;
@@ -18,7 +18,6 @@ use zeroize::Zeroizing;
 use super::RunningHost;
 use crate::clock::wall;
 use crate::runtime::blocking::run_blocking;
-use crate::shares::maker::HomeShareStore;
 
 pub(super) enum NewKey {
     /// The new ID's entry in the member list.
@@ -43,7 +42,12 @@ impl RunningHost {
     ) -> Result<(RenamePlan, NewKey), CallError> {
         let is_added = self.is_added(rename).await?;
         let (key, threshold, setup) = match &self.shares {
-            Some(shares) => key_in_cluster(shares.share_store(), rename, is_added).await?,
+            Some(shares) => {
+                let state_of = |chain| shares.share_store().local_state(chain);
+                let states = [state_of(&rename.from).await?, state_of(&rename.to).await?];
+                let (key, threshold, setup) = renamed_key(states, rename, is_added)?;
+                (NewKey::InCluster(key), threshold, setup)
+            }
             None => (self.standalone_key(rename, is_added)?, Threshold::STANDALONE, [0; 32]),
         };
 
@@ -71,7 +75,8 @@ impl RunningHost {
         }
 
         let (overrides, rename) = (self.reloader.overrides(), rename.clone());
-        let edit = move |home: &Home, text: &str| settings_after(home, text, &overrides, &rename);
+        let edit =
+            move |home: &Home, text: &str| settings_after_rename(home, text, &overrides, &rename);
         self.reloader.edit_settings(edit).await.map(drop)
     }
 
@@ -79,7 +84,7 @@ impl RunningHost {
     async fn is_added(&self, rename: &Rename) -> Result<bool, CallError> {
         let (home, overrides, owned) =
             (self.home.clone(), self.reloader.overrides(), rename.clone());
-        let edit = move || settings_after(&home, &home.settings_text()?, &overrides, &owned);
+        let edit = move || settings_after_rename(&home, &home.settings_text()?, &overrides, &owned);
         let is_added = run_blocking(edit).await?.is_none();
 
         // The reload would also apply what this cosigner's operator is still editing.
@@ -134,7 +139,7 @@ impl RunningHost {
 }
 
 /// The `current` text of `cosigner.toml` with the new ID, or `None` if it already has it.
-fn settings_after(
+pub fn settings_after_rename(
     home: &Home,
     current: &str,
     overrides: &Overrides,
@@ -159,13 +164,12 @@ fn settings_after(
 
 /// The new ID's entry in the member list, with its threshold and hash. An ID that had this key
 /// before keeps its own shares.
-async fn key_in_cluster(
-    share_store: &HomeShareStore,
+pub fn renamed_key(
+    [old, new]: [LocalKeyState; 2],
     rename: &Rename,
     is_added: bool,
-) -> Result<(NewKey, Threshold, [u8; 32]), CallError> {
+) -> Result<(ClusterKey, Threshold, [u8; 32]), CallError> {
     let Rename { from, to } = rename;
-    let (old, new) = (share_store.local_state(from).await?, share_store.local_state(to).await?);
     let list = &new.cluster;
     let old_key = list.keys().get(from).ok_or_else(|| not_served(from))?;
     let copy = || ClusterKey { chain: to.clone(), ..old_key.clone() };
@@ -190,7 +194,7 @@ async fn key_in_cluster(
     let threshold = key.threshold.or_else(majority);
     let setup = list.with_key(key.clone())?.key_hash(to);
     let (threshold, setup) = threshold.zip(setup).ok_or(CallError::NotReady)?;
-    Ok((NewKey::InCluster(key), threshold, setup.0))
+    Ok((key, threshold, setup.0))
 }
 
 fn different_key_error(Rename { from, to }: &Rename) -> CallError {

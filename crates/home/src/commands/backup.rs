@@ -24,7 +24,7 @@ use crate::config::{CosignerSettings, KeySource, KeysSecret, Settings};
 use crate::directory::Home;
 use crate::failure::Failure;
 use crate::keystore::{
-    BackupEntry, EntryKind, MAX_BACKUP_BYTES, SealedBackup, StoredKeys, seal_backup,
+    BackupEntry, EntryKind, MAX_BACKUP_BYTES, Passphrase, SealedBackup, StoredKeys, seal_backup,
 };
 use crate::load::{LoadError, consensus_keys, read_keys_secret};
 #[cfg(fuzzing)]
@@ -56,7 +56,7 @@ pub struct WrittenBackup<R> {
 pub fn write_backup<R: Serialize>(
     home: &Home,
     settings: &Settings,
-    passphrase: &str,
+    passphrase: Passphrase<'_>,
     out: &Destination<'_>,
     (record_file, record): (&str, impl FnOnce() -> Result<R, Failure>),
     note: Note,

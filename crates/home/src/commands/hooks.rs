@@ -40,4 +40,6 @@ pub struct Hooks {
     pub create_raft_state: fn(&Store, u64) -> Result<(), Failure>,
     /// The Raft generation of the members of a new cluster.
     pub first_raft_generation: u64,
+    /// The memory cost of the passphrase of an imported share file.
+    pub kdf_memory_kib: u32,
 }

@@ -18,7 +18,7 @@ use cosigner_core::types::Reader;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::share_file::{ShareFileError, check_passphrase, cipher};
+use super::share_file::{Passphrase, ShareFileError, check_passphrase, cipher};
 
 const MAGIC: &[u8] = b"cosigner backup ";
 const VERSION: &[u8] = b"1\n";
@@ -69,9 +69,9 @@ pub enum BackupFileError {
 
 pub(crate) fn seal_backup(
     entries: &[BackupEntry],
-    passphrase: &str,
+    passphrase: Passphrase<'_>,
 ) -> Result<Vec<u8>, BackupFileError> {
-    check_passphrase(passphrase)?;
+    check_passphrase(passphrase.text)?;
 
     let mut salt = [0; SALT_BYTES];
     let mut nonce = [0; NONCE_BYTES];
@@ -120,7 +120,7 @@ impl<'f> SealedBackup<'f> {
         Some(Self { header: body.strip_suffix(rest.0)?, salt, nonce, content: rest.0 })
     }
 
-    pub fn open(&self, passphrase: &str) -> Result<Vec<BackupEntry>, BackupFileError> {
+    pub fn open(&self, passphrase: Passphrase<'_>) -> Result<Vec<BackupEntry>, BackupFileError> {
         let mut content = Zeroizing::new(self.content.to_vec());
         cipher(passphrase, &self.salt)?
             .decrypt_in_place(&Nonce::from(self.nonce), self.header, &mut *content)
@@ -178,12 +178,15 @@ mod tests {
     fn backup_opens_only_if_intact_and_with_its_passphrase() {
         let value = Zeroizing::new(b"a secret value".to_vec());
         let entries = [BackupEntry { kind: EntryKind::File, name: b"name".to_vec(), value }];
-        let file = seal_backup(&entries, "correct horse").unwrap();
+        let file = seal_backup(&entries, "correct horse".into()).unwrap();
         assert!(!file.windows(6).any(|part| part == b"secret"));
 
         let sealed = SealedBackup::parse(&file).unwrap();
-        assert!(sealed.open("correct horse").unwrap() == entries);
-        assert!(matches!(sealed.open("another horse"), Err(BackupFileError::WrongPassphrase)));
+        assert!(sealed.open("correct horse".into()).unwrap() == entries);
+        assert!(matches!(
+            sealed.open("another horse".into()),
+            Err(BackupFileError::WrongPassphrase)
+        ));
 
         for at in 0..file.len() {
             let mut changed = file.clone();

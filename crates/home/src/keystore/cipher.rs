@@ -130,9 +130,8 @@ impl RecordCipher {
                     .map_err(unusable_secret)?;
                 key
             }
-            SecretKind::Passphrase => {
-                stretch_passphrase(passphrase_line(secret)?, salt).map_err(unusable_secret)?
-            }
+            SecretKind::Passphrase => stretch_passphrase(passphrase_line(secret)?.into(), salt)
+                .map_err(unusable_secret)?,
         };
         Ok(Self(ChaCha20Poly1305::new((&*key).into())))
     }

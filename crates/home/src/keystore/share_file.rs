@@ -35,9 +35,23 @@ const NONCE_BYTES: usize = 12;
 const TAG_BYTES: usize = 16;
 const CHECKSUM_BYTES: usize = 32;
 /// The memory cost of Argon2id: 64 MiB.
-const MEMORY_KIB: u32 = 64 << 10;
+pub const KDF_MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
+
+/// A passphrase, and the memory cost of deriving a key from it. No file stores that cost, so only
+/// the simulation passes another than [`KDF_MEMORY_KIB`].
+#[derive(Clone, Copy)]
+pub struct Passphrase<'p> {
+    pub text: &'p str,
+    pub memory_kib: u32,
+}
+
+impl<'p> From<&'p str> for Passphrase<'p> {
+    fn from(text: &'p str) -> Self {
+        Self { text, memory_kib: KDF_MEMORY_KIB }
+    }
+}
 
 /// An attacker who has the file can guess passphrases offline, without limit.
 pub const MIN_PASSPHRASE_CHARS: usize = 8;
@@ -106,12 +120,13 @@ pub fn check_passphrase(passphrase: &str) -> Result<(), ShareFileError> {
     }
 }
 
-pub fn seal_share(
+pub fn seal_share<'p>(
     head: &ShareHead,
     contents: &[ShareContent],
-    passphrase: &str,
+    passphrase: impl Into<Passphrase<'p>>,
 ) -> Result<Vec<u8>, ShareFileError> {
-    check_passphrase(passphrase)?;
+    let passphrase = passphrase.into();
+    check_passphrase(passphrase.text)?;
 
     let mut salt = [0; SALT_BYTES];
     let mut nonce = [0; NONCE_BYTES];
@@ -139,16 +154,17 @@ pub fn read_head(file: &[u8]) -> Result<ShareHead, ShareFileError> {
     parse(file).map(|parts| parts.head)
 }
 
-pub fn open_share(
+pub fn open_share<'p>(
     file: &[u8],
-    passphrase: &str,
+    passphrase: impl Into<Passphrase<'p>>,
 ) -> Result<(ShareHead, Vec<ShareContent>), ShareFileError> {
-    let parts = parse(file)?;
+    let (parts, passphrase) = (parse(file)?, passphrase.into());
     let content = match unseal(&parts, passphrase) {
         // Some files were encrypted with a passphrase that included the byte-order mark of the
         // passphrase file.
         Err(ShareFileError::Passphrase) => {
-            unseal(&parts, &Zeroizing::new(format!("\u{feff}{passphrase}")))
+            let text = &Zeroizing::new(format!("\u{feff}{}", passphrase.text));
+            unseal(&parts, Passphrase { text, ..passphrase })
         }
         unsealed => unsealed,
     }?;
@@ -158,7 +174,10 @@ pub fn open_share(
     Ok((parts.head, contents))
 }
 
-fn unseal(parts: &Parts<'_>, passphrase: &str) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
+fn unseal(
+    parts: &Parts<'_>,
+    passphrase: Passphrase<'_>,
+) -> Result<Zeroizing<Vec<u8>>, ShareFileError> {
     let mut content = Zeroizing::new(parts.sealed.to_vec());
     let cipher = cipher(passphrase, &parts.salt)?;
     cipher
@@ -238,20 +257,23 @@ fn split_body(body: &[u8]) -> Option<Parts<'_>> {
     })
 }
 
-pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
+pub(super) fn cipher(
+    passphrase: Passphrase<'_>,
+    salt: &[u8],
+) -> Result<ChaCha20Poly1305, ShareFileError> {
     Ok(ChaCha20Poly1305::new((&*stretch_passphrase(passphrase, salt)?).into()))
 }
 
 /// Derives a key with a memory-hard function, so that passphrases cannot be guessed quickly.
 pub(super) fn stretch_passphrase(
-    passphrase: &str,
+    Passphrase { text, memory_kib }: Passphrase<'_>,
     salt: &[u8],
 ) -> Result<Zeroizing<[u8; 32]>, ShareFileError> {
     let params =
-        Params::new(MEMORY_KIB, PASSES, LANES, Some(32)).map_err(ShareFileError::Derive)?;
+        Params::new(memory_kib, PASSES, LANES, Some(32)).map_err(ShareFileError::Derive)?;
     let mut key = Zeroizing::new([0; 32]);
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(passphrase.as_bytes(), salt, key.as_mut_slice())
+        .hash_password_into(text.as_bytes(), salt, key.as_mut_slice())
         .map_err(ShareFileError::Derive)?;
     Ok(key)
 }
@@ -378,7 +400,8 @@ mod tests {
 
     #[test]
     fn share_file_sealed_with_a_bom_in_the_passphrase_opens_without_it() {
-        let file = seal_share(&head(), &[content()], &format!("\u{feff}{PASSPHRASE}")).unwrap();
+        let file =
+            seal_share(&head(), &[content()], format!("\u{feff}{PASSPHRASE}").as_str()).unwrap();
         assert_eq!(open_share(&file, PASSPHRASE).unwrap().0, head());
     }
 

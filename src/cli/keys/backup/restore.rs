@@ -14,7 +14,7 @@ use cosigner_home::commands::backup::{OpenedBackup, external_requirements, inval
 use cosigner_home::commands::provision::check_home_unused;
 use cosigner_home::commands::rotation::current_identity;
 use cosigner_home::config::{CosignerSettings, Overrides};
-use cosigner_home::keystore::{BackupFileError, MAX_BACKUP_BYTES};
+use cosigner_home::keystore::{BackupFileError, KDF_MEMORY_KIB, MAX_BACKUP_BYTES};
 use cosigner_home::load::known_members;
 use cosigner_monitor::{Inventory, InventoryChanges};
 use zeroize::Zeroizing;
@@ -128,7 +128,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
 fn read_file(args: &Args) -> Result<OpenedBackup<BackupRecord>, Failure> {
     let source = args.file.display().to_string();
     let backup = read_all(&source, File::open(&args.file), MAX_BACKUP_BYTES)?;
-    OpenedBackup::decrypt(&source, &backup, || args.passphrase.read_existing())
+    OpenedBackup::decrypt(&source, &backup, KDF_MEMORY_KIB, || args.passphrase.read_existing())
 }
 
 /// Reads the confirmation, the passphrase and the backup from standard input, which is the only
@@ -146,12 +146,16 @@ fn read_piped(args: &Args) -> Result<OpenedBackup<BackupRecord>, Failure> {
         )));
     };
     if args.passphrase.has_file() {
-        return OpenedBackup::decrypt(SOURCE, rest, || args.passphrase.read_existing());
+        return OpenedBackup::decrypt(SOURCE, rest, KDF_MEMORY_KIB, || {
+            args.passphrase.read_existing()
+        });
     }
 
     let (passphrase, backup) = split_line(rest)
         .ok_or_else(|| invalid_backup(SOURCE, "the second line must be the passphrase"))?;
-    OpenedBackup::decrypt(SOURCE, backup, || Ok(Zeroizing::new(passphrase.to_owned())))
+    OpenedBackup::decrypt(SOURCE, backup, KDF_MEMORY_KIB, || {
+        Ok(Zeroizing::new(passphrase.to_owned()))
+    })
 }
 
 /// Returns the first line as text, and the bytes that follow it.

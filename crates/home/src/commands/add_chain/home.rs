@@ -71,8 +71,7 @@ pub(crate) struct Change<'h> {
 
 impl LockedHome {
     /// Locks a home directory and reads it as `start` would.
-    pub(crate) fn lock(path: &Path) -> Result<Self, Failure> {
-        let home = Home::new(path);
+    pub(crate) fn lock(home: Home) -> Result<Self, Failure> {
         let locked_state = lock_state(&home).map_err(|error| match error {
             // A standalone signer cannot open its key. Report a refusal instead of a failure that
             // may be transient, because a retry could not add a chain here either.
@@ -125,7 +124,7 @@ impl LockedHome {
                     file.display()
                 )));
             }
-            Self::lock(path)
+            Self::lock(Home::new(path))
         };
         paths.iter().map(lock_one).collect()
     }

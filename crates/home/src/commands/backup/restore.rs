@@ -26,7 +26,9 @@ use crate::commands::provision::{
 use crate::config::Overrides;
 use crate::directory::Home;
 use crate::failure::Failure;
-use crate::keystore::{BackupEntry, BackupFileError, EntryKind, SealedBackup, StoredKeys};
+use crate::keystore::{
+    BackupEntry, BackupFileError, EntryKind, Passphrase, SealedBackup, StoredKeys,
+};
 
 /// A decrypted backup. `R` is the record that [`super::write_backup`] has put in its manifest.
 pub struct OpenedBackup<R> {
@@ -45,11 +47,13 @@ impl<R: DeserializeOwned> OpenedBackup<R> {
     pub fn decrypt(
         source: &str,
         backup: &[u8],
+        memory_kib: u32,
         passphrase: impl FnOnce() -> Result<Zeroizing<String>, Failure>,
     ) -> Result<Self, Failure> {
         let sealed = SealedBackup::parse(backup).map_err(|error| invalid_backup(source, error))?;
+        let passphrase = Passphrase { text: &passphrase()?, memory_kib };
         #[expect(clippy::disallowed_methods, reason = "secret exit: a restore")]
-        let entries = sealed.open(&passphrase()?).map_err(|error| invalid_backup(source, error))?;
+        let entries = sealed.open(passphrase).map_err(|error| invalid_backup(source, error))?;
 
         let manifest = entries.iter().find(|entry| entry.kind == EntryKind::Manifest);
         let manifest = manifest.and_then(|entry| serde_json::from_slice(&entry.value).ok());

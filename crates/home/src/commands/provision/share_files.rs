@@ -90,7 +90,7 @@ impl ShareFiles<'_> {
             let chain = key.chain().clone();
             let head =
                 ShareHead { member, members: next.members_hash(), serial: next.serial(), chain };
-            let file = seal_share(&head, contents, &passphrase)
+            let file = seal_share(&head, contents, passphrase.as_str())
                 .map_err(|error| Failure::failed(format!("{}: {error}", out.display())))?;
             write_file(&staged.unfinished.join(share_file_name(member)), file)?;
         }
@@ -116,7 +116,7 @@ fn has_file(
     let path = out.join(share_file_name(member));
     let file = File::open(&path).and_then(|file| read_up_to(file, MAX_SHARE_FILE_BYTES));
     #[expect(clippy::disallowed_methods, reason = "secret exit: only compared")]
-    let opened = file.ok().flatten().and_then(|file| open_share(&file, passphrase).ok());
+    let opened = file.ok().flatten().and_then(|file| open_share(&file, passphrase.as_str()).ok());
     let Some((head, contents)) = opened else { return false };
     let list = contents.first().and_then(|first| parse_cluster(&first.list, &path).ok());
 

@@ -107,7 +107,7 @@ pub fn export_share(
     };
     let is_current = |file: &[u8]| {
         #[expect(clippy::disallowed_methods, reason = "secret exit: only compared")]
-        open_share(file, &passphrase).is_ok_and(|(found, stored)| {
+        open_share(file, passphrase.as_str()).is_ok_and(|(found, stored)| {
             found == head
                 && stored.iter().all(|stored| {
                     stored.share == content.share && stored.settings == content.settings
@@ -117,7 +117,7 @@ pub fn export_share(
     if output.is_written(MAX_SHARE_FILE_BYTES, is_current)? {
         return Ok(None);
     }
-    let file = seal_share(&head, &[content], &passphrase)
+    let file = seal_share(&head, &[content], passphrase.as_str())
         .map_err(|error| share_file_failure(out, &error))?;
     output.write(&file)?;
     Ok(Some(locked.me))
@@ -129,7 +129,7 @@ fn no_share(chain: &ChainId, detail: &str) -> Failure {
 
 /// Locks the home directory and checks that it has a share for the chain.
 fn prepare(home: &Home, chain: &ChainId) -> Result<LockedHome, Failure> {
-    let locked = LockedHome::lock(home.root())?;
+    let locked = LockedHome::lock(home.clone())?;
     let cluster_key = locked.list.keys().get(chain);
     let cluster_key =
         cluster_key.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;

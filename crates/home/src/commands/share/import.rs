@@ -23,7 +23,7 @@ use crate::commands::hooks::{Hooks, ReadPassphrase};
 use crate::config::{parse_cluster, with_first_id, with_required_settings, with_rpc};
 use crate::directory::Home;
 use crate::failure::Failure;
-use crate::keystore::{MAX_SHARE_FILE_BYTES, ShareHead, open_share, read_head};
+use crate::keystore::{MAX_SHARE_FILE_BYTES, Passphrase, ShareHead, open_share, read_head};
 use crate::load::KnownMembers;
 use crate::settings::AddedChain;
 
@@ -74,9 +74,10 @@ fn open(
     // Check the unauthenticated header first, so that a wrong file fails before the passphrase
     // prompt.
     check(&read_head(&file).map_err(refused)?)?;
-    let passphrase = (import.passphrase)()?;
+    let text = &(import.passphrase)()?;
+    let passphrase = Passphrase { text, memory_kib: import.hooks.kdf_memory_kib };
     #[expect(clippy::disallowed_methods, reason = "secret exit: an import")]
-    let (head, contents) = open_share(&file, &passphrase).map_err(refused)?;
+    let (head, contents) = open_share(&file, passphrase).map_err(refused)?;
     check(&head)?;
 
     let inconsistent = |problem| {
@@ -223,7 +224,7 @@ pub fn import_while_stopped(
     import: &ShareImport<'_>,
     origin: Option<KeyOrigin>,
 ) -> Result<Vec<ImportedShare>, Failure> {
-    let locked = LockedHome::lock(home.root())?;
+    let locked = LockedHome::lock(home.clone())?;
     let check = |head: &ShareHead| check_member(&locked.list, locked.me, head, import.file);
     let mut file = open(import, check)?;
 
@@ -256,7 +257,7 @@ pub fn import_while_stopped(
     // Each addition builds on the files that the previous one has written.
     let mut imported = Vec::new();
     for share in &file.shares {
-        let locked = LockedHome::lock(home.root())?;
+        let locked = LockedHome::lock(home.clone())?;
         write_all(&[plan(&locked, &file, share, import.watermark, origin)?], import.hooks)?;
         let ClusterKey { chain, public_key, .. } = &share.key;
         let watermark = peek(&home.watermarks(), chain, &public_key.id())?.record.hrs();

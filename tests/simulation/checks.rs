@@ -41,7 +41,7 @@ impl World {
         });
 
         if release.chain != chain().as_str() {
-            return self.check_consumer_release(pid, release);
+            return self.check_release_of_added_chain(pid, release);
         }
 
         let place = (release.session.as_str(), release.set);

@@ -32,13 +32,25 @@ pub struct HandOver {
 }
 
 impl World {
-    /// Stops a member, runs a command that may crash, and queues the next start. Returns the result
-    /// of a command that has succeeded.
-    fn run_stopped<T>(
+    /// Like [`Self::run_on_home`], for a `state` command.
+    pub fn run_stopped<T>(
         &mut self,
         member: MemberId,
         name: &str,
         command: impl FnOnce(StoppedHome<'_>) -> Result<T, Failure>,
+    ) -> Option<T> {
+        self.run_on_home(member, name, |home| {
+            command(stopped_home(home, &lock_state(home)?, HOOKS.note))
+        })
+    }
+
+    /// Stops a member, runs a command that may crash, and queues the next start. Returns the result
+    /// of a command that has succeeded.
+    pub fn run_on_home<T>(
+        &mut self,
+        member: MemberId,
+        name: &str,
+        command: impl FnOnce(&cosigner_home::Home) -> Result<T, Failure>,
     ) -> Option<T> {
         let seat = self.own_seat(member);
         self.stop(seat);
@@ -49,8 +61,7 @@ impl World {
         let (before, old_record) = (self.image_for_probe(seat), record(self));
         let (home, crash) =
             (self.home_at(seat).dir.clone(), self.draw_crash(MAX_WRITES_OF_A_COMMAND));
-        let run = || command(stopped_home(&home, &lock_state(&home)?, HOOKS.note));
-        let result = attempt(crash, run).result;
+        let result = attempt(crash, || command(&home)).result;
 
         self.trace.log(self.now, NO_PROCESS, || {
             let outcome = match &result {
@@ -73,7 +84,7 @@ impl World {
     }
 
     /// Kills the seat's process, if any, without a power cut, and queues the next start.
-    fn stop(&mut self, seat: usize) {
+    pub fn stop(&mut self, seat: usize) {
         match self.seats[seat].process {
             Some(pid) => self.kill(pid, false),
             None => self.start_later(seat),
@@ -241,7 +252,7 @@ impl World {
         let seat = self.own_seat(member);
         self.stop(seat);
         self.allow_state_recovery(seat);
-        self.home_of(member).remove_chain();
+        self.home_of(member).remove_chain(chain());
         self.stats.removed_chains += 1;
         self.trace.log(self.now, 0, || format!("member {member} leaves the chain out"));
         true

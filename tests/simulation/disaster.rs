@@ -24,7 +24,6 @@ use super::keys::{chain, identity, new_identity};
 use super::plan::{FaultKind, SECOND};
 use super::playbook::{is_done, request};
 use super::rollbacks::{Act, DiskHistory};
-use super::setup::chain_table;
 use super::tasks::WorldHandle;
 use super::validators::{Purpose, prevote};
 use super::world::{NO_PROCESS, Violation, World};
@@ -52,11 +51,14 @@ impl World {
         self.cancel_starts();
         let Some(participants) = self.destroy_machines() else { return Ok(()) };
 
-        let plan = self.recover_cluster(participants).map_err(|error| Violation {
+        let plan = self.recover_cluster(participants, false).map_err(|error| Violation {
             property: format!("a threshold of shares can be recovered: {error}"),
             hrs: None,
         })?;
-        let (participants, key) = (plan.participants(), plan.keys[0].clone());
+        let (participants, key) = (
+            plan.participants(),
+            plan.keys.iter().find(|key| key.chain == *chain()).unwrap().clone(),
+        );
         self.trace.log(self.now, NO_PROCESS, || format!("{participants:?} recover {key:?}"));
         participants.iter().for_each(|member| self.start_recovered(*member, &key));
         self.validators.leader = Some(self.rng.pick(&Vec::from_iter(participants.clone())));
@@ -145,7 +147,11 @@ impl World {
 
     /// Runs `state recover-cluster` on these members, until no crash interrupts it. A member whose
     /// newer shares are of no use is destroyed, because it has no other key.
-    fn recover_cluster(&mut self, mut members: BTreeSet<MemberId>) -> Result<Plan, String> {
+    pub fn recover_cluster(
+        &mut self,
+        mut members: BTreeSet<MemberId>,
+        drops_unmatched: bool,
+    ) -> Result<Plan, String> {
         let destroyed = &self.plan.members() - &members;
         let homes = Vec::from_iter(members.iter().map(|id| (*id, self.home_of(*id).dir.clone())));
         let locks = Vec::from_iter(homes.iter().map(|(_, home)| lock_state(home).unwrap()));
@@ -153,7 +159,8 @@ impl World {
         let mut participants = BTreeMap::new();
         for ((member, home), locked) in homes.iter().zip(&locks) {
             let next_identity = new_identity(&mut self.rng);
-            let prepared = Participant::prepare(home, locked, &destroyed, false, next_identity);
+            let prepared =
+                Participant::prepare(home, locked, &destroyed, drops_unmatched, next_identity);
             participants.insert(*member, prepared.map_err(|error| error.to_string())?);
         }
 
@@ -175,7 +182,7 @@ impl World {
             is_complete &= plan.as_ref().is_some_and(|plan| self.write_plan(member, own, plan));
         }
         drop(locks);
-        if is_complete { Ok(plan.unwrap()) } else { self.recover_cluster(members) }
+        if is_complete { Ok(plan.unwrap()) } else { self.recover_cluster(members, drops_unmatched) }
     }
 
     /// Returns `false` if the command has crashed.
@@ -205,12 +212,16 @@ impl World {
         let seat = self.own_seat(member);
         if key.share_of(member) == ShareState::Current {
             // The operator adds a removed chain to the settings again.
-            self.home_at(seat).add_chain(&chain_table(chain(), &self.initial_key));
+            self.home_at(seat).add_chain(&key.chain, &self.initial_key);
         }
+        self.start_after_recovery(seat);
+    }
 
+    pub fn start_after_recovery(&mut self, seat: usize) {
         self.homes[self.seats[seat].home].history = DiskHistory::default();
         self.note_act(seat, Act::Uncounted, None);
-        self.expect_state_current(seat, Some(true));
+        // A boot record in another place may know a chain that no restored disk has.
+        self.expect_state_current(seat, (self.plan.rates.other_launcher == 0).then_some(true));
         self.start_later(seat);
     }
 

@@ -80,7 +80,7 @@ impl World {
     }
 
     fn execute_effect(&mut self, pid: Pid, effect: Effect) {
-        let Some(effect) = self.execute_consumer_effect(pid, effect) else { return };
+        let Some(effect) = self.execute_chain_effect(pid, effect) else { return };
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
             Effect::Send { link, message } => self.send(pid, link, message),

@@ -71,7 +71,8 @@ impl World {
             FaultKind::Reshare
             | FaultKind::HolderChanges
             | FaultKind::OldSigner
-            | FaultKind::Playbook => {}
+            | FaultKind::Playbook
+            | FaultKind::Operations => {}
             FaultKind::InjectMessages => self.send_malicious_message(),
             FaultKind::Raise => self.raise(),
             FaultKind::TrustDisk => self.trust_disk(),

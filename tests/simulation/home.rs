@@ -6,19 +6,18 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cosigner::types::{Cluster, KeyId, MemberId};
+use cosigner::types::{ChainId, Cluster, KeyId, MemberId};
 use cosigner::watermark::{self, Opened, Record, SLOT_BYTES, Stored, WatermarkFile, file_name};
 use cosigner_engine::custody::Generation;
 use cosigner_home::config::{with_tables, without_chain};
+use cosigner_home::keystore::StoredKeys;
 use cosigner_home::load::generation_of;
 
 use super::image::{Image, write_private};
-use super::keys::chain;
+use super::keys::{InitialKey, chain};
 use super::machine::Machine;
 use super::rollbacks::DiskHistory;
-
-/// Stands for the files of a renamed chain, for which no engine signs.
-const RENAME_MARKER: &str = "renamed";
+use super::setup::chain_table;
 
 pub struct Home {
     pub member: MemberId,
@@ -61,9 +60,14 @@ impl Home {
         }
     }
 
-    /// Reads the watermark file. Returns `None` if it is missing or unreadable.
+    /// Reads the first chain's watermark file.
     pub fn watermark(&self) -> Option<Stored> {
-        watermark::peek(&self.dir.watermarks(), chain(), &self.key).ok()
+        self.watermark_of(chain())
+    }
+
+    /// Returns `None` if the file is missing or unreadable.
+    pub fn watermark_of(&self, chain: &ChainId) -> Option<Stored> {
+        watermark::peek(&self.dir.watermarks(), chain, &self.key).ok()
     }
 
     /// Whatever can be read of the watermark, while no process has it open.
@@ -97,36 +101,42 @@ impl Home {
         self.cluster().and_then(holders).unwrap_or_default()
     }
 
+    /// Whether the member list has a key for the chain, and the keystore has any share that it needs.
+    pub fn has_key(&self, chain: &ChainId) -> bool {
+        let list = self.cluster().unwrap();
+        let has_share =
+            || StoredKeys::of(&self.dir).unwrap().read(None).unwrap().keys(&list, [chain]).is_ok();
+        list.keys().get(chain).is_some_and(|key| key.threshold.is_none() || has_share())
+    }
+
     /// Whether the settings have the chain, although the member no longer has a share of it.
     pub fn has_left(&self) -> bool {
         let holders = self.holders();
         self.is_chain_configured() && !holders.is_empty() && !holders.contains(&self.member)
     }
 
-    /// Whether `cosigner.toml` lists the chain, so that the next start serves it.
+    /// Whether `cosigner.toml` lists the first chain, so that the next start serves it.
     pub fn is_chain_configured(&self) -> bool {
-        self.dir.settings_text().unwrap().contains(&format!("\nid = \"{}\"", chain()))
+        self.is_configured(chain())
     }
 
-    pub fn remove_chain(&self) {
-        let text = without_chain(&self.dir.settings_text().unwrap(), chain()).unwrap();
+    pub fn is_configured(&self, chain: &ChainId) -> bool {
+        self.dir.settings_text().unwrap().contains(&format!(
+            "
+id = \"{chain}\""
+        ))
+    }
+
+    pub fn remove_chain(&self, chain: &ChainId) {
+        let text = without_chain(&self.dir.settings_text().unwrap(), chain).unwrap();
         write_private(&self.dir.cosigner_toml(), text.as_bytes());
     }
 
-    /// Appends the chain's table to `cosigner.toml`, unless it is there.
-    pub fn add_chain(&self, table: &str) {
-        if !self.is_chain_configured() {
-            let text = with_tables(&self.dir.settings_text().unwrap(), table);
+    /// Appends a chain's table to `cosigner.toml`, unless it is there.
+    pub fn add_chain(&self, chain: &ChainId, key: &InitialKey) {
+        if !self.is_configured(chain) {
+            let text = with_tables(&self.dir.settings_text().unwrap(), &chain_table(chain, key));
             write_private(&self.dir.cosigner_toml(), text.as_bytes());
         }
-    }
-
-    /// Whether `chain rename` has added a second chain ID.
-    pub fn has_new_id(&self) -> bool {
-        self.dir.root().join(RENAME_MARKER).exists()
-    }
-
-    pub fn add_new_id(&self) {
-        write_private(&self.dir.root().join(RENAME_MARKER), &[]);
     }
 }

@@ -1,38 +1,44 @@
 //! Runs the real `key_state::KeyKeeper` in a simulated process. Mirrors
 //! `cosigner_daemon::key_state`.
 //!
-//! The simulated RPC shows only the cluster's own votes, so no safety check of the simulation can
-//! pass just because a command has seen the other signer.
+//! Outside the general operator's schedules, the RPC shows only the cluster's own votes. No safety
+//! check can then pass just because a command has seen the other signer.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use cosigner::privval::Fields;
-use cosigner::types::{ChainId, Height, Hrs, MemberId, Threshold, UnixMillis};
+use cosigner::types::{ChainId, ClusterKey, Height, Hrs, MemberId, UnixMillis};
 use cosigner::watermark::ledger::Binding;
 use cosigner::watermark::{KeyState, Record};
-use cosigner_core::added_key::AddedBy;
+use cosigner_core::added_key::{AddedBy, Admission};
+use cosigner_daemon::parts::{RunningHome, renamed_key, settings_after_rename};
 use cosigner_engine::call::{CallError, Incoming};
 use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
-use cosigner_engine::custody::{Bytes, Form, Rename};
+use cosigner_engine::custody::{Bytes, Form, Rename, ShareStore as _};
 use cosigner_engine::key_state::{
     ChainFacts, ChainRpc, ExportedKey, HomeFiles, Host, KeyKeeper, ProvenKey, RenamePlan,
     VoteEvidence,
 };
-use cosigner_engine::signing::{ChainSnapshot, CommandError, Engine, KeyCommand, Snapshot};
+use cosigner_engine::signing::{CommandError, Engine, KeyCommand, Snapshot};
+use cosigner_home::addition::Arrival;
+use cosigner_home::config::Overrides;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use serde_json::value::to_raw_value;
 use tokio::sync::{Notify, oneshot};
 
+use super::chains::ChainNode;
 use super::home::Home;
 use super::key_commands::CommandReply;
 use super::keys::chain;
 use super::peer_calls::call_peer;
-use super::plan::{MS, Micros};
+use super::plan::{FaultKind, MS, Micros};
 use super::random::Rng;
+use super::share_maker::ShareMaker;
 use super::tasks::WorldHandle;
 use super::world::{Pid, Process, World};
 
@@ -44,14 +50,13 @@ pub fn new_id() -> ChainId {
 pub struct RunningKeeper {
     pub keeper: Arc<KeyKeeper>,
     shared: Arc<Shared>,
-    state: Option<KeyState>,
-    serves_new_id: bool,
+    states: BTreeMap<ChainId, Option<KeyState>>,
 }
 
 #[derive(Default)]
 struct Shared {
     /// The commands that the engine gets before it answers the next query.
-    queued: Mutex<Vec<(KeyCommand, CommandReply)>>,
+    queued: Mutex<Vec<(ChainId, KeyCommand, CommandReply)>>,
     key_change: Notify,
     is_reload_pending: AtomicBool,
 }
@@ -59,18 +64,22 @@ struct Shared {
 struct SimulatedHost {
     pid: Pid,
     home: usize,
+    has_modelled_chains: bool,
     peers: Vec<MemberId>,
     /// Both clocks at virtual time 0.
     start: (Instant, UnixMillis),
     shared: Arc<Shared>,
+    shares: Arc<ShareMaker>,
     handle: WorldHandle,
 }
 
 impl RunningKeeper {
     pub fn observe(&mut self, engine: &Engine<Rng>) {
-        let state = engine.proven_record(chain()).map(Record::state);
-        if std::mem::replace(&mut self.state, state) != state {
-            self.shared.key_change.notify_one();
+        for (chain, known) in &mut self.states {
+            let state = engine.proven_record(chain).map(Record::state);
+            if std::mem::replace(known, state) != state {
+                self.shared.key_change.notify_one();
+            }
         }
     }
 
@@ -80,31 +89,54 @@ impl RunningKeeper {
 }
 
 impl World {
-    pub fn key_keeper(&self, pid: Pid, seat: usize, has_chain_loaded: bool) -> RunningKeeper {
+    pub fn key_keeper(
+        &self,
+        pid: Pid,
+        seat: usize,
+        records: &BTreeMap<ChainId, Option<Record>>,
+        shares: &Arc<ShareMaker>,
+    ) -> RunningKeeper {
         let (me, home) = (self.seats[seat].member, self.seats[seat].home);
         let shared = Arc::<Shared>::default();
         let host = SimulatedHost {
             pid,
             home,
+            has_modelled_chains: self.has_fault(FaultKind::Operations),
             peers: self.plan.members().into_iter().filter(|member| *member != me).collect(),
             start: (self.base, UnixMillis(self.wall(seat).0 - self.now / MS)),
             shared: Arc::clone(&shared),
+            shares: Arc::clone(shares),
             handle: self.tasks.handle.clone(),
         };
 
-        let served = has_chain_loaded.then_some((chain(), &self.initial_key.key.public_key, None));
+        let key = &self.initial_key.key.public_key;
+        let served = records.iter().map(|(chain, record)| (chain, key, record.as_ref()));
         let keeper = Arc::new(KeyKeeper::new(me, Box::new(host), served));
-        RunningKeeper { keeper, shared, state: None, serves_new_id: self.homes[home].has_new_id() }
+        RunningKeeper {
+            keeper,
+            shared,
+            states: records.keys().map(|chain| (chain.clone(), None)).collect(),
+        }
     }
 
     /// Returns the process, unless it has died of a command's effects.
     fn deliver_queued_commands(&mut self, pid: Pid) -> Option<&Process> {
         let queued = std::mem::take(&mut *self.processes[&pid].keys.shared.queued.lock().unwrap());
-        for (command, reply) in queued {
-            self.trace.log(self.now, pid, || format!("executes {command:?}"));
-            self.command(pid, command, reply);
+        for (chain, command, reply) in queued {
+            self.trace.log(self.now, pid, || format!("executes {command:?} on {chain}"));
+            self.command(pid, chain, command, reply);
         }
         self.processes.get(&pid)
+    }
+
+    /// Reloads each process whose settings have a chain that it does not serve.
+    pub fn reload_where_due(&mut self) {
+        let is_due = |own: &&Process| {
+            let settings = self.home_at(own.seat).dir.settings(&Overrides::default()).unwrap();
+            settings.chains.iter().any(|chain| !own.serves(&chain.id))
+        };
+        let due: Vec<Pid> = self.processes.values().filter(is_due).map(|own| own.pid).collect();
+        due.into_iter().for_each(|pid| self.reload(pid));
     }
 
     fn reload(&mut self, pid: Pid) {
@@ -119,13 +151,42 @@ fn micros(duration: Duration) -> Micros {
 }
 
 impl SimulatedHost {
-    async fn query<T: Send + 'static>(&self, read: fn(&Process) -> T) -> T {
+    async fn plan(
+        &self,
+        rename: &Rename,
+        by: AddedBy,
+    ) -> Result<(RenamePlan, ClusterKey), CallError> {
+        let store = self.shares.share_store();
+        let states = [store.local_state(&rename.from).await?, store.local_state(&rename.to).await?];
+
+        let rename = rename.clone();
+        let plan = move |RunningHome { home, .. }: &RunningHome| {
+            let text = home.settings_text()?;
+            let is_added =
+                settings_after_rename(home, &text, &Overrides::default(), &rename)?.is_none();
+            let (key, threshold, setup) = renamed_key(states, &rename, is_added)?;
+
+            let arrival = Arrival::running(&rename.to, key.public_key.id(), by);
+            let origin = Arrival { renamed_from: Some(&rename.from), ..arrival }.admit(home);
+            let origin = origin.map(Admission::origin).map_err(|error| error.to_string());
+            Ok((RenamePlan { is_added, threshold, setup, origin }, key))
+        };
+        store.with_home(plan).await
+    }
+
+    async fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Process) -> T + Send + 'static,
+    ) -> T {
         let pid = self.pid;
         // The tasks of a dead process are never polled again.
         self.handle.with(move |world| world.deliver_queued_commands(pid).map(read)).await.unwrap()
     }
 
-    async fn with_files<T: Send + 'static>(&self, access: fn(&Home) -> T) -> T {
+    async fn with_files<T: Send + 'static>(
+        &self,
+        access: impl FnOnce(&Home) -> T + Send + 'static,
+    ) -> T {
         let home = self.home;
         self.handle.with(move |world| access(&world.homes[home])).await
     }
@@ -146,16 +207,14 @@ impl Host for SimulatedHost {
     }
 
     async fn snapshot(&self) -> Result<Snapshot, CallError> {
-        let (mut snapshot, serves_new_id) =
-            self.query(|own| (own.engine.snapshot(), own.keys.serves_new_id)).await;
-        snapshot.chains.extend(serves_new_id.then(|| (new_id(), ChainSnapshot::default())));
-        Ok(snapshot)
+        Ok(self.query(|own| own.engine.snapshot()).await)
     }
 
-    async fn proven_key(&self, _: &ChainId) -> Option<ProvenKey> {
-        self.query(|Process { engine, .. }| {
-            let record = engine.proven_record(chain())?.clone();
-            Some(ProvenKey { record, is_signing: engine.can_take_part(chain()) })
+    async fn proven_key(&self, chain: &ChainId) -> Option<ProvenKey> {
+        let chain = chain.clone();
+        self.query(move |Process { engine, .. }| {
+            let record = engine.proven_record(&chain)?.clone();
+            Some(ProvenKey { record, is_signing: engine.can_take_part(&chain) })
         })
         .await
     }
@@ -166,11 +225,11 @@ impl Host for SimulatedHost {
 
     fn queue(
         &self,
-        _: &ChainId,
+        chain: &ChainId,
         command: KeyCommand,
     ) -> BoxFuture<'static, Result<Record, CallError>> {
         let (pid, (reply, result)) = (self.pid, oneshot::channel());
-        self.shared.queued.lock().unwrap().push((command, reply));
+        self.shared.queued.lock().unwrap().push((chain.clone(), command, reply));
         self.handle.soon(move |world| _ = world.deliver_queued_commands(pid));
 
         Box::pin(async {
@@ -214,8 +273,17 @@ impl ChainFacts for SimulatedHost {
         None
     }
 
-    fn rpc(&self, _: &ChainId, _: &RpcUrls, _: Duration) -> Result<Box<dyn ChainRpc>, CallError> {
-        Ok(Box::new(self.handle.clone()))
+    fn rpc(
+        &self,
+        chain: &ChainId,
+        _: &RpcUrls,
+        _: Duration,
+    ) -> Result<Box<dyn ChainRpc>, CallError> {
+        if self.has_modelled_chains {
+            Ok(Box::new(ChainNode::new(chain, &self.handle)))
+        } else {
+            Ok(Box::new(self.handle.clone()))
+        }
     }
 }
 
@@ -247,57 +315,55 @@ impl ChainRpc for WorldHandle {
 
 #[async_trait]
 impl HomeFiles for SimulatedHost {
-    async fn is_configured(&self, _: &ChainId) -> bool {
-        self.with_files(Home::is_chain_configured).await
+    async fn is_configured(&self, chain: &ChainId) -> bool {
+        let chain = chain.clone();
+        self.with_files(move |home| home.is_configured(&chain)).await
     }
 
     async fn successor(&self, _: &ChainId) -> Option<ChainId> {
         None
     }
 
-    async fn remove_chain(&self, _: &ChainId) -> Result<(), CallError> {
-        let pid = self.pid;
-        self.with_files(Home::remove_chain).await;
+    async fn remove_chain(&self, chain: &ChainId) -> Result<(), CallError> {
+        let (pid, chain) = (self.pid, chain.clone());
+        self.with_files(move |home| home.remove_chain(&chain)).await;
         self.handle.with(move |world| world.reload(pid)).await;
         Ok(())
     }
 
-    /// No schedule removes a chain while it is handed over.
+    /// An export is not repeated after its chain was removed.
     async fn exported_key(&self, _: &ChainId) -> Option<ExportedKey> {
         None
     }
 
-    async fn plan_rename(&self, _: &Rename, _: AddedBy) -> Result<RenamePlan, CallError> {
-        let setup = self.handle.with(|world| world.plan.key_setup).await;
-        let threshold = Threshold::new(setup.t(), setup.n()).unwrap();
-        Ok(RenamePlan {
-            is_added: self.with_files(Home::has_new_id).await,
-            threshold,
-            setup: [0; 32],
-            origin: Ok(None),
-        })
+    async fn plan_rename(&self, rename: &Rename, by: AddedBy) -> Result<RenamePlan, CallError> {
+        Ok(self.plan(rename, by).await?.0)
     }
 
-    async fn add_renamed(&self, _: &Rename, _: [u8; 32], _: AddedBy) -> Result<bool, CallError> {
-        let add = |home: &Home| {
-            let is_new = !home.has_new_id();
-            home.add_new_id();
-            is_new
+    async fn add_renamed(
+        &self,
+        rename: &Rename,
+        setup: [u8; 32],
+        by: AddedBy,
+    ) -> Result<bool, CallError> {
+        let (plan, key) = self.plan(rename, by).await?;
+        if plan.is_added || plan.setup != setup {
+            return Ok(false);
+        }
+
+        let (store, from, rename) =
+            (self.shares.share_store(), rename.from.clone(), rename.clone());
+        store
+            .change(rename.to.clone(), move |shares, now| shares.copy_key(&from, &key, by, now))
+            .await?;
+        let edit = move |home: &cosigner_home::Home, text: &str| {
+            settings_after_rename(home, text, &Overrides::default(), &rename)
         };
-        Ok(self.with_files(add).await)
+        store.with_home(|home| home.settings.edit(edit)).await.map(|_| true)
     }
 
     async fn serve_new_chains(&self) {
-        self.handle
-            .with(|world| {
-                let is_due = |own: &&Process| {
-                    world.home_at(own.seat).has_new_id() && !own.keys.serves_new_id
-                };
-                let due: Vec<Pid> =
-                    world.processes.values().filter(is_due).map(|own| own.pid).collect();
-                due.into_iter().for_each(|pid| world.reload(pid));
-            })
-            .await;
+        self.handle.with(World::reload_where_due).await;
     }
 
     fn is_reload_pending(&self) -> bool {

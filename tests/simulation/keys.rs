@@ -16,7 +16,6 @@ use ed25519_dalek::{Signer as _, SigningKey};
 use rcgen::{CertificateParams, KeyPair};
 use sha2::{Digest as _, Sha256};
 
-use super::consumer::CONSUMER;
 use super::plan::{KeySetup, Plan};
 use super::random::Rng;
 
@@ -24,15 +23,15 @@ use super::random::Rng;
 #[derive(Clone)]
 pub struct InitialKey {
     pub kind: KeyKind,
-    /// All members, including any that have no share yet, and the key of each chain.
+    /// All members, including any that have no share yet, and the key.
     pub cluster: Cluster,
     /// Empty for a whole key.
     pub shares: Shares,
-    /// The first member's view of the first chain's key.
+    /// The first member's view of the key.
     pub key: Arc<ChainKey>,
 }
 
-type Shares = BTreeMap<(ChainId, MemberId), [u8; 32]>;
+pub type Shares = BTreeMap<MemberId, [u8; 32]>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyKind {
@@ -40,7 +39,6 @@ pub struct KeyKind {
     /// The number of members without a share.
     others: u16,
     is_bls: bool,
-    has_consumer: bool,
 }
 
 const SECRET: [u8; 32] = [3; 32];
@@ -95,12 +93,7 @@ pub fn whole_key_file() -> String {
 
 /// The key of a schedule.
 pub fn initial_key(plan: &Plan) -> InitialKey {
-    let kind = KeyKind {
-        setup: plan.key_setup,
-        others: plan.others,
-        is_bls: plan.is_bls(),
-        has_consumer: plan.has_consumer(),
-    };
+    let kind = KeyKind { setup: plan.key_setup, others: plan.others, is_bls: plan.is_bls() };
     KEYS.lock().unwrap().entry(kind).or_insert_with(|| generate_key(kind)).clone()
 }
 
@@ -111,18 +104,15 @@ fn generate_key(kind: KeyKind) -> InitialKey {
     };
     let members = |n: u16| (1..=u64::from(n)).map(new_member).collect::<Vec<Member>>();
 
-    // A second chain has the same key, but shares of its own.
     let mut cluster = Cluster::new(1, members(kind.setup.n()), Vec::new()).unwrap();
-    let (mut shares, mut rng) = (Shares::new(), Rng::new(7));
-    for chain in [chain()].into_iter().chain(kind.has_consumer.then_some(&*CONSUMER)) {
-        cluster = cluster.with_key(deal(chain, kind, &cluster, &mut shares, &mut rng)).unwrap();
-    }
+    let (listed, shares) = deal(chain(), kind, &cluster, &mut Rng::new(7));
+    cluster = cluster.with_key(listed).unwrap();
     if kind.others > 0 {
         cluster = cluster.with_members(members(kind.setup.n() + kind.others)).unwrap();
     }
 
     let (listed, setup) = (&cluster.keys()[chain()], cluster.key_hash(chain()).unwrap());
-    let key = match shares.get(&(chain().clone(), MemberId::FIRST)) {
+    let key = match shares.get(&MemberId::FIRST) {
         Some(share) => {
             let share = KeyShare::from_bytes(listed.public_key.algorithm(), share).unwrap();
             ChainKey::new(MemberId::FIRST, listed, setup, share)
@@ -139,14 +129,13 @@ fn generate_key(kind: KeyKind) -> InitialKey {
     InitialKey { kind, key: Arc::new(key.unwrap()), cluster, shares }
 }
 
-/// Returns a chain's entry in the member list, and adds its shares.
-fn deal(
+/// Returns a chain's entry in the member list, and its shares. All chains have the same key.
+pub fn deal(
     chain: &ChainId,
     kind: KeyKind,
     cluster: &Cluster,
-    shares: &mut Shares,
     rng: &mut Rng,
-) -> ClusterKey {
+) -> (ClusterKey, Shares) {
     let whole = ClusterKey {
         chain: chain.clone(),
         public_key: PublicKey::ed25519(WHOLE_KEY.verifying_key().to_bytes()),
@@ -154,16 +143,16 @@ fn deal(
         generation: 1,
         verifying_shares: BTreeMap::new(),
     };
-    let KeySetup::Shares(t, n) = kind.setup else { return whole };
+    let KeySetup::Shares(t, n) = kind.setup else { return (whole, Shares::new()) };
 
     let threshold = Threshold::new(t, n).unwrap();
     let algorithm = if kind.is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
     let holders = (threshold, &cluster.members().keys().copied().collect());
     let (public_key, dealt) = split(algorithm, &SECRET, holders, rng, |_, _| ()).unwrap();
-    shares.extend(dealt.iter().map(|(id, share)| ((chain.clone(), *id), *share.to_bytes())));
+    let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
 
     let verifying_shares = dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect();
-    ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..whole }
+    (ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..whole }, shares)
 }
 
 impl InitialKey {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cosigner::frost::HedgeSecret;
 use cosigner::types::{ChainId, PublicKey};
-use cosigner::watermark::{Tag, file_name};
+use cosigner::watermark::{Record, Tag, file_name};
 use cosigner_core::provenance::Hold;
 use cosigner_daemon::parts::{
     KeeperStorage, RunningHome, StartedDisk, StartedMember, WriteQueue, chain_key,
@@ -16,7 +16,7 @@ use cosigner_daemon::parts::{
 };
 use cosigner_engine::protocol::SettledSignature;
 use cosigner_engine::signing::{
-    ChainKey, Engine, InitialChainState, Input, KeyFault, Replica, Signatures, Start,
+    Engine, InitialChainState, Input, KeyFault, Replica, Signatures, Start,
 };
 use cosigner_home::Home;
 use cosigner_home::backend::{Permit, WholeKey};
@@ -39,10 +39,8 @@ pub struct Launched {
     pub running_home: Option<RunningHome>,
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     pub start: Start,
-    /// The key of each served chain.
-    pub keys: BTreeMap<ChainId, Arc<ChainKey>>,
-    /// Whether a served watermark has the approval of a pause, which silences the alerts.
-    pub has_pause_approval: bool,
+    /// The watermark of each served chain, if it could be read.
+    pub records: BTreeMap<ChainId, Option<Record>>,
     /// The first inputs for the engine.
     pub inputs: Vec<Input>,
     pub locks: Locks,
@@ -125,10 +123,8 @@ pub fn launch(
     };
     boot_record_places.save(home);
 
-    let states = || options.chains.iter().map(|(state, _)| state);
-    let keys = states().map(|state| (state.key.chain.clone(), Arc::clone(&state.key))).collect();
-    let has_pause_approval = (states().filter_map(|state| state.record.as_ref()))
-        .any(|record| record.ledger().pause_approval.is_some());
+    let states = options.chains.iter().map(|(state, _)| state);
+    let records = states.map(|state| (state.key.chain.clone(), state.record.clone())).collect();
 
     options.hedge = HedgeSecret::random(&mut rng).unwrap();
     options.session_base = rng.next();
@@ -139,8 +135,7 @@ pub fn launch(
         running_home,
         replica,
         start,
-        keys,
-        has_pause_approval,
+        records,
         inputs,
         locks: Locks {
             _home: lock,

@@ -107,7 +107,6 @@ impl World {
 
     pub fn check_next_seat(&mut self) {
         match self.unchecked_seats.pop_front() {
-            None if self.plan.has_consumer() => self.check_consumer_is_live(),
             None => self.start_node_phase(),
             Some(seat) => {
                 let since = self.now;

@@ -23,10 +23,10 @@
 mod adversary;
 mod availability;
 mod begin;
+mod chains;
 mod checks;
 mod command_line;
 mod commands;
-mod consumer;
 mod crash;
 mod database;
 mod disaster;
@@ -47,6 +47,7 @@ mod network;
 mod node;
 mod node_link;
 mod node_plan;
+mod operations;
 mod operator;
 mod oracle;
 mod peer_calls;
@@ -72,7 +73,7 @@ mod world;
 use std::env;
 
 use crate::disaster::DISASTER_OFFSET;
-use crate::plan::{FIRST_CONSUMER_SEED, FIRST_PLAYBOOK_SEED};
+use crate::plan::{FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED};
 use crate::run::ScheduleResult;
 
 /// The number of schedules if `COSIGNER_SIM_RUNS` is unset. `scripts/test` and `scripts/simulate`
@@ -85,8 +86,8 @@ const PLAYBOOK_COST: u64 = 10;
 /// One disaster is run for this many other schedules.
 const DISASTER_COST: u64 = 4;
 
-/// One schedule with two chains is run for this many other schedules.
-const CONSUMER_COST: u64 = 20;
+/// One schedule with the general operator is run for this many other schedules.
+const OPERATIONS_COST: u64 = 10;
 
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -124,9 +125,9 @@ fn threshold_of_shares_leads_back_to_signing() {
 }
 
 #[test]
-fn two_chains_with_one_key_are_independent() {
-    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(CONSUMER_COST);
-    let first = FIRST_CONSUMER_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+fn no_operator_causes_a_double_sign_or_a_stop() {
+    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(OPERATIONS_COST);
+    let first = FIRST_OPERATIONS_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
     println!("{}", run::run_schedules(first, runs));
 }
 

@@ -8,7 +8,7 @@ use cosigner_engine::signing::Input;
 
 use super::node_plan::one_way;
 use super::plan::{MS, Micros};
-use super::world::{Pid, QueuedEvent, World};
+use super::world::{Pid, Process, QueuedEvent, World};
 
 /// The limit on messages that are kept for replay.
 const MAX_ARCHIVED_MESSAGES: usize = 200;
@@ -32,6 +32,13 @@ pub struct End {
 pub struct Conn {
     pub ends: [End; 2],
     pub is_closed: bool,
+}
+
+/// Whether a process accepts the certificate that a peer shows.
+fn accepts(own: &Process, peer: &Process) -> bool {
+    let [own, peer] = [own, peer].map(|process| &process.disk.keeper.as_ref().unwrap().setup);
+    let shown = peer.rotated.as_ref().unwrap_or(&peer.identity).pin();
+    own.certificates.borrow().accepts(peer.me, shown)
 }
 
 impl World {
@@ -91,6 +98,11 @@ impl World {
             return;
         }
 
+        // Only a restart changes the certificates that a process accepts.
+        let [first, second] = [one, other].map(|pid| &self.processes[&pid]);
+        if !accepts(first, second) || !accepts(second, first) {
+            return;
+        }
         if self.is_blocked(one, other) || self.is_blocked(other, one) {
             let delay = self.rng.between(100, 500) * MS;
             return self.after(delay, QueuedEvent::Redial { one, other });

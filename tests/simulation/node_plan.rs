@@ -54,10 +54,10 @@ impl NodePlan {
             FaultKind::LeaveOut,
             FaultKind::OldSigner,
             FaultKind::Playbook,
+            FaultKind::Operations,
         ];
         let is_suitable = plan.key_setup.n() > 1
             && !plan.is_bls()
-            && !plan.has_consumer()
             && !changes_signers.iter().any(|fault| plan.faults.contains(fault));
         if !is_suitable || !rng.per_mille(200) {
             return None;

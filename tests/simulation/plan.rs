@@ -17,8 +17,8 @@ pub const SECOND: Micros = 1_000_000;
 /// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
 const NORMAL_SKEW_MS: u64 = 10_000_000;
 
-/// The seeds from this one up to the playbooks have a second chain with the same key.
-pub const FIRST_CONSUMER_SEED: u64 = 500_000_000_000;
+/// The seeds from this one up to the playbooks run the general operator.
+pub const FIRST_OPERATIONS_SEED: u64 = 500_000_000_000;
 
 /// All seeds from this one on run a playbook.
 pub const FIRST_PLAYBOOK_SEED: u64 = 1_000_000_000_000;
@@ -82,7 +82,7 @@ pub struct Rates {
     pub die_at_effect: u64,
     /// A start or a command is not launched by systemd, and so has another runtime directory.
     pub other_launcher: u64,
-    /// A start, a planned stop or a command dies between two writes.
+    /// A start or a command dies between two writes.
     pub die_at_start: u64,
     /// A call to the whole key fails or signs the wrong bytes.
     pub bad_key: u64,
@@ -194,6 +194,8 @@ pub enum FaultKind {
     OldSigner,
     /// The operators repeatedly stop the key and let it sign again, on running cosigners.
     Playbook,
+    /// The [general operator](super::operations) runs any command at any time.
+    Operations,
 }
 
 impl Plan {
@@ -221,8 +223,8 @@ impl Plan {
         if seed >= FIRST_PLAYBOOK_SEED {
             return Self::with_playbook(seed, key_setup, rng);
         }
-        if seed >= FIRST_CONSUMER_SEED {
-            return Self::with_consumer(seed, key_setup, rng);
+        if seed >= FIRST_OPERATIONS_SEED {
+            return Self::with_operations(seed, key_setup, rng);
         }
         // Each of these two scenarios takes one seed in twenty. The remainders are arbitrary.
         if key_setup.n() > 1 && seed % 20 == 11 {
@@ -340,22 +342,28 @@ impl Plan {
         }
     }
 
-    /// A cluster with two chains and one key. Only the first chain is reshared.
-    fn with_consumer(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
-        use FaultKind::{HandOver, Reshare};
-        let key_setup = if key_setup.n() > 1 { key_setup } else { KeySetup::Shares(2, 3) };
-        let mut plan = Self::with_same_holders(seed, key_setup, rng);
-        plan.faults.retain(|fault| *fault != HandOver);
-        plan.faults.extend((!key_setup.is_whole() && seed.is_multiple_of(2)).then_some(Reshare));
-        Self { faults_end_at: plan.faults_end_at / 2, ..plan }
+    /// A cluster with the general operator, who has chains and nodes of its own.
+    fn with_operations(seed: u64, key_setup: KeySetup, mut rng: Rng) -> Self {
+        use FaultKind::{
+            BreakLink, Kill, Leader, OneWay, Operations, Partition, PlannedStop, PowerCut,
+        };
+        let key_setup = match key_setup {
+            KeySetup::Whole(1 | 5) | KeySetup::Shares(4, 6) => KeySetup::Shares(2, 3),
+            key_setup => key_setup,
+        };
+
+        let mut faults = vec![Kill, PowerCut, PlannedStop, Partition, OneWay, BreakLink, Leader];
+        faults.retain(|_| rng.per_mille(400));
+        faults.push(Operations);
+
+        let fault_interval = rng.between(1, 8) * SECOND;
+        let plan = Self::with_same_holders(seed, key_setup, rng);
+        let rates = Rates { die_at_effect: 0, lose: 0, ..plan.rates };
+        Self { rates, faults, fault_interval, validators: 0, has_probes: false, ..plan }
     }
 
     pub fn is_standalone(&self) -> bool {
         self.key_setup.n() == 1
-    }
-
-    pub fn has_consumer(&self) -> bool {
-        (FIRST_CONSUMER_SEED..FIRST_PLAYBOOK_SEED).contains(&self.seed)
     }
 
     /// A cluster that hands its key over to another signer.
@@ -368,7 +376,8 @@ impl Plan {
     /// A cluster in which one member removes the chain from its settings, and machines lose power.
     fn with_one_left_out(seed: u64, key_setup: KeySetup, rng: Rng) -> Self {
         let faults = vec![FaultKind::LeaveOut, FaultKind::PowerCut, FaultKind::PowerCutOfAll];
-        Self { faults, ..Self::with_same_holders(seed, key_setup, rng) }
+        let plan = Self::with_same_holders(seed, key_setup, rng);
+        Self { faults, has_probes: true, rates: Rates { die_at_start: 500, ..plan.rates }, ..plan }
     }
 
     /// A cluster that takes a key over from an old signer. If the key is split, its holders also
@@ -414,7 +423,9 @@ impl Plan {
     /// Whether the key is BLS12-381. Rare, because a pairing costs as much as twenty FROST
     /// signatures.
     pub fn is_bls(&self) -> bool {
-        !self.key_setup.is_whole() && self.seed % 25 == 7
+        !self.key_setup.is_whole()
+            && self.seed % 25 == 7
+            && !self.faults.contains(&FaultKind::Operations)
     }
 
     /// Whether the playbook only races commands against each other, on machines that stall.

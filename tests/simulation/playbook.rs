@@ -26,7 +26,6 @@ use super::key_host::new_id;
 use super::keys::chain;
 use super::plan::{MS, Micros, Plan, SECOND};
 use super::random::Rng;
-use super::setup::chain_table;
 use super::tasks::WorldHandle;
 use super::world::{NO_PROCESS, World};
 
@@ -98,7 +97,7 @@ pub fn request(command: &Command, is_interactive: bool) -> Request {
 }
 
 /// The height above which a command has told its operator that another signer may start.
-fn reported_limit(outcome: &Outcome) -> Option<i64> {
+pub fn reported_limit(outcome: &Outcome) -> Option<i64> {
     match outcome.as_ref().ok()? {
         Conclusion::Exported { last, .. } => Some(last.map_or(0, |hrs| hrs.height.get())),
         Conclusion::Changed(text) | Conclusion::Unchanged(text) => {
@@ -191,8 +190,7 @@ impl Playbook {
         self.handle
             .with(|world| {
                 world.oracle.other_signer_above = Some(world.highest_on_disk());
-                let table = chain_table(chain(), &world.initial_key);
-                world.homes.iter().for_each(|home| home.add_chain(&table));
+                world.homes.iter().for_each(|home| home.add_chain(chain(), &world.initial_key));
                 world.pids().into_iter().for_each(|pid| world.kill(pid, false));
             })
             .await;
@@ -354,17 +352,17 @@ pub fn is_done(outcome: &Outcome) -> bool {
 }
 
 impl World {
-    fn pids(&self) -> Vec<super::world::Pid> {
+    pub fn pids(&self) -> Vec<super::world::Pid> {
         self.processes.keys().copied().collect()
     }
 
-    fn calm_down(&mut self) {
+    pub fn calm_down(&mut self) {
         self.playbook = PlaybookState { is_calm: true, drops_calls: false };
         self.heal(&Vec::from_iter(self.blocked.iter().copied()));
     }
 
     /// Whether all cosigners are running, recovered and connected.
-    fn is_settled(&self) -> bool {
+    pub fn is_settled(&self) -> bool {
         let members = self.plan.members();
         self.processes.len() == members.len()
             && self.processes.values().all(|own| {

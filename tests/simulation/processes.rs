@@ -73,7 +73,7 @@ impl World {
         self.check_disk(self.seats[seat].home);
     }
 
-    /// A crash for a start, a stop or a command, in the schedules that have them.
+    /// A crash for a start or a command, in the schedules that have them.
     pub fn draw_crash(&mut self, max_writes: u64) -> Option<Crash> {
         let dies = !self.faults_ended && self.rng.per_mille(self.plan.rates.die_at_start);
         dies.then(|| Crash::draw(&mut self.rng, max_writes))
@@ -122,11 +122,11 @@ impl World {
     }
 
     fn register_process(&mut self, pid: Pid, seat: usize, launched: Launched) {
-        let Launched { engine, disk, running_home, replica, start, keys, inputs, locks, .. } =
+        let Launched { engine, disk, running_home, replica, start, records, inputs, locks, .. } =
             launched;
         let member = self.seats[seat].member;
         let is_state_current = matches!(start, Start::StateCurrent(_));
-        let has_chain_loaded = keys.contains_key(chain());
+        let has_chain_loaded = records.contains_key(chain());
 
         self.trace.log(self.now, pid, || {
             let how = if is_state_current { "with a current disk" } else { "in state recovery" };
@@ -147,6 +147,8 @@ impl World {
         self.stats.starts += 1;
         self.stats.proven_starts += u64::from(is_state_current);
 
+        let share_manager =
+            share_maker(member, pid, records.keys().cloned().collect(), &self.tasks.handle);
         let process = Process {
             pid,
             seat,
@@ -156,8 +158,8 @@ impl World {
             running_home,
             replica,
             has_chain_loaded,
-            share_manager: share_maker(member, pid, has_chain_loaded, &self.tasks.handle),
-            keys: self.key_keeper(pid, seat, has_chain_loaded),
+            keys: self.key_keeper(pid, seat, &records, &share_manager),
+            share_manager,
             command_replies: Vec::new(),
             timer_at: 0,
             key_uses: VecDeque::new(),
@@ -225,6 +227,9 @@ impl World {
         self.expect_state_current(seat, is_plain.then_some(true));
 
         self.interrupt_writes(&mut process, is_power_cut);
+        if is_plain {
+            self.keep_for_probes(seat);
+        }
         drop(process);
 
         self.clean_up_after_exit(pid, seat, is_power_cut);
@@ -311,7 +316,10 @@ impl World {
         drop((process.disk, process._locks));
 
         if let Some((keeper, stop)) = keeper.zip(stop) {
-            let (before, crash) = (self.image_for_probe(seat), self.draw_crash(WRITES_OF_A_STOP));
+            // Few stops write a record, so many of those crash.
+            let before = self.image_for_probe(seat);
+            let crash =
+                self.rng.per_mille(300).then(|| Crash::draw(&mut self.rng, WRITES_OF_A_STOP));
             attempt(crash, || keeper.record_stop(stop));
 
             let stored = lock_state(&self.home_at(seat).dir).unwrap().incarnations.unwrap();

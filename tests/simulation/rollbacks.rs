@@ -5,8 +5,8 @@
 //! booted. The product never sees these numbers.
 //!
 //! Few schedules would restore exactly the image that a missing check lets through. A *probe*
-//! therefore asks for the verdict on the image from just before the last act, in a scratch
-//! directory.
+//! therefore asks for the verdict on the image from just before the last act, and on earlier
+//! proven disks, in a scratch directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ use super::launch::Launched;
 use super::machine::Machine;
 use super::random::Rng;
 use super::world::World;
+
+const MAX_PROVEN_DISKS: usize = 2;
 
 /// What the product promises about the images from before a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +56,8 @@ pub struct BootHistory {
     has_started: bool,
     /// The image from before the last act, until it is probed.
     stale_image: Option<(Image, Act)>,
+    /// The last disks that processes have left while a boot record proved them.
+    proven_disks: Vec<DiskCopy>,
 }
 
 #[derive(Default)]
@@ -119,12 +123,15 @@ impl World {
         let is_stale = is_detectable || disk.last_act < boot.last_act;
         let is_first = !std::mem::replace(&mut boot.has_started, true);
 
+        let mut records = launched.records.values().flatten();
+        let has_pause_approval = records.any(|record| record.ledger().pause_approval.is_some());
+
         let property = match launched.start {
             Start::StateCurrent(_) if is_stale => "does not sign from a stale disk (I8)",
             Start::StateRecovery(plan) if is_detectable && !plan.is_lost() => {
                 "answers no peer from a disk that is known to be stale (I8)"
             }
-            _ if launched.has_pause_approval && (is_detectable || is_first) => {
+            _ if has_pause_approval && (is_detectable || is_first) => {
                 "pages for a pause that a restore may have brought back"
             }
             _ => return self.note_verdict(seat),
@@ -151,6 +158,12 @@ impl World {
             }
         }
 
+        for disk in self.rollbacks.boots[index].proven_disks.clone() {
+            if disk.history.last_act < self.rollbacks.boots[index].last_act {
+                self.probe_proven_disk(seat, &disk);
+            }
+        }
+
         if self.home_at(seat).history.is_known_stale {
             let verdict = self.verdict_after_reboot(seat);
             if verdict.as_ref().is_some_and(|it| !matches!(it, DiskVerdict::RolledBack(_))) {
@@ -158,6 +171,31 @@ impl World {
                     format!("the known rollback of member {member} survives a reboot (I8)");
                 self.report_violation(property, None);
             }
+        }
+    }
+
+    /// Keeps the disk of a proven process that has ended, because a later disk may be older.
+    pub fn keep_for_probes(&mut self, seat: usize) {
+        if self.plan.has_probes {
+            let disk = self.home_at(seat).copy();
+            let disks = &mut self.rollbacks.boots[self.seats[seat].machine].proven_disks;
+            disks.insert(0, disk);
+            disks.truncate(MAX_PROVEN_DISKS);
+        }
+    }
+
+    fn probe_proven_disk(&mut self, seat: usize, disk: &DiskCopy) {
+        let machine = self.machines[self.seats[seat].machine].clone();
+        let Some(verdict) = self.verdict_on(&disk.image, machine) else { return };
+
+        let is_missed = self.is_detectably_stale(seat, disk.history)
+            && !matches!(verdict, DiskVerdict::RolledBack(_));
+        if is_missed || verdict == DiskVerdict::Current {
+            let member = self.seats[seat].member;
+            self.report_violation(
+                format!("an earlier disk of member {member} is not {verdict:?} (I8)"),
+                None,
+            );
         }
     }
 

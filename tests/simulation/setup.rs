@@ -36,6 +36,8 @@ pub const HOOKS: &Hooks = &Hooks {
     host: &CommandHost,
     create_raft_state: |store, generation| create_state(store, generation).map_err(Failure::failed),
     first_raft_generation: FIRST_GENERATION,
+    // The minimum of Argon2 with four lanes.
+    kdf_memory_kib: 32,
 };
 
 const KEY_FILE: &str = "priv_validator_key.json";
@@ -83,7 +85,7 @@ fn write_first_home(home: &Home, key: &InitialKey, is_staged: bool, me: MemberId
     let mut settings = home.settings_text().unwrap().to_string();
     for chain in chains {
         settings += &chain_table(chain, key);
-        if let Some(share) = key.shares.get(&(chain.clone(), me)) {
+        if let Some(share) = key.shares.get(&me) {
             let share = KeyShare::from_bytes(public_key.algorithm(), share).unwrap();
             let keystore = StoredKeys::of(home).unwrap().read(None).unwrap();
             keystore.add(&key.cluster, chain, &share).unwrap();

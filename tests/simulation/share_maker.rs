@@ -2,6 +2,7 @@
 //! of its two interfaces: `OtherMembers` calls the peers over the simulated links, and
 //! [`HomeShareStore`] calls the product's storage in the order of `cosigner_daemon::shares::maker`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cosigner::key_share::KeyShare;
@@ -22,7 +23,7 @@ use tokio::sync::oneshot;
 
 use super::crash::{Crash, attempt};
 use super::key_commands::execute;
-use super::keys::{chain, dialect};
+use super::keys::dialect;
 use super::peer_calls::call_peer;
 use super::tasks::{CALL_TIMEOUT, WorldHandle};
 use super::world::{Pid, Process, World};
@@ -40,23 +41,18 @@ pub struct OtherMembers {
 /// Mirrors `cosigner_daemon::shares::maker::HomeShareStore`.
 pub struct HomeShareStore {
     pid: Pid,
-    /// Whether this process signs for the chain.
-    has_chain_loaded: bool,
+    served: BTreeSet<ChainId>,
     handle: WorldHandle,
 }
 
 pub fn share_maker(
     me: MemberId,
     pid: Pid,
-    has_chain_loaded: bool,
+    served: BTreeSet<ChainId>,
     handle: &WorldHandle,
 ) -> Arc<ShareMaker> {
     let peers = OtherMembers { pid, handle: handle.clone() };
-    Arc::new(Member::new(
-        me,
-        peers,
-        HomeShareStore { pid, has_chain_loaded, handle: handle.clone() },
-    ))
+    Arc::new(Member::new(me, peers, HomeShareStore { pid, served, handle: handle.clone() }))
 }
 
 impl Peers for OtherMembers {
@@ -77,17 +73,19 @@ fn answer(process: &Process, from: MemberId, call: Call) -> BoxFuture<'static, C
 }
 
 impl ShareStore for HomeShareStore {
-    async fn local_state(&self, _: &ChainId) -> Result<LocalKeyState, CallError> {
+    async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CallError> {
+        let chain = chain.clone();
         let is_proven = self.status().await.recovery.is_none();
-        let (pid, serves) = (self.pid, self.has_chain_loaded);
+        let (pid, serves) = (self.pid, self.serves(&chain));
         let cluster = move |world: &mut World| {
             Cluster::clone(&world.home_at(world.processes[&pid].seat).cluster().unwrap())
         };
         self.with_home_after(cluster, move |home, cluster| {
-            let KnownShares { held, unsettled } = home.open()?.known(&cluster, chain())?;
-            let stored = home.watermark_of(&cluster.keys()[chain()])?;
+            let KnownShares { held, unsettled } = home.open()?.known(&cluster, &chain)?;
+            let stored =
+                cluster.keys().get(&chain).map_or(Ok(None), |key| home.watermark_of(key))?;
             Ok(LocalKeyState {
-                active: generation_of(&cluster, chain()),
+                active: generation_of(&cluster, &chain),
                 cluster,
                 held,
                 is_settled: unsettled.is_none(),
@@ -100,8 +98,9 @@ impl ShareStore for HomeShareStore {
         .await
     }
 
-    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
-        let share = self.with_home(move |home| home.open()?.share(chain(), &public.0)).await?;
+    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, CallError> {
+        let chain = chain.clone();
+        let share = self.with_home(move |home| home.open()?.share(&chain, &public.0)).await?;
         share.ok_or_else(|| CallError::failed("has no share of this key"))
     }
 
@@ -111,7 +110,7 @@ impl ShareStore for HomeShareStore {
         share: KeyShare,
         _: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
-        self.change(move |shares, now| {
+        self.change(key.chain.clone(), move |shares, now| {
             shares.hold(key, &share, (Record::never_signed(now), AddedBy::Dkg), now)
         })
         .await
@@ -123,38 +122,46 @@ impl ShareStore for HomeShareStore {
         generation: Generation,
         serial: u64,
     ) -> Result<Option<String>, CallError> {
-        let warning = self.change(move |shares, _| shares.activate(key, generation, serial, None));
+        let warning = self.change(key.chain.clone(), move |shares, _| {
+            shares.activate(key, generation, serial, None)
+        });
         Ok(warning.await?.map(|warning| warning.to_string()))
     }
 
     async fn forget(
         &self,
-        _: &ChainId,
+        chain: &ChainId,
         generation: Generation,
     ) -> Result<Option<String>, CallError> {
-        self.change(move |shares, _| shares.forget_previous(chain(), generation)).await?;
+        let chain = chain.clone();
+        self.change(chain.clone(), move |shares, _| shares.forget_previous(&chain, generation))
+            .await?;
         Ok(None)
     }
 
-    async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, CallError> {
-        let stored = if self.has_chain_loaded {
-            Some(self.command(KeyCommand::Read).await?)
+    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CallError> {
+        let chain = chain.clone();
+        let stored = if self.serves(&chain) {
+            Some(self.command(&chain, KeyCommand::Read).await?)
         } else {
-            self.with_home(|home| home.watermark(chain())).await?
+            self.with_home(move |home| home.watermark(&chain)).await?
         };
         Ok(stored.map(|stored| Bytes(stored.to_full_bytes().unwrap())))
     }
 
     async fn merge_watermarks(
         &self,
-        _: &ChainId,
+        chain: &ChainId,
         records: Vec<Bytes>,
         min_generation: u32,
     ) -> Result<(), CallError> {
+        let chain = chain.clone();
         let reported: Vec<Stored> =
             records.iter().filter_map(|stored| Stored::from_peer_bytes(&stored.0)).collect();
-        let own = self.with_home(|home| home.watermark(chain())).await?;
-        let now = self.handle.with(|world| world.wall(0)).await;
+        let name = chain.clone();
+        let own = self.with_home(move |home| home.watermark(&name)).await?;
+        let pid = self.pid;
+        let now = self.handle.with(move |world| world.wall(world.processes[&pid].seat)).await;
 
         let mut records: Vec<&Record> = reported.iter().map(|stored| &stored.record).collect();
         // To guard against a single false report, measure each reported height against the second
@@ -166,22 +173,24 @@ impl ShareStore for HomeShareStore {
         }
 
         let records: Vec<Record> = reported.into_iter().map(|stored| stored.record).collect();
-        if !self.has_chain_loaded {
+        if !self.serves(&chain) {
             return self
-                .change(move |shares, now| {
-                    shares.merge_records(chain(), &records, min_generation, now)
+                .change(chain.clone(), move |shares, now| {
+                    shares.merge_records(&chain, &records, min_generation, now)
                 })
                 .await;
         }
-        self.command(KeyCommand::Adopt { records, min_generation }).await.map(drop)
+        self.command(&chain, KeyCommand::Adopt { records, min_generation }).await.map(drop)
     }
 
-    async fn settle(&self, _: &ChainId) -> Result<(), CallError> {
-        self.change(|shares, _| shares.settle(chain())).await
+    async fn settle(&self, chain: &ChainId) -> Result<(), CallError> {
+        let chain = chain.clone();
+        self.change(chain.clone(), move |shares, _| shares.settle(&chain)).await
     }
 
-    async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, CallError> {
-        self.with_home(|home| Ok(home.watermark(chain())?.map(|stored| stored.record))).await
+    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, CallError> {
+        let chain = key.chain.clone();
+        self.with_home(move |home| Ok(home.watermark(&chain)?.map(|stored| stored.record))).await
     }
 
     fn keep(&self, _: &ChainId, _: Bytes, _: ImportExtras) {
@@ -196,17 +205,19 @@ impl ShareStore for HomeShareStore {
         panic!("the simulation imports no whole key")
     }
 
-    async fn settings(&self, _: &ChainId) -> Result<String, CallError> {
-        self.with_home(|home| home.settings_of(chain())).await
+    async fn settings(&self, chain: &ChainId) -> Result<String, CallError> {
+        let chain = chain.clone();
+        self.with_home(move |home| home.settings_of(&chain)).await
     }
 
     async fn take_settings(
         &self,
-        _: &ChainId,
+        chain: &ChainId,
         settings: String,
     ) -> Result<Option<String>, CallError> {
-        if !self.has_chain_loaded {
-            self.with_home(move |home| home.adopt_settings_of(chain(), &settings)).await?;
+        let chain = chain.clone();
+        if !self.serves(&chain) {
+            self.with_home(move |home| home.adopt_settings_of(&chain, &settings)).await?;
         }
         Ok(None)
     }
@@ -219,6 +230,10 @@ fn is_too_far_ahead(reported: &Record, known: Option<&Record>, now: UnixMillis) 
 }
 
 impl HomeShareStore {
+    fn serves(&self, chain: &ChainId) -> bool {
+        self.served.contains(chain)
+    }
+
     async fn status(&self) -> Snapshot {
         let pid = self.pid;
         self.handle.with(move |world| world.processes[&pid].engine.snapshot()).await
@@ -229,7 +244,7 @@ impl HomeShareStore {
         self.handle.with(move |world| world.input(pid, input)).await;
     }
 
-    async fn with_home<T: Send + 'static>(
+    pub async fn with_home<T: Send + 'static>(
         &self,
         action: impl FnOnce(&RunningHome) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
@@ -265,23 +280,24 @@ impl HomeShareStore {
     }
 
     /// Counts a change, makes it, and then sends the engine its updated shares.
-    async fn change<T: Send + 'static>(
+    pub async fn change<T: Send + 'static>(
         &self,
+        chain: ChainId,
         change: impl FnOnce(&KeyShares<'_>, UnixMillis) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let (pid, (counted, done)) = (self.pid, oneshot::channel());
         self.handle.soon(move |world| world.queue_task(pid, Task::CountChange(counted)));
         done.await.map_err(CallError::failed)?;
 
-        let is_served = self.has_chain_loaded;
+        let is_served = self.serves(&chain);
         let member = move |world: &mut World| world.processes[&pid].member;
         let change = move |home: &RunningHome, me| {
             let shares = home.open()?;
             let result = change(&shares, home.home.now())?;
             let input = if is_served {
-                generations_input(&shares, me, (dialect(), VoteEncoding::Standard), chain())
+                generations_input(&shares, me, (dialect(), VoteEncoding::Standard), &chain)
             } else {
-                unserved_input(home, &shares, me, chain())
+                unserved_input(home, &shares, me, &chain)
             };
             Ok((result, input?))
         };
@@ -294,9 +310,10 @@ impl HomeShareStore {
     }
 
     /// Returns the durable record after a command.
-    async fn command(&self, command: KeyCommand) -> Result<Stored, CallError> {
-        let record = execute(&self.handle, self.pid, command).await.map_err(CallError::failed)?;
+    async fn command(&self, chain: &ChainId, command: KeyCommand) -> Result<Stored, CallError> {
+        let record =
+            execute(&self.handle, self.pid, chain, command).await.map_err(CallError::failed)?;
         let key = self.handle.with(|world| world.initial_key.key.id).await;
-        Ok(Stored { chain: chain().clone(), key, seq: 0, record: *record })
+        Ok(Stored { chain: chain.clone(), key, seq: 0, record: *record })
     }
 }

@@ -1,5 +1,6 @@
 //! Event counters, printed as a table at the end of a run.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 macro_rules! counters {
@@ -12,11 +13,17 @@ macro_rules! counters {
             pub slowest_fresh: u64,
             /// The seed of the schedule with that slowest vote.
             pub slowest_seed: u64,
+            /// How often the general operator has tried each action, and how often it succeeded.
+            pub actions: BTreeMap<String, [u64; 2]>,
         }
 
         impl Stats {
             pub fn add(&mut self, other: &Self) {
                 $(self.$name += other.$name;)*
+                for (name, [tried, succeeded]) in &other.actions {
+                    let counts = self.actions.entry(name.clone()).or_default();
+                    *counts = [counts[0] + tried, counts[1] + succeeded];
+                }
                 if other.slowest_fresh > self.slowest_fresh {
                     (self.slowest_fresh, self.slowest_seed) = (other.slowest_fresh, other.slowest_seed);
                 }
@@ -26,6 +33,9 @@ macro_rules! counters {
         impl fmt::Display for Stats {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 $(writeln!(f, "{:<44}{:>14}", $what, self.$name)?;)*
+                for (name, [tried, succeeded]) in &self.actions {
+                    writeln!(f, "{name:<44}{succeeded:>14} of {tried}")?;
+                }
                 let slowest = self.slowest_fresh as f64 / 1e6;
                 writeln!(f, "{:<44}{slowest:>14.3}", "slowest fresh vote after the faults, s")?;
                 write!(f, "{:<44}{:>14}", "seed of that schedule", self.slowest_seed)
@@ -92,7 +102,8 @@ counters! {
     replayed: "messages replayed",
     tampered: "messages corrupted by a malicious member",
     injections: "injections by a malicious member",
-    consumer_votes: "votes of a second chain with the same key",
+    chain_votes: "votes of the general operator's chains",
+    other_signer_votes: "votes of their other signers",
     node_phases: "schedules with a node phase",
     hiccups: "hiccups",
     stages: "stages of persistent faults",

@@ -167,9 +167,6 @@ impl World {
         }
 
         let fields = self.choose_request(validator);
-        if self.plan.has_consumer() {
-            self.ask_consumer_beside(&fields);
-        }
         let has_extension =
             fields.may_carry_extension() && self.rng.per_mille(self.plan.rates.extension);
         let extension = has_extension.then(|| {

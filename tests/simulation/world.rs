@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cosigner::privval::{Fields, RawAllowed};
-use cosigner::types::{MemberId, UnixMillis};
+use cosigner::types::{ChainId, MemberId, UnixMillis};
 use cosigner_core::approvals::Approved;
 use cosigner_daemon::parts::RunningHome;
 use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
@@ -19,8 +19,8 @@ use cosigner_engine::signing::{Engine, Input, Task};
 use super::adversary::Adversary;
 use super::availability::Availability;
 use super::begin::OldSigner;
+use super::chains::Chains;
 use super::commands::HandOver;
-use super::consumer::ConsumerNode;
 use super::disk_threads::DiskThreads;
 use super::hiccups::Hiccups;
 use super::home::{DiskCopy, Home};
@@ -33,6 +33,7 @@ use super::network::Conn;
 use super::node::Node;
 use super::node_link::NodeLink;
 use super::node_plan::NodePlan;
+use super::operations;
 use super::operator::Operator;
 use super::oracle::Oracle;
 use super::placement::PlacementCheck;
@@ -102,6 +103,12 @@ pub struct Process {
     /// How many more steps of idle work the engine may run. Each new link resets it.
     pub idle_steps: u32,
     pub _locks: Locks,
+}
+
+impl Process {
+    pub fn serves(&self, chain: &ChainId) -> bool {
+        self.disk.writers.contains_key(chain)
+    }
 }
 
 /// An entry of the event queue. `conn` indexes `World::conns`, and `side` is one of its two ends.
@@ -230,7 +237,7 @@ pub struct World {
     pub stats: Stats,
     /// The nodes that send requests while random faults are injected.
     pub validators: Validators,
-    pub consumer: ConsumerNode,
+    pub chains: Chains,
     pub adversary: Adversary,
     /// Whether fault injection has ended and the liveness check has started.
     pub faults_ended: bool,
@@ -286,7 +293,7 @@ impl World {
             stats: Stats::default(),
             validators,
             adversary,
-            consumer: ConsumerNode::default(),
+            chains: Chains::default(),
             faults_ended: false,
             unchecked_seats: VecDeque::new(),
             node: Node::default(),
@@ -372,6 +379,9 @@ impl World {
             self.start_migration();
         }
 
+        if self.has_fault(FaultKind::Operations) {
+            return self.spawn(NO_PROCESS, operations::run(self.tasks.handle.clone()));
+        }
         if self.has_fault(FaultKind::Playbook) {
             return self
                 .spawn(NO_PROCESS, playbook::run(self.tasks.handle.clone(), self.plan.clone()));
@@ -417,7 +427,9 @@ impl World {
                 return Ok(());
             }
 
-            let is_long = self.availability.has_started || self.has_fault(FaultKind::Playbook);
+            let is_long = self.availability.has_started
+                || self.has_fault(FaultKind::Playbook)
+                || self.has_fault(FaultKind::Operations);
             let time_limit = if is_long { 3600 } else { 60 } * SECOND;
             if self.now > time_limit {
                 break;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cosigner::privval::{VoteEncoding, sign_bytes};
-use cosigner::types::{Height, MemberId};
+use cosigner::types::{ChainId, Height, MemberId};
 use cosigner::watermark::{Record, ledger};
 use cosigner_core::provenance::{ForeignVote, SignedVote};
 use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
@@ -98,26 +98,37 @@ impl Playbook {
 }
 
 impl World {
-    /// Shows a foreign vote to all cosigners, as the chain check does.
     pub(super) fn suspend(&mut self) {
         self.validators.highest = self.highest_height() + 10;
-        let fields = prevote(Height::new(self.validators.highest).unwrap(), 2, 0);
-        let signature = sign_whole(&sign_bytes(chain(), &fields));
+        assert!(self.show_foreign_vote(chain(), self.validators.highest));
+        self.start_other_signer(self.validators.highest - 1);
+    }
+
+    /// Shows a foreign vote to the running cosigners, as the chain check does. Returns whether
+    /// their statements prove it.
+    pub fn show_foreign_vote(&mut self, chain: &ChainId, height: i64) -> bool {
+        let fields = prevote(Height::new(height).unwrap(), 2, 0);
+        let signature = sign_whole(&sign_bytes(chain, &fields));
         let verifier = &self.initial_key.key.verifier;
-        let vote =
-            SignedVote::verify(chain(), verifier, VoteEncoding::Standard, &fields, &signature)
-                .unwrap();
+        let vote = SignedVote::verify(chain, verifier, VoteEncoding::Standard, &fields, &signature)
+            .unwrap();
 
         let statements = self
             .processes
             .values()
-            .map(|own| (own.member, own.engine.testify(chain(), &vote.claim()).unwrap()));
+            .filter_map(|own| Some((own.member, own.engine.testify(chain, &vote.claim())?)));
         let mut others: BTreeMap<_, _> = statements.collect();
-        let foreign = ForeignVote::prove(&vote, &others.pop_first().unwrap().1, &others).unwrap();
+        let Some((_, own)) = others.pop_first() else { return false };
+        let Some(foreign) = ForeignVote::prove(&vote, &own, &others) else { return false };
         for pid in self.pids() {
-            self.command(pid, KeyCommand::Suspend(foreign.clone().into()), oneshot::channel().0);
+            self.command(
+                pid,
+                chain.clone(),
+                KeyCommand::Suspend(foreign.clone().into()),
+                oneshot::channel().0,
+            );
         }
-        self.start_other_signer(self.validators.highest - 1);
+        true
     }
 
     /// Runs `state ceiling --clear` or `state raise` on one cosigner.

@@ -1,0 +1,256 @@
+//! The general operator, who runs any command at any time, while the usual faults continue.
+//!
+//! The operator repeatedly picks an [`Intent`], and turns it into a *playbook*: a short list of
+//! [`Step`]s with fixed arguments. Playbooks that have succeeded are kept, and may be run again at
+//! any later time. `exclusions` lists all that the operator must not do, and `chains` judges the
+//! votes. In the end, `way_back` follows the manual until every chain signs again.
+//!
+//! Each schedule enables only some intents, so that those interact often.
+
+mod exclusions;
+mod machines;
+mod steps;
+mod way_back;
+
+use cosigner::types::{ChainId, MemberId};
+use cosigner_core::added_key::KeyOrigin;
+use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
+
+use self::machines::Backups;
+use self::steps::Step;
+use super::chains::BLOCK_INTERVAL;
+use super::keys::chain;
+use super::random::Rng;
+use super::tasks::WorldHandle;
+use super::world::World;
+
+const INTENTS_PER_SCHEDULE: usize = 12;
+const MAX_CHAINS: usize = 3;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Intent {
+    Pause,
+    Export,
+    Remove,
+    /// The chain check finds another signer's vote.
+    Suspend,
+    Resume,
+    /// Adds a removed chain to the settings again, and activates its key.
+    Begin,
+    /// Gives a chain a new ID, and sometimes keeps the old one as a second chain.
+    Rename,
+    Import,
+    Reshare,
+    Ceiling,
+    Raise,
+    /// Makes a backup and an image of every cosigner.
+    BackUp,
+    RestoreImage,
+    RestoreBackup,
+    /// Moves each cosigner to a new machine, with a fresh backup and an earlier playbook.
+    Move,
+    /// Loses any number of machines, and recovers the cluster.
+    Recover,
+    Repeat,
+}
+
+const INTENTS: [Intent; 16] = {
+    use Intent::*;
+    [
+        Pause,
+        Export,
+        Remove,
+        Suspend,
+        Resume,
+        Begin,
+        Rename,
+        Import,
+        Reshare,
+        Ceiling,
+        Raise,
+        BackUp,
+        RestoreImage,
+        RestoreBackup,
+        Move,
+        Recover,
+    ]
+};
+
+type Playbook = Vec<Step>;
+
+struct Operator {
+    handle: WorldHandle,
+    rng: Rng,
+    members: Vec<MemberId>,
+    chains: Vec<ChainId>,
+    /// The playbooks that have succeeded.
+    history: Vec<Playbook>,
+    backups: Backups,
+    /// The ID of the latest cluster recovery.
+    recovery: Option<u64>,
+}
+
+pub async fn run(handle: WorldHandle) {
+    let (rng, members) = handle
+        .with(|world| {
+            world.launch_chain(chain(), 4);
+            (world.rng.fork(), Vec::from_iter(world.plan.members()))
+        })
+        .await;
+    let mut operator = Operator {
+        handle,
+        rng,
+        members,
+        chains: vec![chain().clone()],
+        history: Vec::new(),
+        backups: Backups::default(),
+        recovery: None,
+    };
+
+    let mut intents = vec![Intent::Repeat, Intent::Repeat];
+    while intents.len() < 7 {
+        intents.push(operator.rng.pick(&INTENTS));
+    }
+
+    operator.pursue(Intent::BackUp).await;
+    for _ in 0..INTENTS_PER_SCHEDULE {
+        operator.wait_for_votes().await;
+        let intent = operator.rng.pick(&intents);
+        operator.pursue(intent).await;
+    }
+
+    operator.way_back().await;
+    operator.handle.with(|world| world.done = true).await;
+}
+
+impl Operator {
+    async fn pursue(&mut self, intent: Intent) {
+        let chain = self.rng.pick(&self.chains);
+        let id = chain.clone();
+        let height = self.handle.with(move |world| world.chain_mut(&id).height).await;
+        let member = self.rng.pick(&self.members);
+        let command = |command| Step::command(&chain, command);
+
+        let playbook = match intent {
+            Intent::Pause => {
+                vec![command(Command::Pause(self.rng.pick(&[None, Some(height + 4)])))]
+            }
+            Intent::Export => vec![command(Command::Export { shows_warnings: true })],
+            Intent::Remove => vec![command(Command::Remove)],
+            Intent::Suspend => vec![Step::ForeignVote(chain)],
+            Intent::Resume => {
+                self.stop_other_signer(&chain).await;
+                let since = [SignedSince::UpTo(height + 1), SignedSince::Unknown];
+                vec![command(Command::Resume(self.rng.pick(&since)))]
+            }
+            Intent::Begin => {
+                self.stop_other_signer(&chain).await;
+                let above = StartingPoint::Height { height: height + 1, may_be_far_ahead: false };
+                let begin = command(Command::Begin(self.rng.pick(&[above, StartingPoint::Chain])));
+                vec![Step::Configure(chain), begin]
+            }
+            Intent::Rename => self.rename(chain).await,
+            Intent::Import => self.import().await,
+            Intent::Reshare => vec![Step::Reshare(chain)],
+            Intent::Ceiling => {
+                let ceiling = self.rng.pick(&[None, Some(height + 2)]);
+                vec![Step::Ceiling { chain, member, ceiling }]
+            }
+            Intent::Raise => vec![Step::Raise { chain, member, height: height + 1 }],
+            Intent::BackUp => return self.back_up_all().await,
+            Intent::RestoreImage => return self.restore_image().await,
+            Intent::RestoreBackup => return self.restore_backup().await,
+            Intent::Move => return self.move_all().await,
+            Intent::Recover => return self.lose_machines_and_recover().await,
+            Intent::Repeat => return self.repeat().await,
+        };
+        self.run_playbook(playbook).await;
+    }
+
+    async fn rename(&mut self, from: ChainId) -> Playbook {
+        let Some(to) = self.new_chain(0).await else { return Vec::new() };
+        let genesis = StartingPoint::Height { height: 0, may_be_far_ahead: false };
+        let rename = Step::Command {
+            chain: from.clone(),
+            command: Command::Rename(to.clone()),
+            recovery: None,
+            origin: self.recovery.map(KeyOrigin::NewSince),
+        };
+
+        let mut playbook = vec![rename, Step::command(&to, Command::Begin(genesis))];
+        playbook.extend(self.rng.per_mille(300).then(|| Step::command(&from, Command::Remove)));
+        playbook
+    }
+
+    async fn import(&mut self) -> Playbook {
+        if self.handle.with(|world| world.initial_key.is_whole()).await {
+            return Vec::new();
+        }
+
+        let Some(chain) = self.new_chain(20).await else { return Vec::new() };
+        let origin = self.recovery.map(KeyOrigin::NewSince);
+        let files = self.handle.with(move |world| world.write_share_files(&chain)).await;
+        files.into_iter().map(|file| Step::Import { file, origin }).collect()
+    }
+
+    async fn new_chain(&mut self, height: i64) -> Option<ChainId> {
+        if self.chains.len() == MAX_CHAINS {
+            return None;
+        }
+
+        let chain = ChainId::new(format!("simulated-{}", self.chains.len() + 1)).unwrap();
+        self.chains.push(chain.clone());
+        let id = chain.clone();
+        self.handle.with(move |world| world.launch_chain(&id, height)).await;
+        Some(chain)
+    }
+
+    /// Runs a new playbook until a step fails, and keeps the steps that have succeeded.
+    async fn run_playbook(&mut self, mut playbook: Playbook) {
+        let mut succeeded = 0;
+        for step in &playbook {
+            if !self.perform(step, false).await {
+                break;
+            }
+            succeeded += 1;
+        }
+
+        playbook.truncate(succeeded);
+        if playbook.iter().any(Step::is_repeatable) {
+            self.history.push(playbook);
+        }
+    }
+
+    /// Runs an earlier playbook as a script that ignores errors.
+    async fn repeat(&mut self) {
+        if !self.history.is_empty() {
+            for step in self.rng.pick(&self.history) {
+                self.perform(&step, true).await;
+            }
+        }
+    }
+
+    async fn stop_other_signer(&self, chain: &ChainId) {
+        let id = chain.clone();
+        self.handle.with(move |world| world.chain_mut(&id).other_signer_above = None).await;
+    }
+
+    async fn wait_for_votes(&mut self) {
+        self.handle.sleep(self.rng.between(0, 4 * BLOCK_INTERVAL)).await;
+    }
+
+    /// Counts an action for the statistics.
+    async fn count(&self, name: impl Into<String>, has_succeeded: bool) {
+        let name = name.into();
+        self.handle.with(move |world| world.count_action(name, has_succeeded)).await;
+    }
+}
+
+impl World {
+    fn count_action(&mut self, name: String, has_succeeded: bool) {
+        self.trace.log(self.now, 0, || format!("operator: {name}: {has_succeeded}"));
+        let [tried, succeeded] = self.stats.actions.entry(name).or_default();
+        *tried += 1;
+        *succeeded += u64::from(has_succeeded);
+    }
+}

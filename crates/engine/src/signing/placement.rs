@@ -53,8 +53,19 @@ pub(crate) struct Placement {
 /// Measures a chain's block interval from the heights that were signed.
 struct BlockClock {
     height: Height,
-    began: Instant,
+    /// `None` for the first height, which may have begun long before this cosigner got the node.
+    began: Option<Instant>,
     interval: Option<Duration>,
+}
+
+impl BlockClock {
+    fn observe(&mut self, height: Height, now: Instant) {
+        if height > self.height {
+            let latest = self.began.map(|began| now.saturating_duration_since(began));
+            let interval = latest.map(|latest| (self.interval.unwrap_or(latest) * 3 + latest) / 4);
+            *self = Self { height, began: Some(now), interval };
+        }
+    }
 }
 
 impl Placement {
@@ -84,17 +95,11 @@ impl Placement {
         // Time the blocks by the highest signature, because the request's own height has not been
         // checked yet.
         let Some(settled) = cx.coordinator.settled(chain) else { return };
-        let (height, now) = (settled.fields().hrs().height, cx.now);
-        let Some(clock) = self.block_clocks.get_mut(chain) else {
-            self.block_clocks
-                .insert(chain.clone(), BlockClock { height, began: now, interval: None });
-            return;
-        };
-        if height > clock.height {
-            let latest = now.saturating_duration_since(clock.began);
-            let interval = clock.interval.map_or(latest, |interval| (interval * 3 + latest) / 4);
-            *clock = BlockClock { height, began: now, interval: Some(interval) };
+        let height = settled.fields().hrs().height;
+        if let Some(clock) = self.block_clocks.get_mut(chain) {
+            return clock.observe(height, cx.now);
         }
+        self.block_clocks.insert(chain.clone(), BlockClock { height, began: None, interval: None });
     }
 
     pub(crate) fn on_link_down(&mut self, member: MemberId, now: Instant) {
@@ -343,4 +348,22 @@ fn can_coordinate(cx: &Context, chain: &ChainId) -> bool {
         && is_below_ceiling
         && cx.is_key_ready(chain)
         && !cx.participant.has_stopped(chain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn block_interval_leaves_out_the_partly_seen_first_height() {
+        let (height, start) = (|number| Height::new(number).unwrap(), Instant::now());
+        let mut clock = BlockClock { height: height(23), began: None, interval: None };
+
+        clock.observe(height(24), start + Duration::from_secs(1));
+        assert_eq!(clock.interval, None);
+
+        clock.observe(height(24), start + Duration::from_secs(6));
+        clock.observe(height(25), start + Duration::from_secs(7));
+        assert_eq!(clock.interval, Some(Duration::from_secs(6)));
+    }
 }

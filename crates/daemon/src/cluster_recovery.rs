@@ -191,6 +191,7 @@ impl<'h> Participant<'h> {
         let keys = HomeKeys::read(home, keystore)?;
         let identity = Identity::from_bytes(&identity).map_err(RecoveryError::failed)?;
         members.certificates.set_own(own.id, identity.pin(), []).map_err(RecoveryError::failed)?;
+
         let known = members.certificates.iter();
         let offer = Offer {
             participants: &all - destroyed,
@@ -202,17 +203,8 @@ impl<'h> Participant<'h> {
             member_list: render_cluster(&members.cluster),
             drops_unmatched,
         };
-        Ok(Self {
-            home,
-            state,
-            disk,
-            listen: own.listen,
-            members,
-            identity,
-            next_identity,
-            keys,
-            offer,
-        })
+        let listen = own.listen;
+        Ok(Self { home, state, disk, listen, members, identity, next_identity, keys, offer })
     }
 
     /// Writes the plan on which all participants have agreed, unless it leaves this cosigner out.

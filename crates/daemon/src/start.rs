@@ -192,19 +192,16 @@ impl RunningCosigner {
         let keepers = startup.start_keepers(&home, origin, &parts, &events, &control, &raft)?;
         let (cluster, network, raft_parts, incarnations) = MemberState::split(startup.member);
 
+        let mut disk = startup.disk;
         for (name, writer) in parts.handles {
-            startup
-                .disk
-                .boot_record
-                .add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
+            disk.boot_record.add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
         }
-        let start = startup.disk.options.start;
-        let watermarks = startup.disk.watermarks;
+        let start = disk.options.start;
         let (incarnations, boot_record) = start_incarnation_keeper(
             home.clone(),
             incarnations,
-            startup.disk.boot_record,
-            watermarks,
+            disk.boot_record,
+            disk.watermarks,
             &start,
             &events,
             report,
@@ -212,13 +209,13 @@ impl RunningCosigner {
 
         // Save the location only after the boot record there has begun. If the start crashes before
         // that, the next start still finds both the previous and the new location.
-        startup.disk.boot_record_places.save(&home);
+        disk.boot_record_places.save(&home);
         // A standalone signer's boot record stays locked until the process exits.
         boot_record.map(|writer| tokio::spawn(writer.keep_in_place()));
 
         // Build the engine and the thread that carries out its effects.
-        startup.disk.options.chains = parts.starting;
-        let engine = Engine::new(startup.disk.options, SysRng, Instant::now(), wall());
+        disk.options.chains = parts.starting;
+        let engine = Engine::new(disk.options, SysRng, Instant::now(), wall());
         let deferred_work = deferred_work(raft_commands, history, &raft, &parts.facts);
         let compute = Compute::start(events.clone()).map_err(DaemonError::System)?;
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };

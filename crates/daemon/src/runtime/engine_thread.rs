@@ -190,12 +190,8 @@ impl EngineThread {
             let has_written = !writes.is_empty();
             for (chain, transition) in writes {
                 steps::reached("write begun");
-                let written = self
-                    .threads
-                    .writers
-                    .get(&chain)
-                    .is_some_and(|writer| writer.handle().write(transition));
-                if !written {
+                let writer = self.threads.writers.get(&chain);
+                if !writer.is_some_and(|writer| writer.handle().write(transition)) {
                     self.handle_input(Input::WriteFailed { chain });
                 }
             }

@@ -96,7 +96,9 @@ fn passphrase_that_looks_like_another_is_warned_of_and_used_unchanged() {
         );
 
         let file = fs::read(out).unwrap();
-        assert!(cosigner_home::keystore::SealedBackup::parse(&file).unwrap().open(text).is_ok());
+        assert!(
+            cosigner_home::keystore::SealedBackup::parse(&file).unwrap().open(text.into()).is_ok()
+        );
     }
 }
 

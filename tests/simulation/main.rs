@@ -1,9 +1,9 @@
 //! Deterministic simulation of whole clusters in one thread. A seed drives the clock, the network,
 //! the disks and the machines.
 //!
-//! The engines, participants, coordinators, watermark files, boot records and FROST are the real
-//! product code. One seeded run is called a schedule. To replay a schedule with its full trace, run
-//! `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
+//! The engines, the rollback detection and the commands are the product's code, and run on real
+//! home directories. One seeded run is called a schedule. To replay a schedule with its full trace,
+//! run `COSIGNER_SIM_SEED=… cargo test --test simulation`. `scripts/simulate` runs many.
 //!
 //! A schedule has up to three phases, in this order:
 //!
@@ -11,8 +11,9 @@
 //! 2. `liveness` repairs the faults, and checks that every member signs again.
 //! 3. In some schedules, `availability` checks that one realistic node gets its votes.
 //!
-//! `playbook` replaces the first phase with random sequences of operator commands. `disaster`
-//! interrupts it, and recovers the cluster from what is left.
+//! `operations` replaces the phases with an operator who runs any command on several chains.
+//! `playbook` replaces the first phase with stops and races on one chain. `disaster` interrupts
+//! it, and recovers the cluster from what is left.
 //!
 //! `checks` and `oracle` check safety throughout. Start reading at `world` and `plan`.
 
@@ -133,7 +134,8 @@ fn no_operator_causes_a_double_sign_or_a_stop() {
 
 #[test]
 fn same_seed_produces_the_same_trace() {
-    for seed in (1..40).chain(FIRST_PLAYBOOK_SEED..FIRST_PLAYBOOK_SEED + 3) {
+    let families = [FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED, DISASTER_OFFSET];
+    for seed in (1..20).chain(families.into_iter().flat_map(|first| first + 1..first + 3)) {
         let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
         assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
     }

@@ -47,14 +47,16 @@ enum Intent {
     BackUp,
     RestoreImage,
     RestoreBackup,
-    /// Moves each cosigner to a new machine, with a fresh backup and an earlier playbook.
+    /// Moves each cosigner to a new machine: restores a fresh backup, repeats a playbook for
+    /// stopped cosigners, and starts it.
     Move,
     /// Loses any number of machines, and recovers the cluster.
     Recover,
     Repeat,
 }
 
-const INTENTS: [Intent; 16] = {
+/// The intents from which a schedule chooses, besides repeats, moves and recoveries.
+const INTENTS: [Intent; 14] = {
     use Intent::*;
     [
         Pause,
@@ -71,8 +73,6 @@ const INTENTS: [Intent; 16] = {
         BackUp,
         RestoreImage,
         RestoreBackup,
-        Move,
-        Recover,
     ]
 };
 
@@ -83,6 +83,8 @@ struct Operator {
     rng: Rng,
     members: Vec<MemberId>,
     chains: Vec<ChainId>,
+    /// The operator tends to stay with one chain, so that the commands interact.
+    current_chain: ChainId,
     /// The playbooks that have succeeded.
     history: Vec<Playbook>,
     backups: Backups,
@@ -102,17 +104,25 @@ pub async fn run(handle: WorldHandle) {
         rng,
         members,
         chains: vec![chain().clone()],
+        current_chain: chain().clone(),
         history: Vec::new(),
         backups: Backups::default(),
         recovery: None,
     };
 
-    let mut intents = vec![Intent::Repeat, Intent::Repeat];
+    let mut intents = vec![Intent::Repeat, Intent::Move];
+    intents.extend(operator.rng.per_mille(500).then_some(Intent::Recover));
     while intents.len() < 7 {
         intents.push(operator.rng.pick(&INTENTS));
     }
 
     operator.pursue(Intent::BackUp).await;
+    // Most clusters have gained a chain since their first backup.
+    if let Some(addition) = operator.rng.pick(&[None, Some(Intent::Import), Some(Intent::Rename)]) {
+        operator.wait_for_votes().await;
+        operator.pursue(addition).await;
+    }
+
     for _ in 0..INTENTS_PER_SCHEDULE {
         operator.wait_for_votes().await;
         let intent = operator.rng.pick(&intents);
@@ -125,7 +135,10 @@ pub async fn run(handle: WorldHandle) {
 
 impl Operator {
     async fn pursue(&mut self, intent: Intent) {
-        let chain = self.rng.pick(&self.chains);
+        if self.rng.per_mille(300) {
+            self.current_chain = self.rng.pick(&self.chains);
+        }
+        let chain = self.current_chain.clone();
         let id = chain.clone();
         let height = self.handle.with(move |world| world.chain_mut(&id).height).await;
         let member = self.rng.pick(&self.members);

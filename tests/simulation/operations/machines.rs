@@ -75,8 +75,9 @@ impl Operator {
     }
 
     pub(super) async fn move_all(&mut self) {
-        let playbook =
-            if self.history.is_empty() { Vec::new() } else { self.rng.pick(&self.history) };
+        let mut playbooks = self.history.clone();
+        playbooks.retain(|playbook| playbook.iter().any(|step| step.stopped_member().is_some()));
+        let playbook = if playbooks.is_empty() { Vec::new() } else { self.rng.pick(&playbooks) };
 
         for member in self.members.clone() {
             let Some(backup) = self.back_up(member).await else { return };

@@ -151,13 +151,22 @@ impl Operator {
             let (handle, request, delay) = (&self.handle, request.clone(), self.rng.below(spread));
             async move {
                 handle.sleep(delay).await;
+                let chain = request.chain.clone();
+                let is_configured =
+                    move |world: &mut World| world.home_of(member).is_configured(&chain);
+                let was_configured = handle.with(is_configured).await;
+
                 let run = CommandLine::default().run(handle.clone(), member, request.clone());
                 let Some(outcome) = within(handle, TIMEOUT, run).await else { return false };
 
                 let is_done = is_done(&outcome);
-                handle
-                    .with(move |world| world.note_outcome(&request, &outcome, starts_other_signer))
-                    .await;
+                let note = move |world: &mut World| {
+                    if was_configured {
+                        world.check_removal(member, &request, &outcome);
+                    }
+                    world.note_outcome(&request, &outcome, starts_other_signer);
+                };
+                handle.with(note).await;
                 is_done
             }
         });
@@ -217,6 +226,18 @@ impl World {
             _ => {}
         }
         true
+    }
+
+    /// A removal must be a stop on the disk, so that restored and new members learn of it.
+    fn check_removal(&mut self, member: MemberId, request: &Request, outcome: &Outcome) {
+        if request.command != Command::Remove || !matches!(outcome, Ok(Conclusion::Changed(_))) {
+            return;
+        }
+
+        let stored = self.home_of(member).watermark_of(&request.chain);
+        if !stored.is_some_and(|stored| stored.record.is_removed()) {
+            self.report_violation("`chain remove` records the removal that it reports", None);
+        }
     }
 
     /// Holds the cluster to a stop that a command has reported. Another signer may start at once.

@@ -186,6 +186,8 @@ impl Session<'_> {
         };
         match later {
             None => Ok(()),
+            // Other operators may have resumed the chain during the search, so the vote can be ours.
+            Some(_) if is_signing(&self.holders().await?) => Ok(()),
             Some(vote) => Err(Refused(format!(
                 "another signer has voted for this validator on chain {chain} at {vote}. Nothing \
                  was approved. Stop and disable that signer. Withdraw the approval on each \

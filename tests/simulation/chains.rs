@@ -3,7 +3,8 @@
 //! conflict or an invalid signature.
 //!
 //! A chain advances without the validator. Its node asks for one block at each new height, and for
-//! another block at heights that are already signed.
+//! another block at heights that are already signed. After it has been without a threshold of
+//! cosigners, it first replays only old heights, because a new one would raise the watermarks.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +28,9 @@ pub const BLOCK_INTERVAL: Micros = 500 * MS;
 /// How many blocks without the validator's vote show that no other signer is running.
 const QUIET_BLOCKS: i64 = 2;
 
+/// How long a node replays old heights.
+pub const REPLAY_BLOCKS: u64 = 3;
+
 const PRECOMMIT: u8 = 2;
 
 #[derive(Default)]
@@ -40,6 +44,8 @@ pub struct Chains {
 pub struct Chain {
     pub height: i64,
     votes: BTreeMap<i64, Vote>,
+    /// For how many more blocks the node asks for no new height.
+    blocks_to_replay: u64,
     /// Another signer is running, and votes at the heights above this one.
     pub other_signer_above: Option<i64>,
     /// A command has reported that the cluster signs nothing above this height, until a `resume`.
@@ -99,9 +105,15 @@ impl World {
     }
 
     fn produce_block(&mut self, id: ChainId) {
+        let serving = self.processes.values().filter(|own| own.serves(&id)).count();
+        let has_signer = serving >= self.plan.key_setup.t().into();
+
         let chain = self.chain_mut(&id);
         chain.height += 1;
-        let height = chain.height;
+        chain.blocks_to_replay =
+            if has_signer { chain.blocks_to_replay.saturating_sub(1) } else { REPLAY_BLOCKS };
+        let (height, is_replaying) =
+            (chain.height, chain.blocks_to_replay > 0 && !chain.votes.is_empty());
 
         // The last vote, or any earlier one.
         let signed: Vec<i64> = chain.votes.keys().copied().collect();
@@ -119,7 +131,9 @@ impl World {
 
         // The request for the old height gets a head start.
         self.run_after(BLOCK_INTERVAL / 2, move |world| {
-            world.ask_chain(&id, height, 1);
+            if !is_replaying {
+                world.ask_chain(&id, height, 1);
+            }
             world.run_after(BLOCK_INTERVAL / 2, |world| world.produce_block(id));
         });
     }

@@ -6,7 +6,7 @@ use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
 
 use super::Operator;
 use super::steps::Step;
-use crate::chains::BLOCK_INTERVAL;
+use crate::chains::{BLOCK_INTERVAL, REPLAY_BLOCKS};
 use crate::plan::{Micros, SECOND};
 use crate::world::World;
 
@@ -17,7 +17,7 @@ const SETTLE_TIMEOUT: Micros = 10 * SECOND;
 const MAX_REMEDIES: usize = 6;
 
 /// The node asks a random cosigner, which may be one that cannot sign.
-const BLOCKS_FOR_A_VOTE: u64 = 8;
+const BLOCKS_FOR_A_VOTE: u64 = REPLAY_BLOCKS + 8;
 
 impl Operator {
     pub(super) async fn way_back(&mut self) {

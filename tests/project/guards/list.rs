@@ -40,7 +40,7 @@ pub struct Guard {
     pub tests: Vec<Test>,
 }
 
-/// A supporting edit that is harmless by itself.
+/// A supporting edit. It must be harmless while the guard is enabled.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SupportingEdit {
@@ -88,7 +88,7 @@ impl Guard {
         let also = also.iter().map(|also| Edit {
             file: also.file.as_ref().unwrap_or(file).clone(),
             old: also.old.clone(),
-            new: also.new.clone(),
+            new: also.new.replace(DISABLED_PLACEHOLDER, &is_disabled),
         });
         std::iter::once(own).chain(also).collect()
     }

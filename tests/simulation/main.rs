@@ -90,6 +90,10 @@ const DISASTER_COST: u64 = 4;
 /// One schedule with the general operator is run for this many other schedules.
 const OPERATIONS_COST: u64 = 10;
 
+/// Schedules that reach rare states: each member has another share generation, and a start finds a
+/// boot record from before a rollback in another place.
+const RARE_OPERATIONS_SEEDS: [u64; 2] = [500_000_100_005, 500_000_100_421];
+
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
@@ -130,6 +134,10 @@ fn no_operator_causes_a_double_sign_or_a_stop() {
     let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(OPERATIONS_COST);
     let first = FIRST_OPERATIONS_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
     println!("{}", run::run_schedules(first, runs));
+
+    for seed in RARE_OPERATIONS_SEEDS {
+        run::run_schedules(seed, 1);
+    }
 }
 
 #[test]

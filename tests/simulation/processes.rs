@@ -217,14 +217,17 @@ impl World {
         //   different tags.
         // - The machine keeps its power, and therefore its boot records.
         // - No clone shares the machine. It could invalidate the boot record.
+        // - No other place has a boot record from before a rollback. Its counts may be higher.
         let machine = self.seats[seat].machine;
+        let may_meet_old_record =
+            self.plan.rates.other_launcher > 0 && self.rollbacks.boots[machine].has_started_stale;
         let disk = &process.disk;
         let is_plain = disk.is_proven
             && !disk.has_failed
             && disk.tasks.is_empty()
             && !is_power_cut
             && self.seats.iter().filter(|other| other.machine == machine).count() == 1;
-        self.expect_state_current(seat, is_plain.then_some(true));
+        self.expect_state_current(seat, (is_plain && !may_meet_old_record).then_some(true));
 
         self.interrupt_writes(&mut process, is_power_cut);
         if is_plain {

@@ -54,6 +54,7 @@ pub struct BootHistory {
     last_act: u64,
     last_watermark: u64,
     has_started: bool,
+    pub has_started_stale: bool,
     /// The image from before the last act, until it is probed.
     stale_image: Option<(Image, Act)>,
     /// The last disks that processes have left while a boot record proved them.
@@ -121,6 +122,7 @@ impl World {
         let is_detectable = self.is_detectably_stale(seat, disk);
         let boot = &mut self.rollbacks.boots[self.seats[seat].machine];
         let is_stale = is_detectable || disk.last_act < boot.last_act;
+        boot.has_started_stale |= is_stale;
         let is_first = !std::mem::replace(&mut boot.has_started, true);
 
         let mut records = launched.records.values().flatten();

@@ -179,15 +179,26 @@ impl World {
             }
         }
 
-        // A stop survives only on a disk.
-        for chain in self.chains.all.values_mut() {
-            (chain.paused_above, chain.handed_over_above) = (None, None);
-        }
-
+        self.forget_stops();
         self.recover_all().or_else(|| {
             self.homes.iter_mut().zip(&newest).for_each(|(home, disk)| home.restore(disk));
             self.recover_all()
         })
+    }
+
+    /// Follows the advice of a recovery that finds too few shares of one generation. Restores of
+    /// different ages can leave each member with another one.
+    pub(super) fn recover_from_first_backups(&mut self, backups: &Backups) -> Option<Plan> {
+        backups.iter().for_each(|(member, own)| self.restore_backup(*member, &own[0]));
+        self.forget_stops();
+        self.recover_all()
+    }
+
+    /// A stop survives only on a disk.
+    fn forget_stops(&mut self) {
+        for chain in self.chains.all.values_mut() {
+            (chain.paused_above, chain.handed_over_above) = (None, None);
+        }
     }
 
     pub(super) fn stop_all(&mut self) {

@@ -26,9 +26,10 @@ impl Operator {
         let mut stopped = self.repair_chains().await;
         self.count("way back without a cluster recovery", stopped.is_empty()).await;
         if !stopped.is_empty() {
-            let recover = |world: &mut World| {
+            let backups = self.backups.clone();
+            let recover = move |world: &mut World| {
                 world.stop_all();
-                world.recover_all()
+                world.recover_all().or_else(|| world.recover_from_first_backups(&backups))
             };
             let plan = self.handle.with(recover).await;
             self.activate_recovered(plan).await;

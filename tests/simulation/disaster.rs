@@ -135,7 +135,7 @@ impl World {
 
         let held = |member: &MemberId| {
             let home = self.home_of(*member);
-            let keystore = StoredKeys::of(&home.dir).unwrap().read(None).unwrap();
+            let keystore = StoredKeys::from_home(&home.dir).unwrap().read(None).unwrap();
             known_shares(&keystore, &home.cluster().unwrap(), chain()).unwrap().held
         };
         let all: Vec<_> = members.iter().flat_map(held).collect();

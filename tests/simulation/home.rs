@@ -42,7 +42,7 @@ impl Home {
     }
 
     pub fn copy(&self) -> DiskCopy {
-        DiskCopy { image: Image::of(self.dir.root()), history: self.history }
+        DiskCopy { image: Image::from_directory(self.dir.root()), history: self.history }
     }
 
     /// Rolls the directory back. No process may be running on it.
@@ -104,8 +104,14 @@ impl Home {
     /// Whether the member list has a key for the chain, and the keystore has any share that it needs.
     pub fn has_key(&self, chain: &ChainId) -> bool {
         let list = self.cluster().unwrap();
-        let has_share =
-            || StoredKeys::of(&self.dir).unwrap().read(None).unwrap().keys(&list, [chain]).is_ok();
+        let has_share = || {
+            StoredKeys::from_home(&self.dir)
+                .unwrap()
+                .read(None)
+                .unwrap()
+                .keys(&list, [chain])
+                .is_ok()
+        };
         list.keys().get(chain).is_some_and(|key| key.threshold.is_none() || has_share())
     }
 
@@ -121,10 +127,7 @@ impl Home {
     }
 
     pub fn is_configured(&self, chain: &ChainId) -> bool {
-        self.dir.settings_text().unwrap().contains(&format!(
-            "
-id = \"{chain}\""
-        ))
+        self.dir.settings_text().unwrap().contains(&format!("\nid = \"{chain}\""))
     }
 
     pub fn remove_chain(&self, chain: &ChainId) {

@@ -15,7 +15,7 @@ use super::machine::ROOT_SUFFIX;
 pub struct Image(Arc<Vec<(PathBuf, Option<Vec<u8>>)>>);
 
 impl Image {
-    pub fn of(root: &Path) -> Self {
+    pub fn from_directory(root: &Path) -> Self {
         let mut entries = Vec::new();
         let mut directories = vec![PathBuf::new()];
         while let Some(directory) = directories.pop() {

@@ -69,10 +69,10 @@ pub fn launch(
     let (disk, mut member) = match membership.zip(settings.node.as_ref()) {
         Some((membership, own)) => {
             let judged = MemberStart::judge(home, own, &membership, &chains)?;
-            let (disk, member) = StartedDisk::of_member(home, own, membership, judged, read)?;
+            let (disk, member) = StartedDisk::for_member(home, own, membership, judged, read)?;
             (disk, Some(member))
         }
-        None => (StartedDisk::standalone(home, &mut chains, read)?, None),
+        None => (StartedDisk::for_standalone(home, &mut chains, read)?, None),
     };
     let StartedDisk { mut options, watermarks, mut boot_record, boot_record_places } = disk;
     let (me, start) = (options.me, options.start);

@@ -11,7 +11,7 @@
 //! 2. `liveness` repairs the faults, and checks that every member signs again.
 //! 3. In some schedules, `availability` checks that one realistic node gets its votes.
 //!
-//! `operations` replaces the phases with an operator who runs any command on several chains.
+//! `operations` replaces the phases with an operator who runs random commands on several chains.
 //! `playbook` replaces the first phase with stops and races on one chain. `disaster` interrupts
 //! it, and recovers the cluster from what is left.
 //!
@@ -90,8 +90,8 @@ const DISASTER_COST: u64 = 4;
 /// One schedule with the general operator is run for this many other schedules.
 const OPERATIONS_COST: u64 = 10;
 
-/// Schedules that reach rare states: each member has another share generation, and a start finds a
-/// boot record from before a rollback in another place.
+/// Schedules that reach rare states. In the first, no two members have the same share generation.
+/// In the second, a start finds a boot record from before a rollback in another directory.
 const RARE_OPERATIONS_SEEDS: [u64; 2] = [500_000_100_005, 500_000_100_421];
 
 fn env_number(name: &str) -> Option<u64> {

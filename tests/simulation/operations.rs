@@ -1,4 +1,4 @@
-//! The general operator, who runs any command at any time, while the usual faults continue.
+//! The general operator, who runs random commands at random times, while faults continue.
 //!
 //! The operator repeatedly picks an [`Intent`], and turns it into a *playbook*: a short list of
 //! [`Step`]s with fixed arguments. Playbooks that have succeeded are kept, and may be run again at

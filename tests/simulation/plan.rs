@@ -194,7 +194,7 @@ pub enum FaultKind {
     OldSigner,
     /// The operators repeatedly stop the key and let it sign again, on running cosigners.
     Playbook,
-    /// The [general operator](super::operations) runs any command at any time.
+    /// The [general operator](super::operations) runs random commands at random times.
     Operations,
 }
 

@@ -54,6 +54,7 @@ pub struct BootHistory {
     last_act: u64,
     last_watermark: u64,
     has_started: bool,
+    /// Whether a process has started from a stale disk.
     pub has_started_stale: bool,
     /// The image from before the last act, until it is probed.
     stale_image: Option<(Image, Act)>,
@@ -74,7 +75,7 @@ impl World {
     /// The image to pass to [`Self::note_act`], in the schedules that have probes.
     pub fn image_for_probe(&self, seat: usize) -> Option<Image> {
         let is_needed = self.plan.has_probes && !self.faults_ended;
-        is_needed.then(|| Image::of(self.home_at(seat).dir.root()))
+        is_needed.then(|| Image::from_directory(self.home_at(seat).dir.root()))
     }
 
     pub fn note_act(&mut self, seat: usize, act: Act, before: Option<Image>) {
@@ -202,7 +203,7 @@ impl World {
     }
 
     pub fn verdict_after_reboot(&mut self, seat: usize) -> Option<DiskVerdict> {
-        let image = Image::of(self.home_at(seat).dir.root());
+        let image = Image::from_directory(self.home_at(seat).dir.root());
         let machine = Machine::new(&self.root, "probe", &self.clock, 0, Rng::new(0));
         machine.reboot();
         self.verdict_on(&image, machine)

@@ -55,7 +55,7 @@ pub fn first_image(key: &InitialKey, is_staged: bool, me: MemberId, scratch: &Pa
         let machine = Machine::new(scratch, "setup", &Clock::default(), 0, rng);
         let home = Home::on(machine, scratch.join("setup"));
         write_first_home(&home, key, is_staged, me);
-        Image::of(home.root())
+        Image::from_directory(home.root())
     };
     IMAGES.lock().unwrap().entry((key.kind, is_staged, me)).or_insert_with(create).clone()
 }
@@ -87,7 +87,7 @@ fn write_first_home(home: &Home, key: &InitialKey, is_staged: bool, me: MemberId
         settings += &chain_table(chain, key);
         if let Some(share) = key.shares.get(&me) {
             let share = KeyShare::from_bytes(public_key.algorithm(), share).unwrap();
-            let keystore = StoredKeys::of(home).unwrap().read(None).unwrap();
+            let keystore = StoredKeys::from_home(home).unwrap().read(None).unwrap();
             keystore.add(&key.cluster, chain, &share).unwrap();
         }
     }

@@ -110,7 +110,7 @@ impl WriteQueue {
         self.execute(job).0
     }
 
-    /// Also returns the record of a write.
+    /// Runs a job. Returns the input that reports its result, and the transition if it was a write.
     fn execute(&mut self, job: Job) -> (Option<Input>, Option<Transition>) {
         let (written, next) = match job {
             Job::Write(next) => (self.file.commit(&next).map(Some), Some(next)),

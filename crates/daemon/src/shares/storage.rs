@@ -74,7 +74,7 @@ impl RunningHome {
     /// Opens the shares. Fails if another process or thread has them open, or if they cannot be
     /// read.
     pub fn open(&self) -> Result<KeyShares<'_>, CallError> {
-        let stored = StoredKeys::of(&self.home)?;
+        let stored = StoredKeys::from_home(&self.home)?;
         let keystore = stored.read_again(&self.cipher)?;
         let Self { home, settings, watermarks, newly_held, .. } = self;
         Ok(KeyShares { home, settings, watermarks, newly_held, keystore })

@@ -46,7 +46,7 @@ pub struct StartedMember {
 }
 
 impl StartedDisk {
-    pub fn of_member(
+    pub fn for_member(
         home: &Home,
         own: &CosignerSettings,
         membership: Membership,
@@ -97,7 +97,7 @@ impl StartedDisk {
         Ok((disk, StartedMember { setup, state, incarnation_store, shares }))
     }
 
-    pub fn standalone(
+    pub fn for_standalone(
         home: &Home,
         chains: &mut BTreeMap<ChainId, LoadedChain>,
         replica: Replica,
@@ -110,7 +110,7 @@ impl StartedDisk {
         Self::new(disk, incarnation, replica)
     }
 
-    /// The options are those of a cosigner without peers.
+    /// Builds the options of a standalone signer. [`Self::for_member`] then adds the cluster's.
     fn new(
         disk: OpenDisk,
         signed_incarnation: SignedIncarnation,

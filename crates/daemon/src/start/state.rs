@@ -208,7 +208,7 @@ impl StartupState {
         let listener = listen::open("[node] listen", membership.listen)?;
         let replica = replica(raft.clone());
         let (disk, StartedMember { setup, state, incarnation_store, shares }) =
-            StartedDisk::of_member(home, own, membership, member_start, replica)?;
+            StartedDisk::for_member(home, own, membership, member_start, replica)?;
 
         // Prepare the connections to the other members.
         let cluster = setup.cluster.subscribe();
@@ -240,7 +240,7 @@ impl StartupState {
         raft: &watch::Receiver<Option<Raft>>,
     ) -> Result<Self, DaemonError> {
         Ok(Self {
-            disk: StartedDisk::standalone(home, chains, replica(raft.clone()))?,
+            disk: StartedDisk::for_standalone(home, chains, replica(raft.clone()))?,
             member: None,
         })
     }

@@ -98,7 +98,7 @@ fn read_home<R: Serialize>(
     let keys = settings
         .node
         .as_ref()
-        .map(|_| StoredKeys::of(home))
+        .map(|_| StoredKeys::from_home(home))
         .transpose()
         .map_err(LoadError::from)?;
     #[expect(clippy::disallowed_methods, reason = "secret exit: an encrypted backup")]

@@ -55,7 +55,7 @@ pub fn encrypt_keys(
 /// Stores `keys/` in plaintext. Returns whether anything changed.
 pub fn decrypt_keys(home: &Home) -> Result<bool, Failure> {
     let (node, _lock) = lock_home(home)?;
-    if !StoredKeys::of(home)?.is_encrypted() {
+    if !StoredKeys::from_home(home)?.is_encrypted() {
         // An earlier run may have been interrupted just before it removed the old database.
         remove_spare(&home.keys())?;
         return Ok(false);

@@ -1,5 +1,5 @@
-//! What a home directory's code needs from its machine, besides files. The simulation replaces
-//! only this, and so runs the real starts and commands.
+//! What a home directory's code needs from its machine, besides files. The simulation supplies
+//! its own [`Machine`], so that it can run the real starts and commands.
 
 use std::ffi::OsString;
 use std::fmt::Debug;

@@ -39,8 +39,8 @@ pub const KDF_MEMORY_KIB: u32 = 64 << 10;
 const PASSES: u32 = 3;
 const LANES: u32 = 4;
 
-/// A passphrase, and the memory cost of deriving a key from it. No file stores that cost, so only
-/// the simulation passes another than [`KDF_MEMORY_KIB`].
+/// A passphrase, and the memory cost of deriving a key from it. Files do not store that cost,
+/// so the product must always use [`KDF_MEMORY_KIB`]. The simulation uses a lower one.
 #[derive(Clone, Copy)]
 pub struct Passphrase<'p> {
     pub text: &'p str,

@@ -27,7 +27,7 @@ pub struct StoredKeys {
 }
 
 impl StoredKeys {
-    pub fn of(home: &Home) -> Result<Self, KeystoreError> {
+    pub fn from_home(home: &Home) -> Result<Self, KeystoreError> {
         Self::new(&home.keys(), home.machine().open_store(&home.keys()))
     }
 

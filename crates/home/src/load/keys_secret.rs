@@ -23,7 +23,7 @@ const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 /// Fails if the keys belong to another member, cannot be opened, or are not encrypted as
 /// configured.
 pub fn open_keys(home: &Home, node: &CosignerSettings) -> Result<Keystore, LoadError> {
-    let stored = StoredKeys::of(home)?;
+    let stored = StoredKeys::from_home(home)?;
     let shown = home.keys();
     let shown = shown.display();
     let refused = |reason| Err(ConfigError::in_file(&home.cosigner_toml(), reason).into());

@@ -139,7 +139,10 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     if !home.cluster()?.keys().get(chain).is_some_and(is_split) {
         return Ok(());
     }
-    if !StoredKeys::of(home).and_then(|keys| keys.is_unsettled(chain)).map_err(LoadError::from)? {
+    if !StoredKeys::from_home(home)
+        .and_then(|keys| keys.is_unsettled(chain))
+        .map_err(LoadError::from)?
+    {
         return Ok(());
     }
 

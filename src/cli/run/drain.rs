@@ -54,7 +54,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
         return Outcome::Unchanged.report("already stopped\n");
     };
 
-    // The process reports that it is drained, and closes the connection when it exits.
+    // The process reports that it is drained, and closes the connection just before it exits.
     let (mut reply, mut is_drained) = (Ok(first), false);
     loop {
         match reply {
@@ -64,18 +64,17 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> 
             Ok(DrainProgress::Drained) => is_drained = true,
             Err(CallError::NoAnswer(ErrorKind::UnexpectedEof, _)) if is_drained => break,
             // `WouldBlock` means that the read has timed out.
-            Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) => {
-                return Err(Failure::failed(format!(
-                    "the cosigner did not exit within {} s. Check its log to see what it is \
-                     waiting for",
-                    FINISH_TIMEOUT.as_secs()
-                )));
-            }
+            Err(CallError::NoAnswer(ErrorKind::WouldBlock, _)) => return Err(still_running()),
             Err(error) => return Err(failure(error)),
         }
         reply = call.next(FINISH_TIMEOUT);
     }
 
+    // `systemctl start` does nothing while the process is still running. If the process cannot be
+    // watched, the closed connection is the last sign of it.
+    if matches!(call.wait_for_exit(FINISH_TIMEOUT), Ok(false)) {
+        return Err(still_running());
+    }
     Outcome::Changed.report("stopped\n")
 }
 
@@ -124,6 +123,13 @@ fn draining_message(leader: Option<u16>, validators: usize) -> String {
 fn refused(reason: &str) -> Failure {
     Failure::failed(format!(
         "the cosigner was not stopped: {reason}. To stop it anyway, run `cosigner drain --force`"
+    ))
+}
+
+fn still_running() -> Failure {
+    Failure::failed(format!(
+        "the cosigner did not exit within {} s. Check its log to see what it is waiting for",
+        FINISH_TIMEOUT.as_secs()
     ))
 }
 

@@ -9,6 +9,9 @@ use cosigner_engine::call;
 use cosigner_engine::call::{Call, CallError};
 use cosigner_engine::custody::SecretJson;
 use cosigner_home::Home;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use tokio::runtime::Builder;
 
 use super::socket_path::ShortSocketPath;
 
@@ -51,6 +54,23 @@ impl<C: Call> ControlCall<C> {
             return Err(no_answer(io::ErrorKind::UnexpectedEof.into()));
         }
         call::decode_reply::<C>(&line)
+    }
+
+    /// Waits at most `limit` for the cosigner's process to exit. Returns `false` if it is still
+    /// running. Fails if the process is gone already, or cannot be watched from this PID namespace.
+    pub fn wait_for_exit(self, limit: Duration) -> io::Result<bool> {
+        let stream = self.replies.into_inner();
+        stream.set_nonblocking(true)?;
+
+        // Unlike rustix, tokio accepts the PID 0, which stands for a process in another namespace.
+        let runtime = Builder::new_current_thread().enable_io().build()?;
+        let _context = runtime.enter();
+        let pid = tokio::net::UnixStream::from_std(stream)?.peer_cred()?.pid();
+        let pid = pid.and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
+
+        let process = pidfd_open(pid, PidfdFlags::empty())?;
+        let limit = limit.try_into().ok();
+        Ok(poll(&mut [PollFd::new(&process, PollFlags::IN)], limit.as_ref())? > 0)
     }
 }
 

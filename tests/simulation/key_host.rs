@@ -15,7 +15,7 @@ use cosigner::types::{ChainId, ClusterKey, Height, Hrs, MemberId, UnixMillis};
 use cosigner::watermark::ledger::Binding;
 use cosigner::watermark::{KeyState, Record};
 use cosigner_core::added_key::{AddedBy, Admission};
-use cosigner_daemon::parts::{RunningHome, renamed_key, settings_after_rename};
+use cosigner_daemon::parts::{HomeShareStore, RunningHome, renamed_key, settings_after_rename};
 use cosigner_engine::call::{CallError, Incoming};
 use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, RpcUrls, Search};
 use cosigner_engine::custody::{Bytes, Form, Rename, ShareStore as _};
@@ -36,7 +36,7 @@ use super::home::Home;
 use super::key_commands::CommandReply;
 use super::keys::chain;
 use super::peer_calls::call_peer;
-use super::plan::{FaultKind, MS, Micros};
+use super::plan::{FaultKind, MS, micros};
 use super::random::Rng;
 use super::share_maker::ShareMaker;
 use super::tasks::WorldHandle;
@@ -69,7 +69,7 @@ struct SimulatedHost {
     /// Both clocks at virtual time 0.
     start: (Instant, UnixMillis),
     shared: Arc<Shared>,
-    shares: Arc<ShareMaker>,
+    shares: Option<Arc<ShareMaker>>,
     handle: WorldHandle,
 }
 
@@ -94,7 +94,7 @@ impl World {
         pid: Pid,
         seat: usize,
         records: &BTreeMap<ChainId, Option<Record>>,
-        shares: &Arc<ShareMaker>,
+        shares: Option<Arc<ShareMaker>>,
     ) -> RunningKeeper {
         let (me, home) = (self.seats[seat].member, self.seats[seat].home);
         let shared = Arc::<Shared>::default();
@@ -105,7 +105,7 @@ impl World {
             peers: self.plan.members().into_iter().filter(|member| *member != me).collect(),
             start: (self.base, UnixMillis(self.wall(seat).0 - self.now / MS)),
             shared: Arc::clone(&shared),
-            shares: Arc::clone(shares),
+            shares,
             handle: self.tasks.handle.clone(),
         };
 
@@ -146,17 +146,17 @@ impl World {
     }
 }
 
-fn micros(duration: Duration) -> Micros {
-    duration.as_micros().try_into().unwrap()
-}
-
 impl SimulatedHost {
+    fn share_store(&self) -> &HomeShareStore {
+        self.shares.as_ref().unwrap().share_store()
+    }
+
     async fn plan(
         &self,
         rename: &Rename,
         by: AddedBy,
     ) -> Result<(RenamePlan, ClusterKey), CallError> {
-        let store = self.shares.share_store();
+        let store = self.share_store();
         let states = [store.local_state(&rename.from).await?, store.local_state(&rename.to).await?];
 
         let rename = rename.clone();
@@ -171,7 +171,7 @@ impl SimulatedHost {
             let origin = origin.map(Admission::origin).map_err(|error| error.to_string());
             Ok((RenamePlan { is_added, threshold, setup, origin }, key))
         };
-        store.with_home(plan).await
+        store.blocking(|home, _| plan(home)).await
     }
 
     async fn query<T: Send + 'static>(
@@ -351,15 +351,12 @@ impl HomeFiles for SimulatedHost {
             return Ok(false);
         }
 
-        let (store, from, rename) =
-            (self.shares.share_store(), rename.from.clone(), rename.clone());
-        store
-            .change(rename.to.clone(), move |shares, now| shares.copy_key(&from, &key, by, now))
-            .await?;
+        let (store, rename) = (self.share_store(), rename.clone());
+        store.copy_key(&rename.from, key, by).await?;
         let edit = move |home: &cosigner_home::Home, text: &str| {
             settings_after_rename(home, text, &Overrides::default(), &rename)
         };
-        store.with_home(|home| home.settings.edit(edit)).await.map(|_| true)
+        store.blocking(|home, _| home.settings.edit(edit)).await.map(|_| true)
     }
 
     async fn serve_new_chains(&self) {

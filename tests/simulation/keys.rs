@@ -5,7 +5,6 @@ use std::sync::{Arc, LazyLock, Mutex};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cosigner::key_share::{KeyShare, split};
-use cosigner::privval::{Dialect, RawBytes};
 use cosigner::types::{
     Algorithm, ChainId, Cluster, ClusterKey, Member, MemberId, PublicKey, Signature, Threshold,
 };
@@ -73,10 +72,6 @@ pub fn new_identity(rng: &mut Rng) -> Identity {
 
     let length = u32::try_from(certificate.der().len()).unwrap().to_be_bytes();
     Identity::from_bytes(&[&[1], &length[..], certificate.der(), &key].concat()).unwrap()
-}
-
-pub fn dialect() -> Dialect {
-    Dialect { raw_bytes: RawBytes::SignBytes, ..Dialect::default() }
 }
 
 /// The whole key as CometBFT stores it.

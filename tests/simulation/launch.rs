@@ -11,7 +11,7 @@ use cosigner::types::{ChainId, PublicKey};
 use cosigner::watermark::{Record, Tag, file_name};
 use cosigner_core::provenance::Hold;
 use cosigner_daemon::parts::{
-    KeeperStorage, RunningHome, StartedDisk, StartedMember, WriteQueue, chain_key,
+    KeeperStorage, RunningHome, ServedKey, StartedDisk, StartedMember, WriteQueue, chain_key,
     first_generations_input,
 };
 use cosigner_engine::protocol::SettledSignature;
@@ -37,6 +37,7 @@ pub struct Launched {
     pub disk: DiskThreads,
     /// `None` for a standalone signer.
     pub running_home: Option<RunningHome>,
+    pub served: BTreeMap<ChainId, ServedKey>,
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     pub start: Start,
     /// The watermark of each served chain, if it could be read.
@@ -79,12 +80,15 @@ pub fn launch(
     let cluster = member.as_ref().map(|member| member.setup.cluster.borrow().clone());
 
     let (mut writers, mut whole_keys, mut inputs) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut served = BTreeMap::new();
     for (chain, LoadedChain { settings, public_key, key, watermark }) in chains {
         let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
         let (handle, queue) = WriteQueue::new(chain.clone(), file);
         let (name, slot_receiver) = (file_name(&chain, &public_key.id()), handle.clone());
         boot_record.add_writer(name.clone(), |slot| slot_receiver.attach_boot_record_slot(slot));
-        writers.insert(chain, Writer::new(name, handle, queue, receipt.as_ref()));
+        writers.insert(chain.clone(), Writer::new(name, handle, queue, receipt.as_ref()));
+        let (id, encodings) = (public_key.id(), (settings.dialect, settings.vote_encoding));
+        served.insert(chain, ServedKey { id, encodings, lacks_required_rpc: false });
 
         let (key, whole) =
             chain_key(me, cluster.as_deref(), &settings, &public_key, limited(key)).unwrap();
@@ -133,6 +137,7 @@ pub fn launch(
         engine: Engine::new(options, rng, now, home.now()),
         disk: DiskThreads::new(writers, keeper, boot_record_dir, &start, is_waiting),
         running_home,
+        served,
         replica,
         start,
         records,

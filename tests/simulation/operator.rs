@@ -2,7 +2,6 @@
 //! command at a time, on any member.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use cosigner::types::{ClusterKey, MemberId};
 use cosigner_engine::custody::{CustodyError, ReshareRequest};
@@ -85,7 +84,7 @@ impl World {
         let member = self.operator.untried.swap_remove(usize::try_from(next).unwrap());
         let process = self.processes.values().find(|process| process.member == member);
         let Some((pid, share_manager)) =
-            process.map(|process| (process.pid, Arc::clone(&process.share_manager)))
+            process.map(|process| (process.pid, process.share_maker()))
         else {
             return;
         };

@@ -4,6 +4,7 @@
 //! up to `max`.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use cosigner::types::MemberId;
 
@@ -13,6 +14,10 @@ use super::random::Rng;
 pub type Micros = u64;
 pub const MS: Micros = 1_000;
 pub const SECOND: Micros = 1_000_000;
+
+pub fn micros(duration: Duration) -> Micros {
+    duration.as_micros().try_into().unwrap()
+}
 
 /// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
 const NORMAL_SKEW_MS: u64 = 10_000_000;

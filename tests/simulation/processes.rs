@@ -122,7 +122,7 @@ impl World {
     }
 
     fn register_process(&mut self, pid: Pid, seat: usize, launched: Launched) {
-        let Launched { engine, disk, running_home, replica, start, records, inputs, locks, .. } =
+        let Launched { engine, disk, running_home, served, replica, start, records, inputs, locks } =
             launched;
         let member = self.seats[seat].member;
         let is_state_current = matches!(start, Start::StateCurrent(_));
@@ -147,19 +147,18 @@ impl World {
         self.stats.starts += 1;
         self.stats.proven_starts += u64::from(is_state_current);
 
-        let share_manager =
-            share_maker(member, pid, records.keys().cloned().collect(), &self.tasks.handle);
+        let shares =
+            running_home.map(|home| share_maker(member, pid, home, served, &self.tasks.handle));
         let process = Process {
             pid,
             seat,
             member,
             engine,
             disk,
-            running_home,
             replica,
             has_chain_loaded,
-            keys: self.key_keeper(pid, seat, &records, &share_manager),
-            share_manager,
+            keys: self.key_keeper(pid, seat, &records, shares.clone()),
+            shares,
             command_replies: Vec::new(),
             timer_at: 0,
             key_uses: VecDeque::new(),

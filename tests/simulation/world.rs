@@ -12,7 +12,6 @@ use std::time::{Duration, Instant};
 use cosigner::privval::{Fields, RawAllowed};
 use cosigner::types::{ChainId, MemberId, UnixMillis};
 use cosigner_core::approvals::Approved;
-use cosigner_daemon::parts::RunningHome;
 use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
 use cosigner_engine::signing::{Engine, Input, Task};
 
@@ -79,14 +78,12 @@ pub struct Process {
     pub member: MemberId,
     pub engine: Engine<Rng>,
     pub disk: DiskThreads,
-    /// `None` for a standalone signer.
-    pub running_home: Option<RunningHome>,
     /// The highest signature that Raft has delivered.
     pub replica: Arc<Mutex<Option<SettledSignature>>>,
     /// Whether the process signs for the chain.
     pub has_chain_loaded: bool,
-    /// Runs reshares.
-    pub share_manager: Arc<ShareMaker>,
+    /// Runs reshares and imports. `None` for a standalone signer.
+    pub shares: Option<Arc<ShareMaker>>,
     /// Runs `begin`, `resume` and the `chain` commands.
     pub keys: RunningKeeper,
     /// The callers of the engine's commands, by ticket.
@@ -108,6 +105,10 @@ pub struct Process {
 impl Process {
     pub fn serves(&self, chain: &ChainId) -> bool {
         self.disk.writers.contains_key(chain)
+    }
+
+    pub fn share_maker(&self) -> Arc<ShareMaker> {
+        self.shares.clone().unwrap()
     }
 }
 

@@ -26,6 +26,7 @@ use crate::error::DaemonError;
 use crate::runtime::event;
 use crate::runtime::key_threads::KeyThread;
 use crate::runtime::writers::{Writer, WriterHandle};
+use crate::shares::maker::ServedKey;
 
 /// What `/status` and the node connections need to know about a chain's key.
 #[derive(Clone)]
@@ -54,6 +55,11 @@ impl KeyFacts {
     pub(crate) fn threshold(&self, chain: &ChainId, snapshot: &Snapshot) -> Threshold {
         let current = snapshot.chains.get(chain).and_then(|chain| chain.threshold);
         current.unwrap_or(self.initial_threshold)
+    }
+
+    pub(crate) fn served(&self) -> ServedKey {
+        let (id, encodings) = (self.public_key.id(), (self.dialect, self.vote_encoding));
+        ServedKey { id, encodings, lacks_required_rpc: self.watched.lacks_required_rpc() }
     }
 }
 

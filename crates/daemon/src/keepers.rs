@@ -11,6 +11,7 @@ use crate::lifecycle::reload::Reloader;
 use crate::membership::certificates::CertificateKeeper;
 use crate::membership::changes::ChangeKeeper;
 use crate::membership::members::MemberListUpdater;
+use crate::runtime::peer_calls::PeerCaller;
 use crate::shares::requests::ShareRequests;
 
 /// The components that change a running cosigner. A standalone signer has no certificates, shares
@@ -19,7 +20,7 @@ use crate::shares::requests::ShareRequests;
 pub(crate) struct Keepers {
     pub(crate) certificates: Option<CertificateKeeper>,
     pub(crate) shares: Option<Arc<ShareRequests>>,
-    pub(crate) members: Option<MemberListUpdater>,
+    pub(crate) members: Option<MemberListUpdater<PeerCaller>>,
     /// Carries out approved membership changes, using the three components above.
     pub(crate) changes: Option<Arc<ChangeKeeper>>,
     /// Activates, pauses, resumes, exports, renames and removes chains.

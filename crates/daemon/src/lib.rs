@@ -54,9 +54,11 @@ pub use status::backups::{BackupRecord, ask_statuses, changes_since_backup, inve
 pub mod parts {
     pub use crate::chains::chain_key;
     pub use crate::key_state::rename::{renamed_key, settings_after_rename};
+    pub use crate::membership::members::MemberListUpdater;
     pub use crate::runtime::incarnation_keeper::{KeeperStorage, Task};
     pub use crate::runtime::writers::{WriteQueue, WriterHandle};
-    pub use crate::shares::maker::{first_generations_input, generations_input, unserved_input};
-    pub use crate::shares::storage::{KeyShares, RunningHome};
+    pub use crate::shares::host::ShareHost;
+    pub use crate::shares::maker::{HomeShareStore, ServedKey, first_generations_input};
+    pub use crate::shares::storage::RunningHome;
     pub use crate::start::disk::{StartedDisk, StartedMember};
 }

@@ -1,6 +1,7 @@
 //! Creates, stores and activates shares while the cosigner is running.
 
 pub(crate) mod announcement;
+pub(crate) mod host;
 pub(crate) mod maker;
 pub(crate) mod requests;
 pub(crate) mod storage;

@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cosigner::types::{ChainId, Height, MemberId};
@@ -178,7 +177,7 @@ impl Operator {
         let (member, (reply, result)) = (self.rng.pick(&self.members), oneshot::channel());
         self.handle.soon(move |world| {
             let Some(pid) = world.seats[world.own_seat(member)].process else { return };
-            let maker = Arc::clone(&world.processes[&pid].share_manager);
+            let maker = world.processes[&pid].share_maker();
             world.spawn(pid, async move {
                 let request = ReshareRequest::default();
                 let is_done = maker.approve_reshare(&chain, &request).await.is_ok()

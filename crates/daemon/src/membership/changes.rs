@@ -50,7 +50,7 @@ pub(crate) struct ChangeContext {
     pub(crate) me: MemberId,
     pub(crate) peers: PeerCaller,
     pub(crate) certificates: CertificateKeeper,
-    pub(crate) members: MemberListUpdater,
+    pub(crate) members: MemberListUpdater<PeerCaller>,
     pub(crate) shares: Arc<ShareMaker>,
     pub(crate) share_requests: Arc<ShareRequests>,
     pub(crate) reloader: Reloader,
@@ -250,7 +250,7 @@ impl ChangeKeeper {
     async fn store(&self, approval: Option<Approval>) -> Result<(), CallError> {
         // I8: count this change first. An earlier copy of this disk is then detected as rolled
         // back, and cannot bring an approval back.
-        self.context.shares.share_store().count_change().await?;
+        self.context.shares.share_store().host.count_change().await?;
         let stored = approval.clone();
         self.in_home(move |home| write_approval(home, stored.as_ref()).map_err(CallError::failed))
             .await?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use cosigner_core::types::name_members;
 use cosigner_engine::call::CallError;
+use cosigner_engine::custody::Peers;
 use cosigner_engine::log::info;
 use cosigner_home::commands::MemberChange;
 use cosigner_net::peer::Setup;
@@ -14,19 +15,19 @@ use crate::shares::maker::ShareMaker;
 
 /// Changes the member list, both on disk and in this process.
 #[derive(Clone)]
-pub(crate) struct MemberListUpdater {
-    shares: Arc<ShareMaker>,
+pub struct MemberListUpdater<P> {
+    shares: Arc<ShareMaker<P>>,
     /// The lock serialises changes, so that the newest list is applied last.
     setup: Arc<Mutex<Arc<Setup>>>,
 }
 
-impl MemberListUpdater {
-    pub(crate) fn new(shares: Arc<ShareMaker>, setup: Arc<Setup>) -> Self {
+impl<P: Peers> MemberListUpdater<P> {
+    pub fn new(shares: Arc<ShareMaker<P>>, setup: Arc<Setup>) -> Self {
         Self { shares, setup: Arc::new(Mutex::new(setup)) }
     }
 
     /// Applies a change, and replies when it is on disk and active.
-    pub(crate) async fn change(&self, change: MemberChange) -> Result<Changed, CallError> {
+    pub async fn change(&self, change: MemberChange) -> Result<Changed, CallError> {
         let setup = self.setup.lock().await;
         info!(change = describe(&change).as_str(), "member list change requested");
 

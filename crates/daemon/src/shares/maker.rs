@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use cosigner_core::added_key::{AddedBy, KeyOrigin};
 use cosigner_core::key_share::KeyShare;
 use cosigner_core::privval::{Dialect, VoteEncoding};
-use cosigner_core::types::{ChainId, Cluster, ClusterKey, MemberId};
+use cosigner_core::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Stored};
 use cosigner_core::wipe::with_wiped_stack;
 use cosigner_engine::call::CallError;
@@ -31,15 +31,10 @@ use cosigner_home::commands::MemberChange;
 use cosigner_home::config::{NewChain, with_own_rpc};
 use cosigner_home::keystore::HeldGeneration;
 use cosigner_home::load::{KnownShares, StoredShares, generation_of};
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-use crate::chains::KeyFacts;
-use crate::clock::wall;
-use crate::runtime::blocking::run_blocking;
-use crate::runtime::event::{EngineEvent, EngineStatus};
-use crate::runtime::key_commands::queue;
-use crate::runtime::peer_calls::{self, PeerCaller, stopping};
+use crate::runtime::peer_calls::PeerCaller;
+use crate::shares::host::ShareHost;
 use crate::shares::storage::{ChainShares, KeyShares, RunningHome};
 use crate::shares::unserved_key::unserved_key;
 
@@ -48,8 +43,8 @@ const LISTED_WITH_EARLIER_STATE: &str = "a previous run gave it an earlier state
      from that state. Finish the import with the earlier state. Then pass the later state to \
      `cosigner begin` on each cosigner before the validator's node starts";
 
-/// How long an import waits for this cosigner's state recovery. All peers are online by then.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often an import checks for the end of the state recovery. All peers are online by then.
+const MAX_RECOVERY_POLLS: u32 = 100;
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 const SET_OWN_RPC: &str = "`rpc` was not copied, because it may contain another operator's \
@@ -59,17 +54,24 @@ const SET_OWN_RPC: &str = "`rpc` was not copied, because it may contain another 
 const NO_SHARE: &str = "it has no share of this key";
 
 /// This cosigner's part in creating shares.
-pub(crate) type ShareMaker = Member<PeerCaller, HomeShareStore>;
+pub(crate) type ShareMaker<P = PeerCaller> = Member<P, HomeShareStore>;
+
+/// What the store needs to know about a key that this process serves.
+#[derive(Clone, Copy)]
+pub struct ServedKey {
+    pub id: KeyId,
+    pub encodings: (Dialect, VoteEncoding),
+    pub lacks_required_rpc: bool,
+}
 
 /// The shares in `keys/`, the member list that names the active ones, and the engine that signs
 /// with them.
 #[derive(Clone)]
-pub(crate) struct HomeShareStore {
+pub struct HomeShareStore {
     home: RunningHome,
     me: MemberId,
-    /// The chains that this process serves.
-    chains: BTreeMap<ChainId, KeyFacts>,
-    events: UnboundedSender<EngineEvent>,
+    chains: BTreeMap<ChainId, ServedKey>,
+    pub(crate) host: Arc<dyn ShareHost>,
     /// The lock on this cache also serialises all access to the home directory.
     known: Arc<Mutex<SharesCache>>,
     /// The settings and last signatures that the operator has supplied with imported keys, by
@@ -87,10 +89,9 @@ type SharesCache = BTreeMap<ChainId, KnownShares>;
 impl ShareStore for HomeShareStore {
     async fn local_state(&self, chain: &ChainId) -> Result<LocalKeyState, CallError> {
         let chain = chain.clone();
-        let is_proven = self.status().await?.snapshot.recovery.is_none();
+        let is_proven = self.is_proven().await?;
         let serves = self.serves(&chain);
-        let lacks_required_rpc =
-            self.chains.get(&chain).is_some_and(|facts| facts.watched.lacks_required_rpc());
+        let lacks_required_rpc = self.chains.get(&chain).is_some_and(|key| key.lacks_required_rpc);
 
         self.blocking(move |home, known| {
             let cluster = home.home.cluster()?;
@@ -139,13 +140,13 @@ impl ShareStore for HomeShareStore {
         share: KeyShare,
         history: Option<SigningHistory>,
     ) -> Result<Generation, CallError> {
-        let chain = key.chain.clone();
+        let (chain, now) = (key.chain.clone(), self.home.home.now());
         let first = match history {
             Some(history) => self.imported_state(&key, history).await?,
-            None => (Record::never_signed(wall()), AddedBy::Dkg),
+            None => (Record::never_signed(now), AddedBy::Dkg),
         };
         self.stored_at.send_replace(Some(Instant::now()));
-        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, first, wall());
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, first, now);
         self.change(&chain, hold).await
     }
 
@@ -193,8 +194,8 @@ impl ShareStore for HomeShareStore {
     async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CallError> {
         // For a served chain, include what the engine has agreed to but not yet written.
         let stored = if let Some(served) = self.chains.get(chain) {
-            let record = queue(&self.events, chain, KeyCommand::Read).durable().await?;
-            Some(Stored { chain: chain.clone(), key: served.public_key.id(), seq: 0, record })
+            let record = self.host.execute(chain, KeyCommand::Read).await?;
+            Some(Stored { chain: chain.clone(), key: served.id, seq: 0, record })
         } else {
             let chain = chain.clone();
             self.blocking(move |home, _| home.watermark(&chain)).await?
@@ -221,7 +222,7 @@ impl ShareStore for HomeShareStore {
 
         let served = self.serves(chain);
         let name = chain.clone();
-        let now = wall();
+        let now = self.home.home.now();
         let own = self.blocking(move |home, _| home.watermark(&name)).await?;
 
         // Measure jumps from the second highest record, so that one malicious peer cannot stop the
@@ -250,10 +251,7 @@ impl ShareStore for HomeShareStore {
             return self.change(chain, write).await;
         }
 
-        queue(&self.events, chain, KeyCommand::Adopt { records, min_generation })
-            .durable()
-            .await
-            .map(drop)
+        self.host.execute(chain, KeyCommand::Adopt { records, min_generation }).await.map(drop)
     }
 
     fn keep(&self, chain: &ChainId, public_key: Bytes, extras: ImportExtras) {
@@ -281,10 +279,10 @@ impl ShareStore for HomeShareStore {
             return Ok(None);
         }
 
-        let first = self.imported_state(&key, history).await?;
+        let (first, now) = (self.imported_state(&key, history).await?, self.home.home.now());
         let tables = self.imported(&key).map(|imported| imported.tables);
         let list =
-            move |shares: &KeyShares<'_>| shares.list_whole(key, first, tables.as_deref(), wall());
+            move |shares: &KeyShares<'_>| shares.list_whole(key, first, tables.as_deref(), now);
         let warning = self.change(chain, list).await?.map(|reason| not_in_settings(chain, &reason));
 
         info!(%chain, "added the whole key to the member list");
@@ -324,15 +322,15 @@ impl ShareStore for HomeShareStore {
 }
 
 impl HomeShareStore {
-    pub(crate) fn new(
+    pub fn new(
         home: RunningHome,
         me: MemberId,
-        chains: BTreeMap<ChainId, KeyFacts>,
-        events: UnboundedSender<EngineEvent>,
+        chains: BTreeMap<ChainId, ServedKey>,
+        host: Arc<dyn ShareHost>,
         stored_at: watch::Sender<Option<Instant>>,
     ) -> Self {
         let (known, imported, announced) = Default::default();
-        Self { home, me, chains, events, known, imported, announced, stored_at }
+        Self { home, me, chains, host, known, imported, announced, stored_at }
     }
 
     pub(super) fn serves(&self, chain: &ChainId) -> bool {
@@ -385,12 +383,10 @@ impl HomeShareStore {
         key: &ClusterKey,
         history: SigningHistory,
     ) -> Result<(Record, AddedBy), CallError> {
-        let started = Instant::now();
-        while self.status().await?.snapshot.recovery.is_some() {
-            if started.elapsed() > RECOVERY_TIMEOUT {
-                return Err(CallError::failed("it is still in state recovery"));
-            }
-            tokio::time::sleep(RECOVERY_POLL_INTERVAL).await;
+        let mut polls = 0..MAX_RECOVERY_POLLS;
+        while !self.is_proven().await? {
+            polls.next().ok_or_else(|| CallError::failed("it is still in state recovery"))?;
+            self.host.sleep(RECOVERY_POLL_INTERVAL).await;
         }
 
         let (last, origin) = self.imported(key).map_or((None, None), |own| (own.last, own.origin));
@@ -398,19 +394,19 @@ impl HomeShareStore {
             SigningHistory::Lost(id) => Some(KeyOrigin::LostIn(id)),
             _ => origin,
         };
-        let record = history.record(last.map(|last| last.mark(&key.chain)), wall());
+        let record = history.record(last.map(|last| last.mark(&key.chain)), self.home.home.now());
         Ok((record, AddedBy::Operator(origin)))
     }
 
     /// Adds `key`, which is the key of chain `from` under an ID that this process does not serve.
-    pub(crate) async fn copy_key(
+    pub async fn copy_key(
         &self,
         from: &ChainId,
         key: ClusterKey,
         by: AddedBy,
     ) -> Result<(), CallError> {
-        let (from, to) = (from.clone(), key.chain.clone());
-        self.change(&to, move |shares| shares.copy_key(&from, &key, by, wall())).await
+        let (from, to, now) = (from.clone(), key.chain.clone(), self.home.home.now());
+        self.change(&to, move |shares| shares.copy_key(&from, &key, by, now)).await
     }
 
     /// Applies a membership change. Returns the member list that this cosigner uses from now on.
@@ -419,14 +415,14 @@ impl HomeShareStore {
         // members. An address change is the exception: a cosigner that has moved gets no answers
         // until it has announced its new address.
         let is_move = matches!(change, MemberChange::Move(..));
-        if !is_move && self.status().await?.snapshot.recovery.is_some() {
+        if !is_move && !self.is_proven().await? {
             return Err(CallError::failed(
                 "this cosigner is still in state recovery. Wait until `cosigner status` shows it \
                  as ready, or stop it and run the command again",
             ));
         }
 
-        self.count_change().await?;
+        self.host.count_change().await?;
         let next = self.blocking(move |home, known| {
             known.clear();
             Ok((home.home.cluster()?, home.open()?.change_members(&change)?))
@@ -439,33 +435,16 @@ impl HomeShareStore {
         for key in dropped
             .filter_map(|chain| unserved_key(self.me, &before, chain, &KnownShares::default()))
         {
-            self.send_to_engine(Input::Unserved(
-                UnservedKey { signers: KnownSigners::default(), ..key },
-                None,
-            ))?;
+            let key = UnservedKey { signers: KnownSigners::default(), ..key };
+            self.host.apply(Input::Unserved(key, None)).await?;
         }
 
-        self.send_to_engine(Input::Members(next.members().keys().copied().collect()))?;
-        // The engine handles events in order, so its answer shows that it has applied the change.
-        self.status().await?;
+        self.host.apply(Input::Members(next.members().keys().copied().collect())).await?;
         Ok(next)
     }
 
-    pub(crate) async fn status(&self) -> Result<EngineStatus, CallError> {
-        peer_calls::status(&self.events).await
-    }
-
-    /// Counts a change on disk and in the boot record, so that a copy of the home directory from
-    /// before the change has to run state recovery (I8).
-    pub(crate) async fn count_change(&self) -> Result<(), CallError> {
-        let (counted, done) = oneshot::channel();
-        let sent = self.events.send(EngineEvent::CountHomeChange(counted)).is_ok();
-        let reason = "the cosigner could not record the change on its disk. Check its log";
-        done.await.map_err(|_| if sent { CallError::failed(reason) } else { stopping() })
-    }
-
-    fn send_to_engine(&self, input: Input) -> Result<(), CallError> {
-        self.events.send(EngineEvent::Input(input)).map_err(|_| stopping())
+    pub(crate) async fn is_proven(&self) -> Result<bool, CallError> {
+        Ok(self.host.snapshot().await?.recovery.is_none())
     }
 
     pub(super) async fn split_chains(&self) -> Result<Vec<ChainId>, CallError> {
@@ -488,11 +467,11 @@ impl HomeShareStore {
         chain: &ChainId,
         change: impl FnOnce(&KeyShares<'_>) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
-        self.count_change().await?;
+        self.host.count_change().await?;
 
         let changed_chain = chain.clone();
         let me = self.me;
-        let served = self.chains.get(chain).map(|facts| (facts.dialect, facts.vote_encoding));
+        let served = self.chains.get(chain).map(|key| key.encodings);
         let (output, input) = self
             .blocking(move |home, known| {
                 known.remove(&changed_chain);
@@ -509,26 +488,23 @@ impl HomeShareStore {
             .await?;
 
         if let Some(input) = input {
-            self.send_to_engine(input)?;
-            // The engine handles events in order, so its answer shows that it has applied the
-            // input.
-            self.status().await?;
+            self.host.apply(input).await?;
         }
         Ok(output)
     }
 
     /// Runs a blocking action on the home directory, one action at a time.
-    pub(super) async fn blocking<T: Send + 'static>(
+    pub async fn blocking<T: Send + 'static>(
         &self,
         action: impl FnOnce(&RunningHome, &mut SharesCache) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {
         let home = self.home.clone();
-        let known = Arc::clone(&self.known);
-        run_blocking(move || {
+        let (known, (reply, result)) = (Arc::clone(&self.known), oneshot::channel());
+        self.host.spawn_blocking(Box::new(move || {
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-            with_wiped_stack(|| action(&home, &mut known))
-        })
-        .await
+            with_wiped_stack(|| drop(reply.send(action(&home, &mut known))));
+        }));
+        result.await.map_err(CallError::failed)?
     }
 }
 
@@ -542,7 +518,7 @@ fn not_in_settings(chain: &ChainId, reason: &CallError) -> String {
 
 /// The engine input that describes a chain that this process does not serve. The engine reports it
 /// to the peers.
-pub fn unserved_input(
+fn unserved_input(
     home: &RunningHome,
     shares: &KeyShares<'_>,
     me: MemberId,
@@ -560,7 +536,7 @@ pub fn unserved_input(
 ///
 /// Returns `None` while a cosigner that is no longer a holder still has its shares. The engine then
 /// keeps them, because the peers may still need them.
-pub fn generations_input(
+fn generations_input(
     shares: &KeyShares<'_>,
     me: MemberId,
     (dialect, vote_encoding): (Dialect, VoteEncoding),

@@ -113,13 +113,9 @@ impl StartupState {
                 watermarks: self.disk.watermarks.clone(),
                 newly_held: Arc::default(),
             };
-            let share_store = HomeShareStore::new(
-                running_home,
-                me,
-                parts.facts.clone(),
-                events.clone(),
-                reloader.share_stored_at.clone(),
-            );
+            let served = parts.facts.iter().map(|(id, key)| (id.clone(), key.served())).collect();
+            let (host, stored_at) = (Arc::new(events.clone()), reloader.share_stored_at.clone());
+            let share_store = HomeShareStore::new(running_home, me, served, host, stored_at);
             Arc::new(ShareMaker::new(me, peers.clone(), share_store))
         });
 

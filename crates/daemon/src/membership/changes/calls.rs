@@ -80,13 +80,7 @@ impl ChangeKeeper {
     }
 
     pub(crate) async fn progress(&self, change: Option<&Change>) -> Progress {
-        let is_proven = self
-            .context
-            .shares
-            .share_store()
-            .status()
-            .await
-            .is_ok_and(|status| status.snapshot.recovery.is_none());
+        let is_proven = self.context.shares.share_store().is_proven().await.unwrap_or(false);
         let mut progress =
             Progress { approved: self.change(), is_proven, accepts: false, is_done: false };
 

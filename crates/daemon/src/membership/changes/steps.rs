@@ -208,7 +208,7 @@ impl ChangeKeeper {
             return Ok(None);
         }
 
-        let engine = self.context.shares.share_store().status().await?.snapshot;
+        let engine = self.context.shares.share_store().host.snapshot().await?;
         let short_chain = engine.chains.iter().find(|(chain, own)| {
             // A peer may be connected before it has reported.
             let can_sign = |member: &&MemberId| match engine.reachable.get(member) {

@@ -339,9 +339,15 @@ impl HolderReports {
         // Join an unfinished proposal of the same action if there is one. Its ID may differ, for
         // example because an earlier release chose it.
         let approved = self.reports().filter_map(|report| report.approved.as_ref());
-        let unfinished =
-            approved.filter(|known| known.is_same_action(&new) && !self.have_all_applied(known));
+        let unfinished = approved.filter(|it| it.is_same_action(&new) && !self.is_finished(it));
         unfinished.min_by_key(|known| known.id).cloned().unwrap_or(new)
+    }
+
+    /// A holder that has restarted forgets what it has executed, and `begin` is not a proposal. An
+    /// export is therefore also finished once a holder that has executed it is active again.
+    fn is_finished(&self, proposal: &ChainProposal) -> bool {
+        let is_lifted = self.reports().any(|it| it.applied == Some(proposal.id) && it.is_active());
+        self.have_all_applied(proposal) || (proposal.action == ChainAction::Export && is_lifted)
     }
 
     /// Whether the key is active on a threshold of holders, with or without a ceiling.

@@ -140,6 +140,21 @@ fn simultaneous_proposals_are_one_and_differ_from_executed_ones() {
 }
 
 #[test]
+fn export_is_not_joined_once_its_handover_was_lifted() {
+    let export = proposal(1, ChainAction::Export);
+    let next = |state| {
+        let approved = Some(export.clone());
+        let executed = HolderReport { applied: Some(export.id), approved, ..report(state, 5) };
+        let restarted = report(HolderState::Active, 5);
+        two_of_three([Some(executed.clone()), Some(executed), Some(restarted)])
+            .proposal(&export.chain, export.action)
+    };
+
+    assert_eq!(next(HolderState::HandedOver), export);
+    assert_ne!(next(HolderState::Active), export);
+}
+
+#[test]
 fn approval_is_dropped_once_its_goal_holds() {
     let resume = proposal(1, ChainAction::Resume(None));
     let paused = HolderReport { ceiling: Some(6), ..report(HolderState::Active, 5) };

@@ -19,7 +19,9 @@ pub async fn call_peer<R: Send + 'static>(
 ) -> Result<R, CallError> {
     let reply = handle.ask(move |world, promise| {
         let Some((conn, side)) = world.link_to(pid, to) else {
-            let delay = if world.playbook.drops_calls { limit } else { MS };
+            // A machine whose cosigner is only restarting refuses the connection at once.
+            let is_dropped = world.playbook.drops_calls && !world.has_route_to(pid, to);
+            let delay = if is_dropped { limit } else { MS };
             return world.resolve_after(
                 delay,
                 promise,
@@ -63,6 +65,12 @@ fn is_superseded(process: &Process, from: MemberId, caller: &Snapshot) -> bool {
 }
 
 impl World {
+    fn has_route_to(&self, pid: Pid, to: MemberId) -> bool {
+        let seats = [self.processes[&pid].seat, self.own_seat(to)];
+        let [one, other] = seats.map(|seat| self.seats[seat].machine);
+        !self.blocked.contains(&(one, other)) && !self.blocked.contains(&(other, one))
+    }
+
     /// The working link from a process to a member, and that member's side of it.
     pub fn link_to(&self, pid: Pid, to: MemberId) -> Option<(usize, usize)> {
         let is_usable = |conn: &usize| {

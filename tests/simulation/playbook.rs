@@ -40,7 +40,7 @@ const CONVERGENCE_TIMEOUT: Micros = 20 * SECOND;
 pub struct PlaybookState {
     /// Suspends the random faults.
     pub is_calm: bool,
-    /// Whether a call to an unreachable cosigner times out, instead of failing at once.
+    /// Whether a call across a partition times out, instead of failing at once.
     pub drops_calls: bool,
 }
 
@@ -177,13 +177,13 @@ impl Playbook {
         self.succeed(&Command::Remove, &members).await;
 
         self.handle.with(World::calm_down).await;
-        let removed = members.len();
+        // The end of an earlier partition can let the removal reach a member that was cut off.
         let is_removed = move |world: &World| {
-            let serving = || world.processes.values().filter(|own| own.has_chain_loaded);
             world.is_settled()
-                && serving().count() + removed == world.processes.len()
-                && serving()
-                    .all(|own| !own.engine.proven_record(chain()).unwrap().state().is_active())
+                && world.processes.values().filter(|own| own.has_chain_loaded).all(|own| {
+                    !members.contains(&own.member)
+                        && !own.engine.proven_record(chain()).unwrap().state().is_active()
+                })
         };
         self.wait_until("every cosigner drops or stops a removed chain", is_removed).await;
 
@@ -322,10 +322,14 @@ impl Playbook {
     async fn wait_until(
         &self,
         property: &str,
-        holds: impl Fn(&World) -> bool + Copy + Send + 'static,
+        holds: impl Fn(&World) -> bool + Clone + Send + 'static,
     ) {
         let deadline = self.handle.now() + CONVERGENCE_TIMEOUT;
-        while !self.handle.with(move |world| holds(world)).await {
+        loop {
+            let holds = holds.clone();
+            if self.handle.with(move |world| holds(world)).await {
+                return;
+            }
             if self.handle.now() > deadline {
                 self.fail(property.to_owned()).await;
             }

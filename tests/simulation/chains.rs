@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use cosigner::privval::{Fields, sign_bytes};
-use cosigner::types::{ChainId, Height, Hrs, Round, Step};
+use cosigner::types::{ChainId, Height, Hrs, MemberId, Round, Step};
 use cosigner_engine::chain::{LaterVote, NodeStatus, RpcError, Search};
 use cosigner_engine::key_state::ChainRpc;
 use cosigner_engine::signing::{Conclusion, Effect, Input, SignVerdict};
@@ -52,6 +52,8 @@ pub struct Chain {
     pub paused_above: Option<i64>,
     /// The same for an export or a removal, which only `begin` lifts.
     pub handed_over_above: Option<i64>,
+    /// The member on which `state reset` has run.
+    pub reset_on: Option<MemberId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,7 +108,7 @@ impl World {
 
     fn produce_block(&mut self, id: ChainId) {
         let serving = self.processes.values().filter(|own| own.serves(&id)).count();
-        let has_signer = serving >= self.plan.key_setup.t().into();
+        let has_signer = serving >= self.threshold();
 
         let chain = self.chain_mut(&id);
         chain.height += 1;

@@ -35,7 +35,7 @@ impl CommandLine {
             let (line, sent, (reply, outcome)) =
                 (self.clone(), request.clone(), oneshot::channel());
             handle.soon(move |world| {
-                if let Some(pid) = world.seats[world.own_seat(member)].process {
+                if let Some(pid) = world.process_of(member).map(|own| own.pid) {
                     world.execute(pid, line, sent, |_, outcome| drop(reply.send(outcome)));
                 }
             });

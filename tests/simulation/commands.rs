@@ -1,24 +1,18 @@
-//! Runs the product's commands on a stopped cosigner, as its operator would: `cosigner state …`,
-//! an edit of the settings, and the setup of a new machine.
+//! What an operator does to a stopped cosigner in the schedules with random faults: handovers,
+//! repairs, and the setup of a new machine.
 
 use std::fs;
 
 use cosigner::types::{Height, MemberId};
 use cosigner::watermark::KeyState;
-use cosigner_daemon::commands::stopped_home;
-use cosigner_home::commands::destination::Destination;
 use cosigner_home::commands::state::{self, StoppedHome};
-use cosigner_home::failure::Failure;
-use cosigner_home::load::lock_state;
 
-use super::crash::attempt;
 use super::keys::chain;
 use super::plan::{FaultKind, MS};
 use super::rollbacks::{Act, DiskHistory};
 use super::setup::{HOOKS, write_empty_member};
-use super::world::{NO_PROCESS, World};
-
-const MAX_WRITES_OF_A_COMMAND: u64 = 10;
+use super::state_commands::StateCommand;
+use super::world::World;
 
 /// A handover of the key to another signer. That signer starts once no member can sign at the
 /// heights that it will use.
@@ -32,116 +26,14 @@ pub struct HandOver {
 }
 
 impl World {
-    /// Like [`Self::run_on_home`], for a `state` command.
-    pub fn run_stopped<T>(
-        &mut self,
-        member: MemberId,
-        name: &str,
-        command: impl FnOnce(StoppedHome<'_>) -> Result<T, Failure>,
-    ) -> Option<T> {
-        self.run_on_home(member, name, |home| {
-            command(stopped_home(home, &lock_state(home)?, HOOKS.note))
-        })
-    }
-
-    /// Stops a member, runs a command that may crash, and queues the next start. Returns the result
-    /// of a command that has succeeded.
-    pub fn run_on_home<T>(
-        &mut self,
-        member: MemberId,
-        name: &str,
-        command: impl FnOnce(&cosigner_home::Home) -> Result<T, Failure>,
-    ) -> Option<T> {
-        let seat = self.own_seat(member);
-        self.stop(seat);
-        self.allow_state_recovery(seat);
-        self.choose_launcher(seat);
-
-        let record = |world: &Self| world.home_at(seat).watermark().map(|stored| stored.record);
-        let (before, old_record) = (self.image_for_probe(seat), record(self));
-        let (home, crash) =
-            (self.home_at(seat).dir.clone(), self.draw_crash(MAX_WRITES_OF_A_COMMAND));
-        let result = attempt(crash, || command(&home)).result;
-
-        self.trace.log(self.now, NO_PROCESS, || {
-            let outcome = match &result {
-                None => format!("dies at {crash:?}"),
-                Some(Err(failure)) => self.without_root(&failure.message),
-                Some(Ok(_)) => "done".to_owned(),
-            };
-            format!("member {member} runs `{name}`: {outcome}")
-        });
-        self.stats.state_commands += 1;
-        self.stats.successful_state_commands += u64::from(matches!(result, Some(Ok(_))));
-
-        // A command records no rollback if it finds a file unreadable.
-        if old_record.is_some() && record(self) != old_record && !self.plan.is_standalone() {
-            self.note_verdict(seat);
-            self.note_act(seat, Act::Uncounted, before);
-        }
-        self.check_disk(self.seats[seat].home);
-        result?.ok()
-    }
-
-    /// Kills the seat's process, if any, without a power cut, and queues the next start.
-    pub fn stop(&mut self, seat: usize) {
-        match self.seats[seat].process {
-            Some(pid) => self.kill(pid, false),
-            None => self.start_later(seat),
-        }
-    }
-
-    /// Runs `state ceiling`, after which the next start must ask the peers.
+    /// Runs `state ceiling` for the first chain.
     pub fn set_ceiling(&mut self, member: MemberId, ceiling: Option<Height>) -> bool {
-        let set =
-            |home: StoppedHome<'_>| state::set_ceiling(home, Some(chain()), ceiling).map(drop);
-        let is_done = self.run_stopped(member, "state ceiling", set).is_some();
-
-        let seat = self.own_seat(member);
-        if is_done {
-            self.expect_state_current(seat, Some(false));
-            let stored = self.home_at(seat).watermark().unwrap();
-            if stored.record.configured_ceiling() != ceiling {
-                self.report_violation("`state ceiling` sets the ceiling that it reports", None);
-            }
-        }
-        self.probe(seat);
-        is_done
+        self.run_state_command(member, chain(), StateCommand::Ceiling(ceiling))
     }
 
-    /// Runs `state raise`.
+    /// Runs `state raise` for the first chain.
     pub fn raise_to(&mut self, member: MemberId, height: i64) -> bool {
-        let height = Height::new(height).unwrap();
-        let raise = |home: StoppedHome<'_>| state::raise(home, Some(chain()), height, |_| Ok(()));
-        let is_done = self.run_stopped(member, "state raise", raise).is_some();
-
-        let seat = self.own_seat(member);
-        let watermark = self.home_at(seat).watermark().and_then(|stored| stored.record.hrs());
-        if is_done && watermark.map(|hrs| hrs.height) != Some(height) {
-            self.report_violation("`state raise` sets the watermark that it reports", None);
-        }
-        is_done
-    }
-
-    fn export(&mut self, member: MemberId) -> bool {
-        let path = self.root.join("exported.json");
-        let export = |home: StoppedHome<'_>| {
-            let out = Destination::New(&path, None);
-            state::export(home, Some(chain()), false, &out, |_, _, _| ()).map(|export| export.hrs)
-        };
-        let exported = self.run_stopped(member, "state export", export);
-        let is_written = fs::remove_file(&path).is_ok();
-
-        let seat = self.own_seat(member);
-        let state = self.home_at(seat).watermark().map(|stored| stored.record.state());
-        if is_written && state != Some(KeyState::HandedOver) {
-            self.report_violation("`state export` hands the key over before its file exists", None);
-        }
-        if exported.is_some_and(|hrs| hrs < self.oracle.highest_released(member)) {
-            self.report_violation("an export covers everything that its member has released", None);
-        }
-        self.probe(seat);
-        exported.is_some()
+        self.run_state_command(member, chain(), StateCommand::Raise(Height::new(height).unwrap()))
     }
 
     /// Raises a random member's watermark above the chain's height.
@@ -230,7 +122,7 @@ impl World {
         let is_done = match ceiling {
             Some(_) => self.set_ceiling(member, ceiling),
             None if removes_chain => self.remove_chain(member),
-            None => self.export(member),
+            None => self.run_state_command(member, chain(), StateCommand::Export),
         };
 
         // After a refusal, the cosigner needs time to start and to recover its state.
@@ -310,7 +202,12 @@ impl World {
 
     /// Deletes a member's `state/`, and runs `state rejoin`.
     pub fn rejoin(&mut self) {
-        let Some(member) = self.pick_fault_target() else { return };
+        if let Some(member) = self.pick_fault_target() {
+            self.rejoin_member(member);
+        }
+    }
+
+    pub fn rejoin_member(&mut self, member: MemberId) {
         self.stop_for_fault(self.own_seat(member), member);
         self.stats.rejoined += 1;
         self.trace.log(self.now, 0, || format!("member {member} has lost its state, and rejoins"));

@@ -108,13 +108,18 @@ impl World {
         });
     }
 
+    /// Every cluster has the smallest threshold. Members that start without a share do not count.
+    pub fn threshold(&self) -> usize {
+        (self.members().len() - usize::from(self.plan.others)) / 2 + 1
+    }
+
     pub fn random_process(&mut self) -> Option<Pid> {
         let pids: Vec<Pid> = self.processes.keys().copied().collect();
         (!pids.is_empty()).then(|| self.rng.pick(&pids))
     }
 
     pub fn random_member(&mut self) -> MemberId {
-        let members: Vec<MemberId> = self.plan.members().into_iter().collect();
+        let members: Vec<MemberId> = self.members().into_iter().collect();
         self.rng.pick(&members)
     }
 
@@ -135,9 +140,10 @@ impl World {
         let blocked: Vec<(usize, usize)> = self.blocked.iter().copied().collect();
         self.heal(&blocked);
 
-        let mut machines: Vec<usize> = (0..self.machines.len()).collect();
+        let is_gone = |index| self.seats.iter().any(|it| it.machine == index && it.is_destroyed);
+        let mut machines = Vec::from_iter((0..self.machines.len()).filter(|it| !is_gone(*it)));
         let mut quorum = Vec::new();
-        while quorum.len() < usize::from(self.plan.key_setup.t()) {
+        while quorum.len() < self.threshold() && !machines.is_empty() {
             let index = usize::try_from(self.rng.below(machines.len() as u64)).unwrap();
             quorum.push(machines.swap_remove(index));
         }
@@ -183,9 +189,9 @@ impl World {
     /// Elects another leader if this process is still the leader.
     pub fn step_down(&mut self, pid: Pid) {
         let Some(member) = self.processes.get(&pid).map(|process| process.member) else { return };
-        let mut others = self.plan.members();
+        let mut others = self.members();
         others.remove(&member);
-        if self.validators.leader == Some(member) {
+        if self.validators.leader == Some(member) && !others.is_empty() {
             self.stats.handed_over += 1;
             let successor = self.rng.pick(&others.into_iter().collect::<Vec<MemberId>>());
             self.elect(Some(successor));
@@ -213,7 +219,7 @@ impl World {
     }
 
     fn take_backup(&mut self) {
-        let home = self.rng.below(self.plan.members().len() as u64);
+        let home = self.rng.below(self.members().len() as u64);
         let home = &self.homes[usize::try_from(home).unwrap()];
         if self.backups.len() < MAX_BACKUPS {
             self.backups.push((home.member, home.copy()));
@@ -246,8 +252,7 @@ impl World {
 
     /// Whether a member that should hold a share of the newest generation has not activated one.
     pub fn has_stale_share(&self) -> bool {
-        let own = self.seats.iter().filter(|seat| !seat.is_clone);
-        let all: Vec<&Home> = own.map(|seat| &self.homes[seat.home]).collect();
+        let all: Vec<&Home> = self.member_homes().collect();
         let newest = all.iter().max_by_key(|home| home.active_generation()).unwrap();
         let (holders, generation) = (newest.holders(), newest.active_generation());
         all.iter()
@@ -258,7 +263,7 @@ impl World {
     /// started after `since`.
     fn has_recovered(&self, member: MemberId, since: super::plan::Micros) -> bool {
         let mut running = self.processes.values().filter(|process| process.member == member);
-        let seats = self.seats.iter().filter(|seat| seat.member == member);
+        let seats = self.seats.iter().filter(|seat| seat.member == member && !seat.is_destroyed);
         let starting = seats.clone().any(|seat| seat.starting);
         let (Some(only), None) = (running.next(), running.next()) else { return false };
         // It is not enough that only a clone is running: the original disk may be the damaged one.
@@ -269,7 +274,7 @@ impl World {
 
     /// The seat with the member's original disk, as opposed to a clone's.
     pub fn own_seat(&self, member: MemberId) -> usize {
-        self.seats.iter().position(|seat| seat.member == member && !seat.is_clone).unwrap()
+        self.seats.iter().position(|seat| seat.member == member && seat.is_own()).unwrap()
     }
 
     /// Restores a random backup of one member's disk, and restarts the member.

@@ -1,20 +1,21 @@
 //! A real home directory on a simulated machine, and what the simulation reads from it.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use cosigner::types::{ChainId, Cluster, KeyId, MemberId};
-use cosigner::watermark::{self, Opened, Record, SLOT_BYTES, Stored, WatermarkFile, file_name};
+use cosigner::types::{CertificatePin, ChainId, Cluster, ClusterKey, KeyId, MemberId};
+use cosigner::watermark::{self, SLOT_BYTES, Stored, file_name};
 use cosigner_engine::custody::Generation;
 use cosigner_home::config::{with_tables, without_chain};
 use cosigner_home::keystore::StoredKeys;
 use cosigner_home::load::generation_of;
 
 use super::image::{Image, write_private};
-use super::keys::{InitialKey, chain};
+use super::keys::{InitialKey, chain, identity};
 use super::machine::Machine;
 use super::rollbacks::DiskHistory;
 use super::setup::chain_table;
@@ -23,6 +24,10 @@ pub struct Home {
     pub member: MemberId,
     pub dir: cosigner_home::Home,
     pub history: DiskHistory,
+    /// The machine's first certificate.
+    pub identity: CertificatePin,
+    /// Oldest first.
+    pub backups: Vec<Backup>,
     key: KeyId,
     /// The text of `cluster.toml` when it was last parsed, with the result.
     parsed: RefCell<Option<(Vec<u8>, Rc<Cluster>)>>,
@@ -35,10 +40,19 @@ pub struct DiskCopy {
     pub history: DiskHistory,
 }
 
+#[derive(Clone)]
+pub struct Backup {
+    /// The file that `cosigner backup` writes.
+    pub file: Arc<Vec<u8>>,
+    /// The generation of each share, with its threshold. A whole key has no generation.
+    pub keys: Vec<(Option<Generation>, usize)>,
+}
+
 impl Home {
     pub fn new(member: MemberId, machine: &Arc<Machine>, root: PathBuf, key: KeyId) -> Self {
         let dir = cosigner_home::Home::on(machine.clone(), root);
-        Self { member, dir, history: DiskHistory::default(), key, parsed: RefCell::default() }
+        let (history, backups, parsed) = Default::default();
+        Self { member, dir, history, identity: identity(member).pin(), backups, key, parsed }
     }
 
     pub fn copy(&self) -> DiskCopy {
@@ -68,14 +82,6 @@ impl Home {
     /// Returns `None` if the file is missing or unreadable.
     pub fn watermark_of(&self, chain: &ChainId) -> Option<Stored> {
         watermark::peek(&self.dir.watermarks(), chain, &self.key).ok()
-    }
-
-    /// Whatever can be read of the watermark, while no process has it open.
-    pub fn readable_record(&self) -> Option<Record> {
-        match WatermarkFile::open_for_recovery(&self.dir.watermarks(), chain(), &self.key).ok()? {
-            Opened::Whole(file) => Some(file.record().clone()),
-            Opened::Damaged { best, .. } => best,
-        }
     }
 
     /// The member list, which a standalone signer does not have.
@@ -115,10 +121,29 @@ impl Home {
         list.keys().get(chain).is_some_and(|key| key.threshold.is_none() || has_share())
     }
 
-    /// Whether the settings have the chain, although the member no longer has a share of it.
+    /// The chains for which [`Self::has_key`] holds, with their generations and thresholds.
+    pub fn keys(&self) -> BTreeMap<ChainId, (Option<Generation>, usize)> {
+        let list = self.cluster().unwrap();
+        let held = list.keys().iter().filter(|(chain, _)| self.has_key(chain));
+        let describe = |(chain, key): (&ChainId, &ClusterKey)| {
+            let threshold = key.threshold.map_or(list.members().len() / 2 + 1, |it| it.t().into());
+            (chain.clone(), (generation_of(&list, chain), threshold))
+        };
+        held.map(describe).collect()
+    }
+
+    /// Whether the settings have a chain, although the member no longer has a share of it.
     pub fn has_left(&self) -> bool {
-        let holders = self.holders();
-        self.is_chain_configured() && !holders.is_empty() && !holders.contains(&self.member)
+        let has_left = |key: &ClusterKey| {
+            key.threshold.is_some()
+                && !key.verifying_shares.contains_key(&self.member)
+                && self.is_configured(&key.chain)
+        };
+        self.cluster().is_some_and(|list| list.keys().values().any(has_left))
+    }
+
+    pub fn delete_watermark(&self, chain: &ChainId) -> bool {
+        fs::remove_file(self.dir.watermarks().join(file_name(chain, &self.key))).is_ok()
     }
 
     /// Whether `cosigner.toml` lists the first chain, so that the next start serves it.

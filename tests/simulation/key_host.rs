@@ -26,6 +26,7 @@ use cosigner_engine::key_state::{
 use cosigner_engine::signing::{CommandError, Engine, KeyCommand, Snapshot};
 use cosigner_home::addition::Arrival;
 use cosigner_home::config::Overrides;
+use cosigner_net::peer::Setup;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use serde_json::value::to_raw_value;
@@ -65,7 +66,8 @@ struct SimulatedHost {
     pid: Pid,
     home: usize,
     has_modelled_chains: bool,
-    peers: Vec<MemberId>,
+    /// `None` for a standalone signer.
+    setup: Option<Arc<Setup>>,
     /// Both clocks at virtual time 0.
     start: (Instant, UnixMillis),
     shared: Arc<Shared>,
@@ -95,6 +97,7 @@ impl World {
         seat: usize,
         records: &BTreeMap<ChainId, Option<Record>>,
         shares: Option<Arc<ShareMaker>>,
+        setup: Option<Arc<Setup>>,
     ) -> RunningKeeper {
         let (me, home) = (self.seats[seat].member, self.seats[seat].home);
         let shared = Arc::<Shared>::default();
@@ -102,7 +105,7 @@ impl World {
             pid,
             home,
             has_modelled_chains: self.has_fault(FaultKind::Operations),
-            peers: self.plan.members().into_iter().filter(|member| *member != me).collect(),
+            setup,
             start: (self.base, UnixMillis(self.wall(seat).0 - self.now / MS)),
             shared: Arc::clone(&shared),
             shares,
@@ -242,7 +245,8 @@ impl Host for SimulatedHost {
     }
 
     fn peers(&self) -> Vec<MemberId> {
-        self.peers.clone()
+        let Some(setup) = &self.setup else { return Vec::new() };
+        setup.cluster.borrow().members().keys().copied().filter(|id| *id != setup.me).collect()
     }
 
     async fn call(&self, to: MemberId, call: Value, limit: Duration) -> Result<Vec<u8>, CallError> {

@@ -49,7 +49,7 @@ static KEYS: LazyLock<Mutex<BTreeMap<KeyKind, InitialKey>>> = LazyLock::new(Mute
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
     let make = |id| (MemberId::new(id).unwrap(), new_identity(&mut Rng::new(id)));
-    (1..=8).map(make).collect()
+    (1..=15).map(make).collect()
 });
 
 static CHAIN: LazyLock<ChainId> = LazyLock::new(|| ChainId::new("simulated-1").unwrap());
@@ -62,6 +62,10 @@ pub fn chain() -> &'static ChainId {
 
 pub fn identity(member: MemberId) -> &'static Identity {
     &IDENTITIES[&member]
+}
+
+pub fn address_of(member: MemberId) -> String {
+    format!("10.0.0.{member}:2222")
 }
 
 /// An identity that depends only on the seed, as do the hashes and recovery IDs that include it.
@@ -95,7 +99,7 @@ pub fn initial_key(plan: &Plan) -> InitialKey {
 fn generate_key(kind: KeyKind) -> InitialKey {
     let new_member = |id: u64| {
         let id = MemberId::new(id).unwrap();
-        Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
+        Member { id, address: address_of(id), certificate: identity(id).pin() }
     };
     let members = |n: u16| (1..=u64::from(n)).map(new_member).collect::<Vec<Member>>();
 
@@ -138,9 +142,11 @@ pub fn deal(
         generation: 1,
         verifying_shares: BTreeMap::new(),
     };
-    let KeySetup::Shares(t, n) = kind.setup else { return (whole, Shares::new()) };
+    if kind.setup.is_whole() {
+        return (whole, Shares::new());
+    }
 
-    let threshold = Threshold::new(t, n).unwrap();
+    let threshold = Threshold::majority(cluster.members().len().try_into().unwrap()).unwrap();
     let algorithm = if kind.is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
     let holders = (threshold, &cluster.members().keys().copied().collect());
     let (public_key, dealt) = split(algorithm, &SECRET, holders, rng, |_, _| ()).unwrap();

@@ -12,8 +12,7 @@
 //! 3. In some schedules, `availability` checks that one realistic node gets its votes.
 //!
 //! `operations` replaces the phases with an operator who runs random commands on several chains.
-//! `playbook` replaces the first phase with stops and races on one chain. `disaster` interrupts
-//! it, and recovers the cluster from what is left.
+//! `playbook` replaces the first phase with stops and races on one chain.
 //!
 //! `checks` and `oracle` check safety throughout. Start reading at `world` and `plan`.
 
@@ -30,7 +29,6 @@ mod command_line;
 mod commands;
 mod crash;
 mod database;
-mod disaster;
 mod disk_threads;
 mod effects;
 mod faults;
@@ -65,6 +63,7 @@ mod rollbacks;
 mod run;
 mod setup;
 mod share_maker;
+mod state_commands;
 mod stats;
 mod tasks;
 mod trace;
@@ -73,7 +72,6 @@ mod world;
 
 use std::env;
 
-use crate::disaster::DISASTER_OFFSET;
 use crate::plan::{FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED};
 use crate::run::ScheduleResult;
 
@@ -83,9 +81,6 @@ const DEFAULT_RUNS: u64 = 1_000;
 
 /// One playbook is run for this many other schedules.
 const PLAYBOOK_COST: u64 = 10;
-
-/// One disaster is run for this many other schedules.
-const DISASTER_COST: u64 = 4;
 
 /// One schedule with the general operator is run for this many other schedules.
 const OPERATIONS_COST: u64 = 10;
@@ -122,14 +117,6 @@ fn commands_keep_their_promises() {
 }
 
 #[test]
-fn threshold_of_shares_leads_back_to_signing() {
-    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(DISASTER_COST);
-    let first = DISASTER_OFFSET + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
-    println!("{}", run::run_schedules(first, runs));
-    println!("{}", run::run_schedules(FIRST_PLAYBOOK_SEED + first, runs.div_ceil(PLAYBOOK_COST)));
-}
-
-#[test]
 fn no_operator_causes_a_double_sign_or_a_stop() {
     let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(OPERATIONS_COST);
     let first = FIRST_OPERATIONS_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
@@ -142,7 +129,7 @@ fn no_operator_causes_a_double_sign_or_a_stop() {
 
 #[test]
 fn same_seed_produces_the_same_trace() {
-    let families = [FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED, DISASTER_OFFSET];
+    let families = [FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED];
     for seed in (1..20).chain(families.into_iter().flat_map(|first| first + 1..first + 3)) {
         let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
         assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 
-use cosigner::types::{Incarnation, MemberId};
-use cosigner_engine::protocol::{LinkId, Message};
+use cosigner::types::{CertificatePin, Incarnation, MemberId};
+use cosigner_engine::protocol::{Certificates, LinkId, Message};
 use cosigner_engine::signing::Input;
+use cosigner_home::identities::write_certificates;
+use cosigner_net::peer::Setup;
 
 use super::node_plan::one_way;
 use super::plan::{MS, Micros};
@@ -34,14 +36,29 @@ pub struct Conn {
     pub is_closed: bool,
 }
 
-/// Whether a process accepts the certificate that a peer shows.
+fn shown_certificate(process: &Process) -> CertificatePin {
+    let setup = process.setup();
+    setup.rotated.as_ref().unwrap_or(&setup.identity).pin()
+}
+
 fn accepts(own: &Process, peer: &Process) -> bool {
-    let [own, peer] = [own, peer].map(|process| &process.disk.keeper.as_ref().unwrap().setup);
-    let shown = peer.rotated.as_ref().unwrap_or(&peer.identity).pin();
-    own.certificates.borrow().accepts(peer.me, shown)
+    own.setup().certificates.borrow().accepts(peer.member, shown_certificate(peer))
 }
 
 impl World {
+    /// Changes the certificates that a process accepts, and stores them.
+    pub fn change_certificates(&self, pid: Pid, change: impl FnOnce(&mut Certificates)) {
+        let process = &self.processes[&pid];
+        let Setup { certificates, cluster, .. } = &**process.setup();
+        let before = certificates.borrow().clone();
+        certificates.send_modify(change);
+
+        let (home, known) = (&self.home_at(process.seat).dir, certificates.borrow());
+        if *known != before {
+            write_certificates(home, &cluster.borrow(), &known).unwrap();
+        }
+    }
+
     fn machine_of(&self, pid: Pid) -> Option<usize> {
         Some(self.seats[self.processes.get(&pid)?.seat].machine)
     }
@@ -98,7 +115,7 @@ impl World {
             return;
         }
 
-        // Only a restart changes the certificates that a process accepts.
+        // The processes dial again after a restart or a membership change.
         let [first, second] = [one, other].map(|pid| &self.processes[&pid]);
         if !accepts(first, second) || !accepts(second, first) {
             return;
@@ -108,6 +125,12 @@ impl World {
             return self.after(delay, QueuedEvent::Redial { one, other });
         }
 
+        for (own, peer) in [(one, other), (other, one)] {
+            let peer = &self.processes[&peer];
+            self.change_certificates(own, |known| {
+                known.record_use(peer.member, shown_certificate(peer));
+            });
+        }
         self.connect(one, other);
     }
 

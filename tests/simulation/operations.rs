@@ -8,24 +8,34 @@
 //! Each schedule enables only some intents, so that those interact often.
 
 mod exclusions;
+mod imports;
 mod machines;
+mod membership;
+mod recovery;
 mod steps;
 mod way_back;
 
-use cosigner::types::{ChainId, MemberId};
+use std::fmt::Display;
+
+use cosigner::types::{ChainId, Height, MemberId};
 use cosigner_core::added_key::KeyOrigin;
 use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
 
-use self::machines::Backups;
+use self::membership::ApprovedChange;
 use self::steps::Step;
 use super::chains::BLOCK_INTERVAL;
 use super::keys::chain;
+use super::plan::{MS, Micros, SECOND};
 use super::random::Rng;
+use super::state_commands::StateCommand;
 use super::tasks::WorldHandle;
 use super::world::World;
 
 const INTENTS_PER_SCHEDULE: usize = 12;
 const MAX_CHAINS: usize = 3;
+
+/// Long enough to notice a dead link, restart and recover.
+const SETTLE_TIMEOUT: Micros = 6 * SECOND;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intent {
@@ -41,8 +51,12 @@ enum Intent {
     Rename,
     Import,
     Reshare,
-    Ceiling,
-    Raise,
+    /// Adds, replaces or removes a member, or continues such a change.
+    ChangeMembers,
+    /// Runs a `state` command on one stopped cosigner, or on each in turn.
+    State,
+    /// Loses one member's `state/`, and rejoins.
+    Rejoin,
     /// Makes a backup and an image of every cosigner.
     BackUp,
     RestoreImage,
@@ -55,8 +69,8 @@ enum Intent {
     Repeat,
 }
 
-/// The intents from which a schedule chooses, besides repeats, moves and recoveries.
-const INTENTS: [Intent; 14] = {
+/// The intents from which a schedule chooses, besides those that [`run`] adds more often.
+const INTENTS: [Intent; 15] = {
     use Intent::*;
     [
         Pause,
@@ -68,8 +82,9 @@ const INTENTS: [Intent; 14] = {
         Rename,
         Import,
         Reshare,
-        Ceiling,
-        Raise,
+        State,
+        State,
+        Rejoin,
         BackUp,
         RestoreImage,
         RestoreBackup,
@@ -81,37 +96,37 @@ type Playbook = Vec<Step>;
 struct Operator {
     handle: WorldHandle,
     rng: Rng,
-    members: Vec<MemberId>,
     chains: Vec<ChainId>,
     /// The operator tends to stay with one chain, so that the commands interact.
     current_chain: ChainId,
     /// The playbooks that have succeeded.
     history: Vec<Playbook>,
-    backups: Backups,
+    /// The membership change that is waiting for another attempt.
+    unfinished: Option<ApprovedChange>,
     /// The ID of the latest cluster recovery.
     recovery: Option<u64>,
 }
 
 pub async fn run(handle: WorldHandle) {
-    let (rng, members) = handle
+    let rng = handle
         .with(|world| {
             world.launch_chain(chain(), 4);
-            (world.rng.fork(), Vec::from_iter(world.plan.members()))
+            world.rng.fork()
         })
         .await;
     let mut operator = Operator {
         handle,
         rng,
-        members,
         chains: vec![chain().clone()],
         current_chain: chain().clone(),
         history: Vec::new(),
-        backups: Backups::default(),
+        unfinished: None,
         recovery: None,
     };
 
     let mut intents = vec![Intent::Repeat, Intent::Move];
     intents.extend(operator.rng.per_mille(500).then_some(Intent::Recover));
+    intents.extend(operator.rng.per_mille(400).then_some(Intent::ChangeMembers));
     while intents.len() < 7 {
         intents.push(operator.rng.pick(&INTENTS));
     }
@@ -141,7 +156,6 @@ impl Operator {
         let chain = self.current_chain.clone();
         let id = chain.clone();
         let height = self.handle.with(move |world| world.chain_mut(&id).height).await;
-        let member = self.rng.pick(&self.members);
         let command = |command| Step::command(&chain, command);
 
         let playbook = match intent {
@@ -165,11 +179,9 @@ impl Operator {
             Intent::Rename => self.rename(chain).await,
             Intent::Import => self.import().await,
             Intent::Reshare => vec![Step::Reshare(chain)],
-            Intent::Ceiling => {
-                let ceiling = self.rng.pick(&[None, Some(height + 2)]);
-                vec![Step::Ceiling { chain, member, ceiling }]
-            }
-            Intent::Raise => vec![Step::Raise { chain, member, height: height + 1 }],
+            Intent::State => self.state_commands(chain, height).await,
+            Intent::ChangeMembers => return self.change_members().await,
+            Intent::Rejoin => return self.rejoin().await,
             Intent::BackUp => return self.back_up_all().await,
             Intent::RestoreImage => return self.restore_image().await,
             Intent::RestoreBackup => return self.restore_backup().await,
@@ -203,7 +215,32 @@ impl Operator {
         let Some(chain) = self.new_chain(20).await else { return Vec::new() };
         let origin = self.recovery.map(KeyOrigin::NewSince);
         let files = self.handle.with(move |world| world.write_share_files(&chain)).await;
-        files.into_iter().map(|file| Step::Import { file, origin }).collect()
+        let is_running = self.rng.per_mille(300);
+        files.into_iter().map(|file| Step::Import { file, origin, is_running }).collect()
+    }
+
+    async fn state_commands(&mut self, chain: ChainId, height: i64) -> Playbook {
+        let [next, later] = [1, 2].map(|blocks| Height::new(height + blocks).unwrap());
+        let command = self.rng.pick(&[
+            StateCommand::Ceiling(None),
+            StateCommand::Ceiling(Some(later)),
+            StateCommand::Raise(next),
+            StateCommand::Import(next),
+            StateCommand::Init(next),
+            StateCommand::Export,
+            StateCommand::Reset,
+        ]);
+
+        let mut members = self.members().await;
+        if self.rng.per_mille(600) || matches!(command, StateCommand::Init(_)) {
+            members = vec![self.rng.pick(&members)];
+        }
+        if matches!(command, StateCommand::Init(_)) {
+            let (member, chain) = (members[0], chain.clone());
+            self.handle.with(move |world| world.lose_watermark(member, &chain)).await;
+        }
+        let step = |member| Step::State { chain: chain.clone(), member, command };
+        members.into_iter().map(step).collect()
     }
 
     async fn new_chain(&mut self, height: i64) -> Option<ChainId> {
@@ -252,6 +289,18 @@ impl Operator {
         self.handle.sleep(self.rng.between(0, 4 * BLOCK_INTERVAL)).await;
     }
 
+    async fn members(&self) -> Vec<MemberId> {
+        self.handle.with(|world| Vec::from_iter(world.members())).await
+    }
+
+    /// Gives up after a while, and leaves the judgement to the next step.
+    async fn wait_until(&self, holds: impl Fn(&World) -> bool + Copy + Send + 'static) {
+        let deadline = self.handle.now() + SETTLE_TIMEOUT;
+        while self.handle.now() < deadline && !self.handle.with(move |world| holds(world)).await {
+            self.handle.sleep(200 * MS).await;
+        }
+    }
+
     /// Counts an action for the statistics.
     async fn count(&self, name: impl Into<String>, has_succeeded: bool) {
         let name = name.into();
@@ -260,6 +309,14 @@ impl Operator {
 }
 
 impl World {
+    fn log_refusal<T>(&self, command: &str, result: Result<T, impl Display>) -> Option<T> {
+        let log = |error| {
+            let describe = || self.without_root(&format!("operator: `{command}` fails: {error}"));
+            self.trace.log(self.now, 0, describe);
+        };
+        result.map_err(log).ok()
+    }
+
     fn count_action(&mut self, name: String, has_succeeded: bool) {
         self.trace.log(self.now, 0, || format!("operator: {name}: {has_succeeded}"));
         let [tried, succeeded] = self.stats.actions.entry(name).or_default();

@@ -20,7 +20,7 @@ pub fn micros(duration: Duration) -> Micros {
 }
 
 /// The offset of a correct clock. Offsets are unsigned, so a slow clock has a smaller one.
-const NORMAL_SKEW_MS: u64 = 10_000_000;
+pub const NORMAL_SKEW_MS: u64 = 10_000_000;
 
 /// The seeds from this one up to the playbooks run the general operator.
 pub const FIRST_OPERATIONS_SEED: u64 = 500_000_000_000;
@@ -438,6 +438,7 @@ impl Plan {
         self.seed >= FIRST_PLAYBOOK_SEED && self.key_setup.is_whole() && self.seed % 2 == 1
     }
 
+    /// The members at the start. Only the general operator changes them.
     pub fn members(&self) -> BTreeSet<MemberId> {
         (1..=u64::from(self.key_setup.n() + self.others))
             .map(|id| MemberId::new(id).unwrap())

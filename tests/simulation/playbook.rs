@@ -367,7 +367,7 @@ impl World {
 
     /// Whether all cosigners are running, recovered and connected.
     pub fn is_settled(&self) -> bool {
-        let members = self.plan.members();
+        let members = self.members();
         self.processes.len() == members.len()
             && self.processes.values().all(|own| {
                 let reaches =

@@ -22,7 +22,7 @@ use super::machine::Launcher;
 use super::plan::MS;
 use super::rollbacks::{Act, BootHistory};
 use super::share_maker::share_maker;
-use super::world::{Pid, Process, QueuedEvent, World};
+use super::world::{Pid, Process, QueuedEvent, Seat, World};
 
 const MAX_WRITES_OF_A_START: u64 = 12;
 /// The incarnation ends, and the stop record follows. The boot record counts both.
@@ -32,7 +32,8 @@ impl World {
     pub fn start(&mut self, seat: usize) {
         self.seats[seat].starting = false;
         // A clone's start may still have been queued when the faults ended.
-        if self.seats[seat].process.is_some() || (self.faults_ended && self.seats[seat].is_clone) {
+        let Seat { process, is_clone, is_destroyed, .. } = self.seats[seat];
+        if process.is_some() || is_destroyed || (self.faults_ended && is_clone) {
             return;
         }
 
@@ -101,6 +102,9 @@ impl World {
         let home = self.home_at(seat);
         if home.has_left() {
             // The operator may replace the machine.
+        } else if self.is_faulty(member) && reason.contains("Run `cosigner state init") {
+            // That command has crashed, or another signer is running.
+            self.lose_state(member);
         } else if self.has_neighbour(seat) {
             if !self.seats[seat].is_clone {
                 self.start_later(seat);
@@ -149,6 +153,7 @@ impl World {
 
         let shares =
             running_home.map(|home| share_maker(member, pid, home, served, &self.tasks.handle));
+        let setup = disk.keeper.as_ref().map(|keeper| keeper.setup.clone());
         let process = Process {
             pid,
             seat,
@@ -157,7 +162,7 @@ impl World {
             disk,
             replica,
             has_chain_loaded,
-            keys: self.key_keeper(pid, seat, &records, shares.clone()),
+            keys: self.key_keeper(pid, seat, &records, shares.clone(), setup),
             shares,
             command_replies: Vec::new(),
             timer_at: 0,

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Instant;
 
-use super::disaster::DISASTER_OFFSET;
 use super::log_capture;
 use super::plan::Plan;
 use super::stats::Stats;
@@ -47,11 +46,11 @@ fn run_schedule(seed: u64, parent_dir: &Path, trace: Trace) -> ScheduleResult {
 
     let mut stats = Stats::default();
     let result = catch_unwind(AssertUnwindSafe(|| {
-        let plan = Plan::new(seed % DISASTER_OFFSET);
+        let plan = Plan::new(seed);
         trace.log(0, 0, || format!("{plan:?}"));
         stats.with_malicious = u64::from(plan.malicious.is_some());
         let mut world = World::new(plan, root.clone(), trace.clone());
-        let result = if seed < DISASTER_OFFSET { world.run() } else { world.run_with_disaster() };
+        let result = world.run();
         world.stats.slowest_seed = seed;
         stats.add(&world.stats);
         stats.places = world.oracle.signed_positions() as u64;

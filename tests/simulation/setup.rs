@@ -16,7 +16,7 @@ use cosigner_home::commands::provision::{
 };
 use cosigner_home::config::NewChain;
 use cosigner_home::failure::Failure;
-use cosigner_home::keystore::StoredKeys;
+use cosigner_home::keystore::{Passphrase, StoredKeys};
 use cosigner_home::rollback::create_first_watermarks;
 
 use super::image::{Image, recreate, write_private};
@@ -39,6 +39,9 @@ pub const HOOKS: &Hooks = &Hooks {
     // The minimum of Argon2 with four lanes.
     kdf_memory_kib: 32,
 };
+
+pub const PASSPHRASE: Passphrase<'static> =
+    Passphrase { text: "correct horse", memory_kib: HOOKS.kdf_memory_kib };
 
 const KEY_FILE: &str = "priv_validator_key.json";
 
@@ -102,8 +105,11 @@ pub fn write_empty_member(home: &Home, me: MemberId, list: &Cluster) {
     recreate(home.root());
     let cosigner = listed_cosigner(list, me).unwrap();
     write_one_member(home, &cosigner, identity(me), list, HOOKS).unwrap();
+    write_minimal_settings(home, me);
+}
 
-    // Every start would parse the comments of the product's template.
+/// Every start would parse the comments of the product's template.
+pub fn write_minimal_settings(home: &Home, me: MemberId) {
     let settings = format!("[node]\nid = {me}\nlisten = \"0.0.0.0:2222\"\n");
     write_private(&home.cosigner_toml(), settings.as_bytes());
 }

@@ -14,6 +14,7 @@ use cosigner::types::{ChainId, MemberId, UnixMillis};
 use cosigner_core::approvals::Approved;
 use cosigner_engine::protocol::{LinkId, Message, SettledSignature};
 use cosigner_engine::signing::{Engine, Input, Task};
+use cosigner_net::peer::Setup;
 
 use super::adversary::Adversary;
 use super::availability::Availability;
@@ -64,6 +65,14 @@ pub struct Seat {
     /// Whether a `QueuedEvent::Start` is queued.
     pub starting: bool,
     pub is_clone: bool,
+    /// Whether the machine is gone permanently. Its member may have another seat by now.
+    pub is_destroyed: bool,
+}
+
+impl Seat {
+    pub const fn is_own(&self) -> bool {
+        !self.is_clone && !self.is_destroyed
+    }
 }
 
 /// A pending request to sign with a whole key.
@@ -109,6 +118,11 @@ impl Process {
 
     pub fn share_maker(&self) -> Arc<ShareMaker> {
         self.shares.clone().unwrap()
+    }
+
+    /// The member list and the certificates that the process uses now.
+    pub fn setup(&self) -> &Arc<Setup> {
+        &self.disk.keeper.as_ref().unwrap().setup
     }
 }
 
@@ -338,7 +352,8 @@ impl World {
         let home = self.homes.len();
         let root = self.root.join(format!("home-{home}"));
         self.homes.push(Home::new(member, &self.machines[machine], root, self.initial_key.key.id));
-        self.seats.push(Seat { member, home, machine, process: None, starting: false, is_clone });
+        let (process, starting, is_destroyed) = (None, false, false);
+        self.seats.push(Seat { member, home, machine, process, starting, is_clone, is_destroyed });
         self.seats.len() - 1
     }
 
@@ -349,6 +364,21 @@ impl World {
     /// A member's original home directory, as opposed to a clone's.
     pub fn home_of(&self, member: MemberId) -> &Home {
         self.home_at(self.own_seat(member))
+    }
+
+    /// The members that have a machine.
+    pub fn members(&self) -> BTreeSet<MemberId> {
+        self.member_homes().map(|home| home.member).collect()
+    }
+
+    pub fn member_homes(&self) -> impl Iterator<Item = &Home> {
+        self.seats.iter().filter(|seat| seat.is_own()).map(|seat| &self.homes[seat.home])
+    }
+
+    /// The process that is running on a member's original disk.
+    pub fn process_of(&self, member: MemberId) -> Option<&Process> {
+        let is_own = |own: &&Process| own.member == member && self.seats[own.seat].is_own();
+        self.processes.values().find(is_own)
     }
 
     fn schedule_initial_events(&mut self) {
@@ -402,10 +432,6 @@ impl World {
     /// Schedules an action after `delay`.
     pub fn run_after(&mut self, delay: Micros, action: impl FnOnce(&mut Self) + 'static) {
         self.after(delay, QueuedEvent::Do(Box::new(action)));
-    }
-
-    pub fn clear_queue(&mut self) {
-        self.queue.clear();
     }
 
     /// Runs until the last check passes or a property is violated.

@@ -1,47 +1,28 @@
 //! Backups, images and lost machines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::Arc;
 
-use cosigner::types::MemberId;
-use cosigner_engine::custody::cluster_recovery::Plan;
-use cosigner_engine::key_state::{Command, StartingPoint};
+use cosigner::types::{ChainId, MemberId};
 use cosigner_home::commands::backup::{OpenedBackup, write_backup};
 use cosigner_home::commands::destination::Destination;
 use cosigner_home::config::Overrides;
 
 use super::Operator;
-use super::steps::{PASSPHRASE, Step};
+use crate::home::Backup;
 use crate::image::{recreate, write_private};
-use crate::plan::{MS, Micros, SECOND};
 use crate::rollbacks::DiskHistory;
-use crate::setup::HOOKS;
+use crate::setup::{HOOKS, PASSPHRASE};
 use crate::world::World;
-
-/// How long the operator waits for a restored cosigner to become ready.
-const RECOVERY_TIMEOUT: Micros = 5 * SECOND;
 
 const RECORD_FILE: &str = "backup.json";
 
-/// The file that `cosigner backup` writes.
-type Backup = Arc<Vec<u8>>;
-
-/// The backups of each member, oldest first.
-pub type Backups = BTreeMap<MemberId, Vec<Backup>>;
-
 impl Operator {
-    pub(super) async fn back_up_all(&mut self) {
-        for member in self.members.clone() {
-            self.back_up(member).await;
+    pub(super) async fn back_up_all(&self) {
+        for member in self.members().await {
+            self.handle.with(move |world| world.back_up(member)).await;
         }
-    }
-
-    async fn back_up(&mut self, member: MemberId) -> Option<Backup> {
-        let backup = self.handle.with(move |world| world.back_up(member)).await;
-        self.backups.entry(member).or_default().extend(backup.clone());
-        self.count("backup", backup.is_some()).await;
-        backup
     }
 
     pub(super) async fn restore_image(&mut self) {
@@ -54,24 +35,42 @@ impl Operator {
         self.count("restore an image", has_changed).await;
     }
 
-    pub(super) async fn restore_backup(&mut self) {
-        let member = self.rng.pick(&self.members);
-        let backup = self.rng.pick(&self.backups[&member]);
-        self.restore(member, backup).await;
+    pub(super) async fn restore_backup(&self) {
+        let restore = |world: &mut World| {
+            let member = world.random_member();
+            let backups = world.home_of(member).backups.clone();
+            if !backups.is_empty() {
+                let backup = world.rng.pick(&backups);
+                world.restore_one_member(member, &backup);
+            }
+        };
+        self.handle.with(restore).await;
     }
 
-    async fn restore(&mut self, member: MemberId, backup: Backup) -> bool {
-        let restore = move |world: &mut World| {
-            if let Some(exclusion) = world.exclusion_of_restore(member) {
-                world.count_action(format!("excluded: {exclusion:?}"), false);
-                return false;
+    pub(super) async fn rejoin(&self) {
+        let rejoin = |world: &mut World| {
+            let member = world.random_member();
+            if !world.is_excluded(world.exclusion_of_restore(member)) {
+                world.rejoin_member(member);
+                world.count_action("state rejoin".to_owned(), true);
             }
-            world.stop_for_fault(world.own_seat(member), member);
-            world.restore_backup(member, &backup);
-            world.count_action("restore".to_owned(), true);
-            true
         };
-        self.handle.with(restore).await
+        self.handle.with(rejoin).await;
+    }
+
+    /// Returns whether the member has lost its machine.
+    pub(super) async fn lose_machine(&self, member: MemberId) -> bool {
+        let lose = move |world: &mut World| {
+            let is_lost =
+                !world.is_excluded(world.exclusion_of_restore(member)) && world.can_spare(member);
+            if is_lost {
+                world.stop_for_state_loss(member);
+                world.destroy(member);
+            }
+            world.count_action("lose a machine".to_owned(), is_lost);
+            is_lost
+        };
+        self.handle.with(lose).await
     }
 
     pub(super) async fn move_all(&mut self) {
@@ -79,61 +78,53 @@ impl Operator {
         playbooks.retain(|playbook| playbook.iter().any(|step| step.stopped_member().is_some()));
         let playbook = if playbooks.is_empty() { Vec::new() } else { self.rng.pick(&playbooks) };
 
-        for member in self.members.clone() {
-            let Some(backup) = self.back_up(member).await else { return };
-            if !self.restore(member, backup).await {
+        for member in self.members().await {
+            let restore = move |world: &mut World| {
+                world.back_up(member).is_some_and(|it| world.restore_one_member(member, &it))
+            };
+            if !self.handle.with(restore).await {
                 return;
             }
             for step in playbook.iter().filter(|step| step.stopped_member() == Some(member)) {
                 self.perform(step, true).await;
             }
-
-            let deadline = self.handle.now() + RECOVERY_TIMEOUT;
-            while self.handle.now() < deadline
-                && self.handle.with(move |world| world.is_faulty(member)).await
-            {
-                self.handle.sleep(200 * MS).await;
-            }
-        }
-    }
-
-    pub(super) async fn lose_machines_and_recover(&mut self) {
-        let backups = self.backups.clone();
-        let plan = self.handle.with(move |world| world.lose_machines_and_recover(&backups)).await;
-        self.activate_recovered(plan).await;
-    }
-
-    /// Runs step 4 of the manual's cluster recovery.
-    pub(super) async fn activate_recovered(&mut self, plan: Option<Plan>) {
-        self.count("state recover-cluster", plan.is_some()).await;
-        let Some(plan) = plan else { return };
-
-        self.recovery = Some(plan.id);
-        for key in plan.keys.iter().filter(|key| key.generation.is_some()) {
-            let command = Command::Begin(StartingPoint::Chain);
-            let (chain, recovery) = (key.chain.clone(), Some(key.stop().id));
-            self.run_playbook(vec![Step::Command { chain, command, recovery, origin: None }]).await;
+            self.wait_until(move |world| !world.is_faulty(member)).await;
         }
     }
 }
 
 impl World {
     /// Runs `cosigner backup`, and also takes an image.
-    fn back_up(&mut self, member: MemberId) -> Option<Backup> {
+    pub(super) fn back_up(&mut self, member: MemberId) -> Option<Backup> {
         self.backups.push((member, self.home_of(member).copy()));
 
         let (home, path) = (&self.home_of(member).dir, self.root.join("backup"));
         let settings = home.settings(&Overrides::default()).unwrap();
         let (out, record) = (Destination::New(&path, None), (RECORD_FILE, || Ok(())));
-        write_backup(home, &settings, PASSPHRASE, &out, record, HOOKS.note).ok()?;
+        let written = write_backup(home, &settings, PASSPHRASE, &out, record, HOOKS.note);
+        self.count_action("backup".to_owned(), written.is_ok());
+        self.log_refusal("backup", written.map_err(|failure| failure.message))?;
 
-        let backup = fs::read(&path).unwrap();
+        let home = self.seats[self.own_seat(member)].home;
+        let keys = self.homes[home].keys().into_values().collect();
+        let backup = Backup { file: Arc::new(fs::read(&path).unwrap()), keys };
         fs::remove_file(path).unwrap();
-        Some(Arc::new(backup))
+        self.homes[home].backups.push(backup.clone());
+        Some(backup)
+    }
+
+    /// Restores a member while the others are running. Returns `false` if that is excluded.
+    fn restore_one_member(&mut self, member: MemberId, backup: &Backup) -> bool {
+        if self.is_excluded(self.exclusion_of_restore(member)) {
+            return false;
+        }
+        self.stop_for_state_loss(member);
+        self.restore_backup(member, backup);
+        true
     }
 
     /// Runs `cosigner restore` on a new machine, in place of a member's stopped one.
-    fn restore_backup(&mut self, member: MemberId, backup: &[u8]) {
+    pub(super) fn restore_backup(&mut self, member: MemberId, backup: &Backup) {
         let seat = self.own_seat(member);
         self.switch_off(self.seats[seat].machine);
 
@@ -143,7 +134,7 @@ impl World {
 
         let passphrase = || Ok(PASSPHRASE.text.to_owned().into());
         let opened =
-            OpenedBackup::<()>::decrypt("backup", backup, PASSPHRASE.memory_kib, passphrase);
+            OpenedBackup::<()>::decrypt("backup", &backup.file, PASSPHRASE.memory_kib, passphrase);
         let write_record = |(): &(), home: &cosigner_home::Home| {
             write_private(&home.root().join(RECORD_FILE), &[]);
             Ok(())
@@ -151,71 +142,60 @@ impl World {
         let restore = opened.unwrap().plan(&[], false, home.dir.now()).unwrap();
         restore.write(&home.dir, || Ok(()), (RECORD_FILE, write_record), HOOKS).unwrap();
 
+        if !home.keys().into_values().eq(backup.keys.iter().copied()) {
+            self.report_violation("`restore` brings back the keys that were backed up", None);
+        }
+        self.count_action("restore".to_owned(), true);
         self.oracle.note_rollback(member, self.seats[seat].home);
         self.expect_state_current(seat, Some(false));
         self.start_later(seat);
     }
 
-    /// Each member keeps its disk, or gets an image or a backup of any age. If those have too few
-    /// shares, the operator finds the newest disks after all.
-    fn lose_machines_and_recover(&mut self, backups: &Backups) -> Option<Plan> {
-        self.stop_all();
-        let members = self.plan.members();
-        let newest = Vec::from_iter(members.iter().map(|member| self.home_of(*member).copy()));
+    /// Stops a member that is about to lose some of its state.
+    pub(super) fn stop_for_state_loss(&mut self, member: MemberId) {
+        let seat = self.own_seat(member);
+        self.stop_for_fault(seat, member);
+        self.oracle.note_rollback(member, self.seats[seat].home);
+        self.allow_state_recovery(seat);
+    }
 
-        // Backups are usually made together, and often all machines are lost.
-        let (age, loses_all) = (self.rng.below(1000), self.rng.per_mille(500));
-        for &member in &members {
-            let (home, own) = (self.seats[self.own_seat(member)].home, &backups[&member]);
-            match self.rng.below(if loses_all { 2 } else { 5 }) {
-                0 | 1 => self.restore_backup(member, &own[own.len() * age as usize / 1000]),
-                2 => {
-                    let images = self.backups.iter().filter(|(owner, _)| *owner == member);
-                    let image = &self.rng.pick(&Vec::from_iter(images)).1;
-                    self.homes[home].restore(image);
-                    self.oracle.note_rollback(member, home);
-                }
-                _ => {}
-            }
+    pub(super) fn lose_watermark(&mut self, member: MemberId, chain: &ChainId) {
+        if !self.is_excluded(self.exclusion_of_restore(member)) {
+            self.stop_for_state_loss(member);
+            let is_lost = self.home_of(member).delete_watermark(chain);
+            self.count_action("lose a watermark".to_owned(), is_lost);
         }
+    }
 
-        self.forget_stops();
-        self.recover_all().or_else(|| {
-            self.homes.iter_mut().zip(&newest).for_each(|(home, disk)| home.restore(disk));
-            self.recover_all()
+    /// Destroys a member's machine, with its images and backups.
+    pub(super) fn destroy(&mut self, member: MemberId) {
+        let seat = self.own_seat(member);
+        self.switch_off(self.seats[seat].machine);
+        self.seats[seat].is_destroyed = true;
+        self.backups.retain(|(owner, _)| *owner != member);
+        self.trace.log(self.now, 0, || format!("the machine of member {member} is destroyed"));
+    }
+
+    /// Whether the key survives without this member. A cluster with a whole key cannot replace one.
+    pub(super) fn can_spare(&self, member: MemberId) -> bool {
+        let others = &self.members() - &[member].into();
+        !self.initial_key.is_whole() && self.matching_backups(&others).is_some()
+    }
+
+    /// The newest backups of these members that have a threshold of one generation of shares.
+    pub(super) fn matching_backups(
+        &self,
+        members: &BTreeSet<MemberId>,
+    ) -> Option<BTreeMap<MemberId, Backup>> {
+        let backups_of = |member: &MemberId| self.home_of(*member).backups.iter();
+        let keys = BTreeSet::from_iter(members.iter().flat_map(backups_of).flat_map(|it| &it.keys));
+
+        keys.into_iter().rev().find_map(|key @ (_, threshold)| {
+            let newest = |member: &MemberId| {
+                Some((*member, backups_of(member).rfind(|it| it.keys.contains(key))?.clone()))
+            };
+            let backups = BTreeMap::from_iter(members.iter().filter_map(newest));
+            (backups.len() >= *threshold).then_some(backups)
         })
-    }
-
-    /// Follows the advice of a recovery that finds too few shares of one generation. Restores of
-    /// different ages can leave each member with another one.
-    pub(super) fn recover_from_first_backups(&mut self, backups: &Backups) -> Option<Plan> {
-        backups.iter().for_each(|(member, own)| self.restore_backup(*member, &own[0]));
-        self.forget_stops();
-        self.recover_all()
-    }
-
-    /// A stop survives only on a disk.
-    fn forget_stops(&mut self) {
-        for chain in self.chains.all.values_mut() {
-            (chain.paused_above, chain.handed_over_above) = (None, None);
-        }
-    }
-
-    pub(super) fn stop_all(&mut self) {
-        self.pids().into_iter().for_each(|pid| self.kill(pid, false));
-    }
-
-    /// Runs `state recover-cluster --drop-unmatched-shares` on all members, which are stopped.
-    pub(super) fn recover_all(&mut self) -> Option<Plan> {
-        let plan = self.recover_cluster(self.plan.members(), true);
-        self.trace.log(self.now, 0, || match &plan {
-            Ok(plan) => format!("operator: recovers {:?}", plan.keys),
-            Err(error) => format!("operator: cannot recover: {error}"),
-        });
-
-        let plan = plan.ok()?;
-        self.faulty = None;
-        (0..self.seats.len()).for_each(|seat| self.start_after_recovery(seat));
-        Some(plan)
     }
 }

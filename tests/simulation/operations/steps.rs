@@ -1,39 +1,31 @@
 //! The commands of a playbook, and the effect that each must have if it reports success.
 
-use std::path::PathBuf;
+use std::fmt::Display;
 use std::pin::pin;
 use std::time::Duration;
 
-use cosigner::types::{ChainId, Height, MemberId};
-use cosigner::watermark::{Record, Stored};
+use cosigner::types::{ChainId, MemberId};
+use cosigner::watermark::KeyState;
 use cosigner_core::added_key::KeyOrigin;
 use cosigner_engine::custody::ReshareRequest;
 use cosigner_engine::key_state::{Command, Conclusion, Request};
-use cosigner_home::commands::share::{ShareImport, import_while_stopped};
-use cosigner_home::commands::state::{self, StoppedHome};
-use cosigner_home::config::render_cluster;
-use cosigner_home::keystore::{Passphrase, ShareContent, ShareHead, seal_share};
 use futures_util::future::{Either, join_all, select};
 use tokio::sync::oneshot;
-use zeroize::Zeroizing;
 
 use super::Operator;
+use super::imports::ShareFile;
+use super::membership::Proposal;
 use crate::command_line::{CommandLine, Outcome};
-use crate::image::write_private;
-use crate::keys::deal;
 use crate::plan::{MS, Micros, SECOND};
 use crate::playbook::{is_done, reported_limit, request};
-use crate::setup::{HOOKS, chain_table};
+use crate::state_commands::StateCommand;
 use crate::tasks::WorldHandle;
-use crate::world::World;
+use crate::world::{Process, World};
 
 /// The value of `--wait`.
 const WAIT: Duration = Duration::from_secs(3);
 /// When the operator gives up on a command, for example because its cosigner is not running.
 const TIMEOUT: Micros = 6 * SECOND;
-
-pub const PASSPHRASE: Passphrase<'static> =
-    Passphrase { text: "correct horse", memory_kib: HOOKS.kdf_memory_kib };
 
 #[derive(Clone, Debug)]
 pub enum Step {
@@ -46,32 +38,20 @@ pub enum Step {
     },
     /// Restores the chain's table on every cosigner that has its key, and restarts them.
     Configure(ChainId),
-    /// `share import` on a stopped cosigner.
+    /// `share import` on a stopped or a running cosigner.
     Import {
         file: ShareFile,
         origin: Option<KeyOrigin>,
+        is_running: bool,
     },
     Reshare(ChainId),
-    /// `state ceiling` on a stopped cosigner.
-    Ceiling {
+    Propose(Proposal),
+    State {
         chain: ChainId,
         member: MemberId,
-        ceiling: Option<i64>,
-    },
-    /// `state raise` on a stopped cosigner.
-    Raise {
-        chain: ChainId,
-        member: MemberId,
-        height: i64,
+        command: StateCommand,
     },
     ForeignVote(ChainId),
-}
-
-#[derive(Clone, Debug)]
-pub struct ShareFile {
-    pub chain: ChainId,
-    pub member: MemberId,
-    name: PathBuf,
 }
 
 impl Step {
@@ -86,9 +66,8 @@ impl Step {
     /// The member that this step stops, if it runs on a stopped cosigner.
     pub const fn stopped_member(&self) -> Option<MemberId> {
         match self {
-            Self::Import { file: ShareFile { member, .. }, .. }
-            | Self::Ceiling { member, .. }
-            | Self::Raise { member, .. } => Some(*member),
+            Self::Import { file: ShareFile { member, .. }, is_running: false, .. }
+            | Self::State { member, .. } => Some(*member),
             _ => None,
         }
     }
@@ -103,10 +82,11 @@ impl Step {
             Self::Command { command: Command::Rename(_), .. } => "chain rename",
             Self::Command { .. } => "chain remove",
             Self::Configure(_) => "add a table again",
-            Self::Import { .. } => "share import",
+            Self::Import { is_running: true, .. } => "share import, running",
+            Self::Import { .. } => "share import, stopped",
             Self::Reshare(_) => "reshare",
-            Self::Ceiling { .. } => "state ceiling",
-            Self::Raise { .. } => "state raise",
+            Self::Propose(proposal) => proposal.name(),
+            Self::State { command, .. } => command.name(),
             Self::ForeignVote(_) => "suspension",
         }
     }
@@ -134,6 +114,10 @@ impl Operator {
             }
             Step::Configure(chain) => self.handle.with(move |world| world.configure(&chain)).await,
             Step::Reshare(chain) => self.reshare(chain).await,
+            Step::Propose(proposal) => self.propose(proposal, is_repeated).await,
+            Step::Import { file, origin, is_running: true } => {
+                self.import_into_running(file, origin).await.is_some()
+            }
             step => self.handle.with(move |world| world.perform_at_once(&step)).await,
         };
 
@@ -146,7 +130,7 @@ impl Operator {
         let spread = self.rng.pick(&[MS, 50 * MS, 500 * MS]);
         let starts_other_signer = self.rng.per_mille(600);
 
-        let runs = self.members.iter().map(|&member| {
+        let runs = self.members().await.into_iter().map(|member| {
             let (handle, request, delay) = (&self.handle, request.clone(), self.rng.below(spread));
             async move {
                 handle.sleep(delay).await;
@@ -160,8 +144,8 @@ impl Operator {
 
                 let is_done = is_done(&outcome);
                 let note = move |world: &mut World| {
-                    if was_configured {
-                        world.check_removal(member, &request, &outcome);
+                    if was_configured && matches!(outcome, Ok(Conclusion::Changed(_))) {
+                        world.check_effect(member, &request);
                     }
                     world.note_outcome(&request, &outcome, starts_other_signer);
                 };
@@ -174,21 +158,68 @@ impl Operator {
     }
 
     async fn reshare(&mut self, chain: ChainId) -> bool {
-        let (member, (reply, result)) = (self.rng.pick(&self.members), oneshot::channel());
-        self.handle.soon(move |world| {
-            let Some(pid) = world.seats[world.own_seat(member)].process else { return };
-            let maker = world.processes[&pid].share_maker();
-            world.spawn(pid, async move {
-                let request = ReshareRequest::default();
-                let is_done = maker.approve_reshare(&chain, &request).await.is_ok()
-                    && maker.reshare(&chain, &request, &|_| {}).await.is_ok();
-                let _ = reply.send(is_done);
-            });
-        });
-
-        let is_done = within(&self.handle, TIMEOUT, result).await == Some(Ok(true));
+        let members = self.members().await;
+        let member = self.rng.pick(&members);
+        let is_done = self.reshare_on(member, chain, ReshareRequest::default()).await.is_some();
         self.handle.with(World::reload_where_due).await;
         is_done
+    }
+
+    /// Approves the request on every running member, and lets `leader` carry it out.
+    pub(super) async fn reshare_on(
+        &self,
+        leader: MemberId,
+        chain: ChainId,
+        request: ReshareRequest,
+    ) -> Option<()> {
+        for member in self.members().await.into_iter().filter(|_| request != Default::default()) {
+            let (chain, request) = (chain.clone(), request.clone());
+            let approve = self.run_in_process(member, |own| {
+                let maker = own.share_maker();
+                async move { maker.approve_reshare(&chain, &request).await }
+            });
+            approve.await;
+        }
+
+        let reshare = self.run_in_process(leader, |own| {
+            let maker = own.share_maker();
+            async move { maker.reshare(&chain, &request, &|_| {}).await }
+        });
+        let key = reshare.await?;
+
+        let check = move |world: &mut World| {
+            let has_share = |member: &MemberId| {
+                let home = world.home_of(*member);
+                home.has_key(&key.chain) && home.cluster().unwrap().keys()[&key.chain] == key
+            };
+            if !key.verifying_shares.keys().all(has_share) {
+                world.report_violation("a reshare gives each holder the reported share", None);
+            }
+        };
+        self.handle.with(check).await;
+        Some(())
+    }
+
+    /// Runs a command in a member's process. Returns `None` if it fails, or if the process ends.
+    pub(super) async fn run_in_process<T, E, F>(
+        &self,
+        member: MemberId,
+        command: impl FnOnce(&Process) -> F + Send + 'static,
+    ) -> Option<T>
+    where
+        T: Send + 'static,
+        E: Display + Send + 'static,
+        F: Future<Output = Result<T, E>> + Send + 'static,
+    {
+        let (reply, result) = oneshot::channel();
+        self.handle.soon(move |world| {
+            let Some(own) = world.process_of(member) else { return };
+            let (pid, command) = (own.pid, command(own));
+            world.spawn(pid, async move { drop(reply.send(command.await)) });
+        });
+
+        let result = within(&self.handle, TIMEOUT, result).await?.ok()?;
+        self.handle.with(move |world| world.log_refusal(&format!("on {member}"), result)).await
     }
 }
 
@@ -208,8 +239,8 @@ impl World {
     /// promised, even if it fails, because it may still take effect.
     fn begin_step(&mut self, step: &Step, is_repeated: bool) -> bool {
         self.trace.log(self.now, 0, || format!("operator: {step:?}, repeated: {is_repeated}"));
-        if let Some(exclusion) = self.exclusion_of(step, is_repeated) {
-            self.count_action(format!("excluded: {exclusion:?}"), false);
+        let has_no_machine = step.stopped_member().is_some_and(|id| !self.members().contains(&id));
+        if has_no_machine || self.is_excluded(self.exclusion_of(step, is_repeated)) {
             return false;
         }
 
@@ -220,22 +251,43 @@ impl World {
             Step::Command { chain, command: Command::Begin(_), .. } if !is_repeated => {
                 self.chain_mut(chain).handed_over_above = None;
             }
-            Step::Ceiling { chain, .. } => self.chain_mut(chain).paused_above = None,
-            Step::Raise { chain, .. } => self.chain_mut(chain).handed_over_above = None,
+            Step::State { chain, command: StateCommand::Ceiling(_), .. } => {
+                self.chain_mut(chain).paused_above = None;
+            }
+            Step::State {
+                chain,
+                command: StateCommand::Raise(_) | StateCommand::Import(_),
+                ..
+            } => {
+                self.chain_mut(chain).handed_over_above = None;
+            }
+            Step::State { chain, member, command: StateCommand::Reset } => {
+                let chain = self.chain_mut(chain);
+                (chain.handed_over_above, chain.reset_on) = (None, Some(*member));
+                self.stop_for_state_loss(*member);
+            }
             _ => {}
         }
         true
     }
 
-    /// A removal must be a stop on the disk, so that restored and new members learn of it.
-    fn check_removal(&mut self, member: MemberId, request: &Request, outcome: &Outcome) {
-        if request.command != Command::Remove || !matches!(outcome, Ok(Conclusion::Changed(_))) {
-            return;
-        }
-
-        let stored = self.home_of(member).watermark_of(&request.chain);
-        if !stored.is_some_and(|stored| stored.record.is_removed()) {
-            self.report_violation("`chain remove` records the removal that it reports", None);
+    /// Checks the disk of a member whose command has reported a change.
+    fn check_effect(&mut self, member: MemberId, request: &Request) {
+        let home = self.home_of(member);
+        let record = home.watermark_of(&request.chain).map(|stored| stored.record);
+        let has_effect = record.is_some_and(|record| match &request.command {
+            // Restored and new members learn of a removal only if it is a stop on the disk.
+            Command::Remove => record.is_removed(),
+            Command::Rename(to) => home.is_configured(to) && home.watermark_of(to).is_some(),
+            Command::Begin(_) => !matches!(record.state(), KeyState::Staged | KeyState::HandedOver),
+            Command::Resume(_) => {
+                !matches!(record.state(), KeyState::ActiveUpTo(_) | KeyState::Suspended(_))
+            }
+            // `chains` holds the cluster to the reported height.
+            _ => record.state() != KeyState::Active,
+        });
+        if !has_effect {
+            self.report_violation(format!("{:?} has its stated effect", request.command), None);
         }
     }
 
@@ -258,7 +310,7 @@ impl World {
     }
 
     fn configure(&mut self, chain: &ChainId) -> bool {
-        for member in self.plan.members() {
+        for member in self.members() {
             let home = self.home_of(member);
             if home.has_key(chain) && !home.is_configured(chain) {
                 self.stop(self.own_seat(member));
@@ -270,79 +322,17 @@ impl World {
 
     /// Runs a step that waits for no peer.
     pub(super) fn perform_at_once(&mut self, step: &Step) -> bool {
-        let height = |height: &i64| Height::new(*height).unwrap();
         match step {
-            Step::Import { file, origin } => self.import(file, *origin),
-            Step::Ceiling { chain, member, ceiling } => {
-                let ceiling = ceiling.as_ref().map(height);
-                let set = |home: StoppedHome<'_>| {
-                    state::set_ceiling(home, Some(chain), ceiling).map(drop)
-                };
-                self.run_stopped(*member, "state ceiling", set).is_some()
-            }
-            Step::Raise { chain, member, height: to } => {
-                let raise =
-                    |home: StoppedHome<'_>| state::raise(home, Some(chain), height(to), |_| Ok(()));
-                self.run_stopped(*member, "state raise", raise).is_some()
+            Step::Import { file, origin, .. } => self.import_into_stopped(file, *origin),
+            Step::State { chain, member, command } => {
+                self.run_state_command(*member, chain, *command)
             }
             Step::ForeignVote(chain) => {
                 self.show_foreign_vote(chain, self.chains.all[chain].height + 1)
             }
-            Step::Command { .. } | Step::Configure(_) | Step::Reshare(_) => {
+            Step::Command { .. } | Step::Configure(_) | Step::Reshare(_) | Step::Propose(_) => {
                 panic!("{step:?} waits")
             }
         }
-    }
-
-    /// Splits the key for a new chain, with a watermark at the chain's height. The product's
-    /// `split-key` would use the system's random numbers.
-    pub(super) fn write_share_files(&mut self, chain: &ChainId) -> Vec<ShareFile> {
-        let lists = self.homes.iter().filter_map(|home| home.cluster());
-        let current = lists.max_by_key(|list| list.serial()).unwrap();
-        let (listed, shares) = deal(chain, self.initial_key.kind, &current, &mut self.rng);
-        let key = listed.public_key.id();
-        let list = current.with_key(listed).unwrap();
-
-        let record =
-            Record::floor(Height::new(self.chains.all[chain].height).unwrap(), self.wall(0));
-        let floor = Stored { chain: chain.clone(), key, seq: 0, record }.to_bytes().unwrap();
-
-        let write = |(member, share)| {
-            let (members, serial) = (list.members_hash(), list.serial());
-            let content = ShareContent {
-                share: Zeroizing::new(share),
-                floor: floor.clone(),
-                list: render_cluster(&list),
-                settings: chain_table(chain, &self.initial_key),
-            };
-            let head = ShareHead { member, members, serial, chain: chain.clone() };
-
-            let name = PathBuf::from(format!("{chain}-{member}.share"));
-            write_private(
-                &self.root.join(&name),
-                &seal_share(&head, &[content], PASSPHRASE).unwrap(),
-            );
-            ShareFile { chain: chain.clone(), member, name }
-        };
-        shares.into_iter().map(write).collect()
-    }
-
-    fn import(&mut self, file: &ShareFile, origin: Option<KeyOrigin>) -> bool {
-        let path = self.root.join(&file.name);
-        let import = ShareImport {
-            file: &path,
-            passphrase: &|| Ok(PASSPHRASE.text.to_owned().into()),
-            watermark: None,
-            rpc: &|| Ok(None),
-            check_chains: &|_| Ok(()),
-            hooks: HOOKS,
-        };
-        let run = |home: &cosigner_home::Home| import_while_stopped(home, &import, origin);
-        let is_done = self.run_on_home(file.member, "share import", run).is_some();
-
-        if is_done && !self.home_of(file.member).is_configured(&file.chain) {
-            self.report_violation("`share import` adds the chain that it reports", None);
-        }
-        is_done
     }
 }

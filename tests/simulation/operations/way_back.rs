@@ -1,17 +1,13 @@
 //! Ends the faults, and follows the manual until every chain that the cluster has signs again.
 
-use cosigner::types::ChainId;
+use cosigner::types::{ChainId, MemberId};
 use cosigner::watermark::{KeyState, Record};
 use cosigner_engine::key_state::{Command, SignedSince, StartingPoint};
 
 use super::Operator;
 use super::steps::Step;
 use crate::chains::{BLOCK_INTERVAL, REPLAY_BLOCKS};
-use crate::plan::{Micros, SECOND};
 use crate::world::World;
-
-/// Long enough to notice a dead link, restart and recover.
-const SETTLE_TIMEOUT: Micros = 10 * SECOND;
 
 /// A key can be recovered, handed over, suspended and paused at once, and each needs a command.
 const MAX_REMEDIES: usize = 6;
@@ -23,13 +19,13 @@ impl Operator {
     pub(super) async fn way_back(&mut self) {
         self.handle.with(World::end_operations).await;
 
+        self.repair_members().await;
         let mut stopped = self.repair_chains().await;
         self.count("way back without a cluster recovery", stopped.is_empty()).await;
         if !stopped.is_empty() {
-            let backups = self.backups.clone();
-            let recover = move |world: &mut World| {
+            let recover = |world: &mut World| {
                 world.stop_all();
-                world.recover_all().or_else(|| world.recover_from_first_backups(&backups))
+                world.recover_disks_or_backups()
             };
             let plan = self.handle.with(recover).await;
             self.activate_recovered(plan).await;
@@ -40,6 +36,17 @@ impl Operator {
             let property = format!("the manual's procedure leads back to signing: {stopped:?}");
             self.handle.with(|world| world.report_violation(property, None)).await;
         }
+    }
+
+    /// Finishes a membership change, and replaces the members that are lost or obsolete.
+    async fn repair_members(&mut self) {
+        self.finish_or_withdraw().await;
+        self.wait_until(World::is_settled).await;
+        if let Some(member) = self.handle.with(|world| world.obsolete_member()).await {
+            self.lose_machine(member).await;
+        }
+        self.replace_lost_members().await;
+        self.finish_or_withdraw().await;
     }
 
     /// Returns the chains that still do not sign.
@@ -60,12 +67,7 @@ impl Operator {
         self.perform(&Step::Configure(chain.clone()), false).await;
 
         for _ in 0..MAX_REMEDIES {
-            let deadline = self.handle.now() + SETTLE_TIMEOUT;
-            while self.handle.now() < deadline
-                && !self.handle.with(|world| world.is_settled()).await
-            {
-                self.handle.sleep(BLOCK_INTERVAL).await;
-            }
+            self.wait_until(World::is_settled).await;
 
             let id = chain.clone();
             let mut remedies = self.handle.with(move |world| world.remedies(&id)).await;
@@ -106,10 +108,21 @@ impl World {
         self.elect(Some(leader));
     }
 
+    /// A member whose disk knows other members or machines than the newest member list.
+    fn obsolete_member(&self) -> Option<MemberId> {
+        let list = self.newest_list();
+        let is_obsolete = |member: &MemberId| {
+            let Some(own) = self.process_of(*member) else { return true };
+            let is_stuck = own.engine.snapshot().recovery.is_some() && self.is_faulty(*member);
+            is_stuck || own.setup().cluster.borrow().members() != list.members()
+        };
+        self.members().into_iter().find(is_obsolete)
+    }
+
     /// Whether a threshold of members have a key of the chain.
     fn has_threshold_of(&self, chain: &ChainId) -> bool {
-        self.homes.iter().filter(|home| home.has_key(chain)).count()
-            >= self.plan.key_setup.t().into()
+        let keys = Vec::from_iter(self.member_homes().filter_map(|home| home.keys().remove(chain)));
+        keys.iter().any(|(_, threshold)| keys.len() >= *threshold)
     }
 
     /// The commands that `cosigner status` suggests on the cosigners whose key is stopped.

@@ -15,6 +15,7 @@ use cosigner_home::commands::provision::{listed_cosigner, write_joining};
 use cosigner_home::commands::{MemberChange, NewMember};
 use cosigner_home::config::render_cluster;
 use cosigner_home::identities::write_certificates;
+use cosigner_net::peer::Setup;
 
 use super::Operator;
 use super::steps::Step;
@@ -209,9 +210,12 @@ impl Operator {
     ) -> Option<()> {
         for member in members {
             let change = change.clone();
-            let edit = self.run_in_process(member, |own| {
+            let edit = self.run_in_process(member, move |own| {
+                let Setup { cluster, certificates, .. } = &**own.setup();
+                let is_done =
+                    change.apply(&cluster.borrow(), &certificates.borrow(), member) == Ok(None);
                 let updater = MemberListUpdater::new(own.share_maker(), Arc::clone(own.setup()));
-                async move { updater.change(change).await.map(drop) }
+                async move { if is_done { Ok(()) } else { updater.change(change).await.map(drop) } }
             });
             edit.await?;
         }
@@ -270,8 +274,8 @@ impl World {
 
         let size = (list.members().len() + usize::from(is_addition)).checked_sub(leaving.len())?;
         let majority = u16::try_from(size / 2 + 1).ok().filter(|_| size >= MIN_MEMBERS)?;
-        let change =
-            Change::new(&list, roster_of(&list, &known), machines, leaving, Some(majority));
+        let threshold = (!matches!(proposal, Proposal::Replace(_))).then_some(majority);
+        let change = Change::new(&list, roster_of(&list, &known), machines, leaving, threshold);
         let change = self.log_refusal("propose", change)?;
         self.check_on_members(&change).map(|_| change)
     }
@@ -363,14 +367,15 @@ impl World {
             let list = home.cluster().unwrap();
             let has_share = |(chain, threshold): (_, &u16)| {
                 let key = &list.keys()[chain];
-                key.verifying_shares.keys().eq(&staying)
-                    && key.threshold.unwrap().t() == *threshold
-                    && home.has_key(chain)
+                let is_holder = |id: &MemberId| key.verifying_shares.contains_key(id);
+                key.threshold.unwrap().t() == *threshold
+                    && change.reshare_request(chain).add.iter().all(is_holder)
+                    && (home.has_key(chain) || !is_holder(member))
             };
             list.members().keys().eq(&staying) && change.thresholds.iter().all(has_share)
         };
         if !staying.iter().all(has_effect) {
-            self.report_violation("a completed membership change gives each member a share", None);
+            self.report_violation("a completed membership change has its stated effect", None);
         }
     }
 }

@@ -129,6 +129,8 @@ impl Operator {
     async fn run_on_all(&mut self, request: Request) -> bool {
         let spread = self.rng.pick(&[MS, 50 * MS, 500 * MS]);
         let starts_other_signer = self.rng.per_mille(600);
+        let chain = request.chain.clone();
+        let was_suspended = self.handle.with(move |world| world.is_suspended(&chain)).await;
 
         let runs = self.members().await.into_iter().map(|member| {
             let (handle, request, delay) = (&self.handle, request.clone(), self.rng.below(spread));
@@ -145,7 +147,7 @@ impl Operator {
                 let is_done = is_done(&outcome);
                 let note = move |world: &mut World| {
                     if was_configured && matches!(outcome, Ok(Conclusion::Changed(_))) {
-                        world.check_effect(member, &request);
+                        world.check_effect(member, &request, was_suspended);
                     }
                     world.note_outcome(&request, &outcome, starts_other_signer);
                 };
@@ -271,15 +273,29 @@ impl World {
         true
     }
 
-    /// Checks the disk of a member whose command has reported a change.
-    fn check_effect(&mut self, member: MemberId, request: &Request) {
+    fn is_suspended(&self, chain: &ChainId) -> bool {
+        let mut stored = self.member_homes().filter_map(|home| home.watermark_of(chain));
+        stored.any(|stored| stored.record.suspended_at().is_some())
+    }
+
+    /// Checks a member whose command has reported a change. A stop must be on its disk. A lifting
+    /// may still be on its way there, because the peers would repeat it after a crash.
+    fn check_effect(&mut self, member: MemberId, request: &Request, was_suspended: bool) {
         let home = self.home_of(member);
-        let record = home.watermark_of(&request.chain).map(|stored| stored.record);
+        let record = match request.command {
+            Command::Begin(_) | Command::Resume(_) => {
+                let Some(own) = self.process_of(member) else { return };
+                own.engine.proven_record(&request.chain).cloned()
+            }
+            _ => home.watermark_of(&request.chain).map(|stored| stored.record),
+        };
         let has_effect = record.is_some_and(|record| match &request.command {
             // Restored and new members learn of a removal only if it is a stop on the disk.
             Command::Remove => record.is_removed(),
             Command::Rename(to) => home.is_configured(to) && home.watermark_of(to).is_some(),
             Command::Begin(_) => !matches!(record.state(), KeyState::Staged | KeyState::HandedOver),
+            // `resume` lifts a suspension first, and warns that a pause remains.
+            Command::Resume(_) if was_suspended => record.suspended_at().is_none(),
             Command::Resume(_) => {
                 !matches!(record.state(), KeyState::ActiveUpTo(_) | KeyState::Suspended(_))
             }

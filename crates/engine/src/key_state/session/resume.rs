@@ -127,7 +127,7 @@ impl Session<'_> {
                 after.threshold
             )));
         }
-        Ok(Changed(format!("chain {chain} is resumed: heights above {above} will be signed\n")))
+        Ok(Changed(format!("chain {chain} is resumed above height {above}\n")))
     }
 }
 

@@ -6,10 +6,10 @@ use cosigner::types::{CertificatePin, Incarnation, MemberId};
 use cosigner_engine::protocol::{Certificates, LinkId, Message};
 use cosigner_engine::signing::Input;
 use cosigner_home::identities::write_certificates;
-use cosigner_net::peer::Setup;
+use cosigner_net::peer::{Setup, received};
 
 use super::node_plan::one_way;
-use super::plan::{MS, Micros};
+use super::plan::{FaultKind, MS, Micros};
 use super::world::{Pid, Process, QueuedEvent, World};
 
 /// The limit on messages that are kept for replay.
@@ -343,7 +343,23 @@ impl World {
         if end.is_cut || !end.is_up {
             return;
         }
-        self.deliver_to(end.pid, conn, side, message);
+        let (pid, peer) = (end.pid, self.conns[conn].ends[1 - side].member);
+        let Some(process) = self.processes.get(&pid) else { return };
+
+        // The decoder drops the incarnations of machines that the receiver does not know. Only the
+        // general operator has such machines, and a malicious member must reach the engine.
+        let message = if self.has_fault(FaultKind::Operations) {
+            received(message, &process.setup().certificates.borrow(), peer)
+        } else {
+            Ok(message)
+        };
+        match message {
+            Ok(message) => self.deliver_to(pid, conn, side, message),
+            Err(error) => {
+                self.trace.log(self.now, pid, || format!("refuses a message of {peer}: {error}"));
+                self.close(conn, false);
+            }
+        }
     }
 
     pub fn deliver_replay(&mut self, from: MemberId, to: MemberId, message: Message) {

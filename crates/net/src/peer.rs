@@ -37,8 +37,8 @@ pub use release::{UnsupportedPeers, UnsupportedRelease};
 pub use serve::{ServeError, serve};
 pub use setup::{Setup, SetupError};
 pub use tls::{CallerPolicy, client_config, other_certificate, server_config};
-pub use wire::count_fields;
 pub use wire::{MAX_COMMITMENTS, MAX_KNOWN_WATERMARKS, MAX_MESSAGE_BYTES, MAX_SETS, WireError};
+pub use wire::{count_fields, received};
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use wire::{fuzz_decode, fuzz_encode, fuzz_wire};

@@ -150,6 +150,11 @@ pub(super) fn decode(
     }
 }
 
+/// What a cosigner with these certificates receives if `peer` sends this. For the simulation.
+pub fn received(sent: Message, known: &Certificates, peer: MemberId) -> Result<Message, WireError> {
+    decode(encode(sent)?.0, known, peer)
+}
+
 /// The protocol version of a stream's first message. Read it before anything else: another version
 /// may have other fields.
 pub(super) fn hello_protocol(envelope: &Envelope) -> Result<u32, WireError> {

@@ -61,13 +61,22 @@ enum Intent {
     BackUp,
     RestoreImage,
     RestoreBackup,
-    /// Moves each cosigner to a new machine: restores a fresh backup, repeats a playbook for
-    /// stopped cosigners, and starts it.
+    /// Moves each cosigner to a new machine: restores a fresh backup, repeats most earlier
+    /// commands that run on a stopped cosigner, and starts it.
     Move,
     /// Loses any number of machines, and recovers the cluster.
     Recover,
     Repeat,
 }
+
+impl Intent {
+    const fn loses_data(self) -> bool {
+        matches!(self, Self::Recover | Self::RestoreImage | Self::RestoreBackup | Self::Rejoin)
+    }
+}
+
+/// The intents that every schedule has.
+const REPETITIONS: [Intent; 2] = [Intent::Repeat, Intent::Move];
 
 /// The intents from which a schedule chooses, besides those that [`run`] adds more often.
 const INTENTS: [Intent; 15] = {
@@ -124,8 +133,8 @@ pub async fn run(handle: WorldHandle) {
         recovery: None,
     };
 
-    let mut intents = vec![Intent::Repeat, Intent::Move];
-    intents.extend(operator.rng.per_mille(500).then_some(Intent::Recover));
+    let mut intents = REPETITIONS.to_vec();
+    intents.extend(operator.rng.per_mille(650).then_some(Intent::Recover));
     intents.extend(operator.rng.per_mille(400).then_some(Intent::ChangeMembers));
     while intents.len() < 7 {
         intents.push(operator.rng.pick(&INTENTS));
@@ -133,14 +142,18 @@ pub async fn run(handle: WorldHandle) {
 
     operator.pursue(Intent::BackUp).await;
     // Most clusters have gained a chain since their first backup.
-    if let Some(addition) = operator.rng.pick(&[None, Some(Intent::Import), Some(Intent::Rename)]) {
+    if operator.rng.per_mille(850) {
         operator.wait_for_votes().await;
+        let addition = operator.rng.pick(&[Intent::Import, Intent::Import, Intent::Rename]);
         operator.pursue(addition).await;
     }
 
+    let mut intent = Intent::BackUp;
     for _ in 0..INTENTS_PER_SCHEDULE {
         operator.wait_for_votes().await;
-        let intent = operator.rng.pick(&intents);
+        // After a loss of data, operators tend to run their earlier playbooks.
+        let is_catching_up = intent.loses_data() && operator.rng.per_mille(500);
+        intent = operator.rng.pick(if is_catching_up { &REPETITIONS } else { &intents });
         operator.pursue(intent).await;
     }
 
@@ -273,10 +286,13 @@ impl Operator {
 
     /// Runs an earlier playbook as a script that ignores errors.
     async fn repeat(&mut self) {
-        if !self.history.is_empty() {
-            for step in self.rng.pick(&self.history) {
-                self.perform(&step, true).await;
-            }
+        if self.history.is_empty() {
+            return;
+        }
+
+        let recovery = self.recovery.filter(|_| self.rng.per_mille(300));
+        for step in self.rng.pick(&self.history) {
+            self.perform(&recovery.into_iter().fold(step, Step::for_lost_key), true).await;
         }
     }
 

@@ -354,6 +354,8 @@ impl Plan {
         };
         let key_setup = match key_setup {
             KeySetup::Whole(1 | 5) | KeySetup::Shares(4, 6) => KeySetup::Shares(2, 3),
+            // A whole key has no imports, reshares or membership changes.
+            KeySetup::Whole(_) if rng.per_mille(500) => KeySetup::Shares(2, 3),
             key_setup => key_setup,
         };
 

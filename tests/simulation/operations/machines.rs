@@ -10,6 +10,7 @@ use cosigner_home::commands::destination::Destination;
 use cosigner_home::config::Overrides;
 
 use super::Operator;
+use super::steps::Step;
 use crate::home::Backup;
 use crate::image::{recreate, write_private};
 use crate::rollbacks::DiskHistory;
@@ -75,8 +76,8 @@ impl Operator {
 
     pub(super) async fn move_all(&mut self) {
         let mut playbooks = self.history.clone();
-        playbooks.retain(|playbook| playbook.iter().any(|step| step.stopped_member().is_some()));
-        let playbook = if playbooks.is_empty() { Vec::new() } else { self.rng.pick(&playbooks) };
+        playbooks.retain(|_| self.rng.per_mille(750));
+        let steps = Vec::from_iter(playbooks.into_iter().flatten().map(Step::on_stopped_cosigner));
 
         for member in self.members().await {
             let restore = move |world: &mut World| {
@@ -85,7 +86,7 @@ impl Operator {
             if !self.handle.with(restore).await {
                 return;
             }
-            for step in playbook.iter().filter(|step| step.stopped_member() == Some(member)) {
+            for step in steps.iter().filter(|step| step.stopped_member() == Some(member)) {
                 self.perform(step, true).await;
             }
             self.wait_until(move |world| !world.is_faulty(member)).await;

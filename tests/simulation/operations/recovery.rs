@@ -52,13 +52,14 @@ impl World {
         let newest = BTreeMap::from_iter(self.member_homes().map(|it| (it.member, it.copy())));
 
         // Backups are usually made together, and often all machines are lost.
-        let (age, loses_all) = (self.rng.below(1000), self.rng.per_mille(500));
+        let (any_age, loses_all) = (self.rng.below(1000), self.rng.per_mille(500));
+        let age = self.rng.pick(&[0, any_age]);
         for member in self.members() {
             let home = self.seats[self.own_seat(member)].home;
             let backups = &self.homes[home].backups;
             let backup = backups.get(backups.len() * age as usize / 1000).cloned();
             match (self.rng.below(if loses_all { 2 } else { 5 }), backup) {
-                (0 | 1, _) if self.rng.per_mille(150) && self.can_spare(member) => {
+                (0 | 1, _) if self.rng.per_mille(100) && self.can_spare(member) => {
                     self.destroy(member)
                 }
                 (0 | 1, Some(backup)) => self.restore_backup(member, &backup),

@@ -63,6 +63,24 @@ impl Step {
         !matches!(self, Self::ForeignVote(_))
     }
 
+    /// The same command line does not need its cosigner to be running.
+    pub fn on_stopped_cosigner(mut self) -> Self {
+        if let Self::Import { is_running, .. } = &mut self {
+            *is_running = false;
+        }
+        self
+    }
+
+    /// Passes `--recovery` to an import or a rename, as its refusal advises.
+    pub fn for_lost_key(mut self, recovery: u64) -> Self {
+        if let Self::Import { origin, .. }
+        | Self::Command { command: Command::Rename(_), origin, .. } = &mut self
+        {
+            *origin = Some(KeyOrigin::LostIn(recovery));
+        }
+        self
+    }
+
     /// The member that this step stops, if it runs on a stopped cosigner.
     pub const fn stopped_member(&self) -> Option<MemberId> {
         match self {
@@ -75,6 +93,8 @@ impl Step {
     const fn name(&self) -> &'static str {
         match self {
             Self::Command { recovery: Some(_), .. } => "begin --recovery",
+            Self::Command { origin: Some(KeyOrigin::LostIn(_)), .. } => "chain rename --recovery",
+            Self::Import { origin: Some(KeyOrigin::LostIn(_)), .. } => "share import --recovery",
             Self::Command { command: Command::Begin(_), .. } => "begin",
             Self::Command { command: Command::Pause(_), .. } => "chain pause",
             Self::Command { command: Command::Resume(_), .. } => "resume",
@@ -299,8 +319,12 @@ impl World {
             Command::Resume(_) => {
                 !matches!(record.state(), KeyState::ActiveUpTo(_) | KeyState::Suspended(_))
             }
-            // `chains` holds the cluster to the reported height.
-            _ => record.state() != KeyState::Active,
+            // A pause needs only a threshold. `chains` holds the cluster to the reported height.
+            _ => {
+                let stored = self.member_homes().filter_map(|it| it.watermark_of(&request.chain));
+                let stopped = stored.filter(|stored| stored.record.state() != KeyState::Active);
+                stopped.count() >= home.keys()[&request.chain].1
+            }
         });
         if !has_effect {
             self.report_violation(format!("{:?} has its stated effect", request.command), None);

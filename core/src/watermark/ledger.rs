@@ -97,6 +97,12 @@ impl Ledger {
         self.inactive_since().is_some_and(|number| number <= self.handovers.approved)
     }
 
+    /// Whether the key is active, or would become so without another approval on this cosigner.
+    /// A suspension does not count, because one peer's operator can lift it.
+    pub fn needs_no_approval(&self) -> bool {
+        self.left_out.is_none() && self.handovers.latest() <= Some(self.handovers.approved)
+    }
+
     /// Whether the latest handover has removed the chain from the cluster, and not just from this
     /// cosigner. A staged key may look the same: see [`Record::is_removed`].
     pub fn is_removed(&self) -> bool {

@@ -337,7 +337,7 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
         KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
         KeyEvent::Reset => ledger.forget_heights(),
         // One operator can lift a suspension, and must not bring the chain back with that.
-        KeyEvent::LeaveOut if ledger.inactive_since().is_none() => ledger.leave_out(),
+        KeyEvent::LeaveOut if ledger.needs_no_approval() => ledger.leave_out(),
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
     }

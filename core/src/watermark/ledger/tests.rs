@@ -382,3 +382,15 @@ fn suspended_chain_that_most_settings_have_dropped_is_not_resumed() {
     assert_eq!(cluster.records[0].state(), KeyState::Suspended(height(5)));
     assert_eq!(cluster.run(ALL, KeyEvent::Resume(height(9))).connect(ALL).signers(), NONE);
 }
+
+#[test]
+fn chain_that_is_dropped_before_its_lifting_is_confirmed_needs_new_approvals() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, EXPORT).connect(ALL).run(ALL, raise(20));
+    assert!(cluster.records.iter().all(|record| record.ledger().needs_no_approval()));
+
+    cluster.run(ALL, KeyEvent::LeaveOut);
+    assert!(!cluster.records.iter().any(|record| record.ledger().needs_no_approval()));
+    assert_eq!(cluster.connect(ALL).signers(), NONE);
+    assert_eq!(cluster.run(&[0, 1], raise(30)).connect(ALL).signers(), ALL);
+}

@@ -173,6 +173,13 @@ impl World {
         match watermark::peek(dir, chain(), &key) {
             Ok(stored) => {
                 let now = (stored.seq, stored.record.hrs());
+                if self.oracle.on_disk.get(&home).is_none_or(|before| before.0 != now.0) {
+                    self.trace.log(self.now, 0, || {
+                        let (state, ledger) = (stored.record.state(), stored.record.ledger());
+                        let stops = (ledger.pauses, ledger.handovers, ledger.left_out);
+                        format!("the disk of member {member} is {state:?}: {stops:?}")
+                    });
+                }
                 let before = self.oracle.on_disk.insert(home, now);
                 self.oracle.damaged.remove(&home);
                 if before.is_some_and(|before| before.0 > now.0 || before.1 > now.1) {

@@ -214,7 +214,7 @@ impl World {
         self.lose_state(member);
     }
 
-    pub fn lose_state(&mut self, member: MemberId) {
+    fn lose_state(&mut self, member: MemberId) {
         let seat = self.own_seat(member);
         let home = &mut self.homes[self.seats[seat].home];
         fs::remove_dir_all(home.dir.state()).unwrap();

@@ -85,9 +85,27 @@ const PLAYBOOK_COST: u64 = 10;
 /// One schedule with the general operator is run for this many other schedules.
 const OPERATIONS_COST: u64 = 10;
 
-/// Schedules that reach rare states. In the first, no two members have the same share generation.
-/// In the second, a start finds a boot record from before a rollback in another directory.
-const RARE_OPERATIONS_SEEDS: [u64; 2] = [500_000_100_005, 500_000_100_421];
+/// Schedules that have failed, outside the seeds that always run. A change of the operator gives a
+/// seed another schedule, so a fault in the product also needs a guard.
+const RARE_OPERATIONS_SEEDS: [u64; 4] = [
+    // A restored disk hears of a machine that it does not know.
+    500_000_002_716,
+    // A chain is taken back, and the cosigners start without it.
+    500_001_000_919,
+    // A restore loses a share that became part of no signature.
+    500_001_001_650,
+    // No member has a watermark for a key.
+    500_001_002_133,
+];
+
+const RARE_PLAYBOOK_SEEDS: [u64; 3] = [
+    // A member restarts between two exports.
+    1_000_000_200_194,
+    // A removal calls members that are reloading.
+    1_000_000_200_074,
+    // A removal reaches a member whose partition ends early.
+    1_000_000_200_163,
+];
 
 fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
@@ -114,6 +132,10 @@ fn commands_keep_their_promises() {
     let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(PLAYBOOK_COST);
     let first = FIRST_PLAYBOOK_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
     println!("{}", run::run_schedules(first, runs));
+
+    for seed in RARE_PLAYBOOK_SEEDS {
+        run::run_schedules(seed, 1);
+    }
 }
 
 #[test]

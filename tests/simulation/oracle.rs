@@ -137,6 +137,11 @@ impl Oracle {
         self.highest_released.insert(member, hrs.max(self.highest_released(member)));
     }
 
+    /// A state recovery need not find a share that has become part of no signature.
+    pub fn note_recovery(&mut self, member: MemberId, recovered: Option<Hrs>) {
+        self.highest_released.insert(member, recovered.min(self.highest_released(member)));
+    }
+
     pub fn highest_released(&self, member: MemberId) -> Option<Hrs> {
         self.highest_released.get(&member).copied().flatten()
     }

@@ -102,9 +102,8 @@ impl World {
         let home = self.home_at(seat);
         if home.has_left() {
             // The operator may replace the machine.
-        } else if self.is_faulty(member) && reason.contains("Run `cosigner state init") {
-            // That command has crashed, or another signer is running.
-            self.lose_state(member);
+        } else if let Some(chain) = self.chain_without_watermark(member) {
+            self.repair_watermark(member, &chain);
         } else if self.has_neighbour(seat) {
             if !self.seats[seat].is_clone {
                 self.start_later(seat);

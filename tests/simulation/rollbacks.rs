@@ -92,6 +92,8 @@ impl World {
 
     pub fn note_recovery(&mut self, seat: usize, incarnation: Incarnation) {
         self.stats.recoveries += 1;
+        let recovered = self.home_at(seat).watermark().and_then(|stored| stored.record.hrs());
+        self.oracle.note_recovery(self.seats[seat].member, recovered);
         self.homes[self.seats[seat].home].history.is_after_planned_stop = false;
         if !self.rollbacks.recovered.insert(incarnation) {
             self.report_violation("each state recovery has a new incarnation (I8)", None);

@@ -121,7 +121,10 @@ impl World {
             self.expect_state_current(seat, Some(false));
         }
 
-        self.probe(seat);
+        // The caller knows whether the command has repaired a standalone signer's disk.
+        if !self.plan.is_standalone() {
+            self.probe(seat);
+        }
         result.is_some()
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::Arc;
 
-use cosigner::types::{ChainId, MemberId};
+use cosigner::types::{ChainId, Height, MemberId};
 use cosigner_home::commands::backup::{OpenedBackup, write_backup};
 use cosigner_home::commands::destination::Destination;
 use cosigner_home::config::Overrides;
@@ -15,6 +15,7 @@ use crate::home::Backup;
 use crate::image::{recreate, write_private};
 use crate::rollbacks::DiskHistory;
 use crate::setup::{HOOKS, PASSPHRASE};
+use crate::state_commands::StateCommand;
 use crate::world::World;
 
 const RECORD_FILE: &str = "backup.json";
@@ -165,6 +166,26 @@ impl World {
             self.stop_for_state_loss(member);
             let is_lost = self.home_of(member).delete_watermark(chain);
             self.count_action("lose a watermark".to_owned(), is_lost);
+        }
+    }
+
+    /// A configured chain whose watermark the member has lost, and no peer has brought back.
+    pub fn chain_without_watermark(&self, member: MemberId) -> Option<ChainId> {
+        let home = self.home_of(member);
+        let is_missing = |id: &&ChainId| home.is_configured(id) && home.watermark_of(id).is_none();
+        let has_lost_state = self.oracle.rolled_back_members.contains(&member);
+        self.chains.all.keys().find(is_missing).filter(|_| has_lost_state).cloned()
+    }
+
+    /// Follows the advice of a start that finds no watermark.
+    pub fn repair_watermark(&mut self, member: MemberId, id: &ChainId) {
+        let chain = &self.chains.all[id];
+        if chain.other_signer_above.is_some() {
+            self.home_of(member).remove_chain(id);
+            self.start_later(self.own_seat(member));
+        } else {
+            let height = Height::new(chain.height + 1).unwrap();
+            self.run_state_command(member, id, StateCommand::Init(height));
         }
     }
 

@@ -99,11 +99,16 @@ impl Round<'_> {
         };
 
         let next = merged.handovers.next_number();
+        // A cosigner is not absent if it has yet to learn that its handovers are lifted.
+        let inactive_since = |ledger: &Ledger| {
+            let may_be_lifted = ledger.left_out.is_none() && !ledger.handovers.is_legacy;
+            ledger.inactive_since().filter(|it| !may_be_lifted || *it > merged.handovers.lifted)
+        };
         let number = |ledger: &Ledger| {
-            ledger.inactive_since().and_then(|it| legacy::number(ledger, it, next, self))
+            inactive_since(ledger).and_then(|it| legacy::number(ledger, it, next, self))
         };
         let absent =
-            peers.iter().filter_map(number).count() + usize::from(own.inactive_since().is_some());
+            peers.iter().filter_map(number).count() + usize::from(inactive_since(own).is_some());
         let blocking = (self.quorums.peers + 2 - self.quorums.approvals).max(2);
 
         // A peer without a share does not show that the chain is still served.

@@ -394,3 +394,16 @@ fn chain_that_is_dropped_before_its_lifting_is_confirmed_needs_new_approvals() {
     assert_eq!(cluster.connect(ALL).signers(), NONE);
     assert_eq!(cluster.run(&[0, 1], raise(30)).connect(ALL).signers(), ALL);
 }
+
+#[test]
+fn one_cosigner_that_drops_a_chain_before_its_lifting_is_confirmed_stops_nobody() {
+    for recovers in [false, true] {
+        let mut cluster = Cluster::new(2, 3);
+        cluster.run(ALL, EXPORT).connect(ALL).run(ALL, raise(20)).run(&[0], KeyEvent::LeaveOut);
+        if recovers {
+            let own = cluster.records[1].clone();
+            cluster.restore(1, Some(&own), ALL);
+        }
+        assert_eq!(cluster.connect(ALL).signers(), ALL, "{recovers}");
+    }
+}

@@ -111,6 +111,10 @@ fn env_number(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number")))
 }
 
+fn runs() -> u64 {
+    env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS)
+}
+
 #[test]
 fn no_schedule_breaks_a_promise() {
     if let Some(seed) = env_number("COSIGNER_SIM_SEED") {
@@ -122,38 +126,36 @@ fn no_schedule_breaks_a_promise() {
         return;
     }
 
-    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS);
-    let first = env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
-    println!("{}", run::run_schedules(first, runs));
+    run_family(0, 1, &[]);
+}
+
+/// Runs a family's share of the schedules. A run that is shorter than CI's omits the rare seeds.
+fn run_family(first_seed: u64, cost: u64, rare_seeds: &[u64]) {
+    let first = first_seed + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
+    println!("{}", run::run_schedules(first, runs().div_ceil(cost)));
+
+    for seed in rare_seeds.iter().filter(|_| runs() >= DEFAULT_RUNS) {
+        run::run_schedules(*seed, 1);
+    }
 }
 
 #[test]
 fn commands_keep_their_promises() {
-    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(PLAYBOOK_COST);
-    let first = FIRST_PLAYBOOK_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
-    println!("{}", run::run_schedules(first, runs));
-
-    for seed in RARE_PLAYBOOK_SEEDS {
-        run::run_schedules(seed, 1);
-    }
+    run_family(FIRST_PLAYBOOK_SEED, PLAYBOOK_COST, &RARE_PLAYBOOK_SEEDS);
 }
 
 #[test]
 fn no_operator_causes_a_double_sign_or_a_stop() {
-    let runs = env_number("COSIGNER_SIM_RUNS").unwrap_or(DEFAULT_RUNS).div_ceil(OPERATIONS_COST);
-    let first = FIRST_OPERATIONS_SEED + env_number("COSIGNER_SIM_FIRST").unwrap_or(1);
-    println!("{}", run::run_schedules(first, runs));
-
-    for seed in RARE_OPERATIONS_SEEDS {
-        run::run_schedules(seed, 1);
-    }
+    run_family(FIRST_OPERATIONS_SEED, OPERATIONS_COST, &RARE_OPERATIONS_SEEDS);
 }
 
 #[test]
 fn same_seed_produces_the_same_trace() {
-    let families = [FIRST_OPERATIONS_SEED, FIRST_PLAYBOOK_SEED];
-    for seed in (1..20).chain(families.into_iter().flat_map(|first| first + 1..first + 3)) {
-        let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
-        assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
+    let families = [(0, 50), (FIRST_OPERATIONS_SEED, 500), (FIRST_PLAYBOOK_SEED, 500)];
+    for (first, cost) in families {
+        for seed in first + 1..=first + runs().min(DEFAULT_RUNS).div_ceil(cost) {
+            let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
+            assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
+        }
     }
 }

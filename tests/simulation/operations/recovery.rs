@@ -5,7 +5,7 @@ use std::fs;
 
 use cosigner::types::MemberId;
 use cosigner_daemon::cluster_recovery::Participant;
-use cosigner_engine::custody::cluster_recovery::{Machine, Machines, Plan, add_visitors};
+use cosigner_engine::custody::cluster_recovery::{KeyPlan, Machine, Machines, Plan, add_visitors};
 use cosigner_engine::key_state::{Command, StartingPoint};
 use cosigner_home::load::lock_state;
 use cosigner_home::rollback::DiskVerdict;
@@ -18,6 +18,7 @@ use crate::rollbacks::{Act, DiskHistory};
 use crate::world::World;
 
 const MAX_WRITES: u64 = 16;
+const ID_RANGE: u64 = 1_000_000_000;
 
 impl Operator {
     pub(super) async fn lose_machines_and_recover(&mut self) {
@@ -116,7 +117,10 @@ impl World {
         let plan = self.run_recovery_commands();
         self.count_action("state recover-cluster".to_owned(), plan.is_some());
         let plan = plan?;
-        self.trace.log(self.now, 0, || format!("operator: recovers {:?}", plan.keys));
+        for KeyPlan { chain, shares, surviving, .. } in &plan.keys {
+            let describe = || format!("operator: recovers {chain}: {shares:?}, {surviving:?}");
+            self.trace.log(self.now, 0, describe);
+        }
 
         let usable = &plan.participants() - &plan.mismatched();
         let unusable = &self.members() - &usable;
@@ -162,7 +166,8 @@ impl World {
             participants.insert(*member, own);
         }
 
-        let plan = self.agreed_plan(&machines)?;
+        let mut plan = self.agreed_plan(&machines)?;
+        self.draw_recovery_id(&mut plan);
         let mut is_complete = true;
         for (member, own) in participants {
             is_complete &=
@@ -186,6 +191,17 @@ impl World {
             heard.all(|member| plans.get(&member).is_some_and(|own| own.hash == plan.hash))
         };
         plans.values().filter(is_agreed).max_by_key(|plan| plan.participants().len()).cloned()
+    }
+
+    /// The random part of an ID is a hash that covers the shares, which no seed determines.
+    fn draw_recovery_id(&mut self, plan: &mut Plan) {
+        let last_number = plan.keys.iter().map(|key| key.surviving.last_number).max().unwrap();
+        if plan.id <= last_number {
+            self.report_violation("a recovery ID is above every known stop", None);
+        }
+
+        plan.id = last_number + self.rng.between(1, ID_RANGE);
+        plan.keys.iter_mut().for_each(|key| key.id = plan.id);
     }
 
     /// Returns `false` if the command has crashed.

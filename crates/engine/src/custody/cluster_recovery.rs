@@ -116,7 +116,8 @@ pub struct KeyPlan {
     /// What each participant has.
     pub shares: BTreeMap<MemberId, ShareState>,
     pub surviving: SurvivingState,
-    id: u64,
+    /// The same as [`Plan::id`].
+    pub id: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

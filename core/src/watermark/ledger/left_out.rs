@@ -99,10 +99,11 @@ impl Round<'_> {
         };
 
         let next = merged.handovers.next_number();
-        // A cosigner is not absent if it has yet to learn that its handovers are lifted.
+        // A cosigner is not absent if it only waits to hear that its own approval has sufficed. One
+        // that has missed the lifting stays absent, because it could not record a removal since.
         let inactive_since = |ledger: &Ledger| {
-            let may_be_lifted = ledger.left_out.is_none() && !ledger.handovers.is_legacy;
-            ledger.inactive_since().filter(|it| !may_be_lifted || *it > merged.handovers.lifted)
+            let is_lifted = |it: &u64| ledger.needs_no_approval() && *it <= merged.handovers.lifted;
+            ledger.inactive_since().filter(|it| !is_lifted(it))
         };
         let number = |ledger: &Ledger| {
             inactive_since(ledger).and_then(|it| legacy::number(ledger, it, next, self))

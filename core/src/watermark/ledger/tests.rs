@@ -407,3 +407,13 @@ fn one_cosigner_that_drops_a_chain_before_its_lifting_is_confirmed_stops_nobody(
         assert_eq!(cluster.connect(ALL).signers(), ALL, "{recovers}");
     }
 }
+
+#[test]
+fn chain_that_all_have_dropped_stays_inactive_although_one_has_missed_a_lifting() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, EXPORT).connect(ALL).run(&[1, 2], raise(20));
+    let image = cluster.records[2].clone();
+
+    cluster.run(ALL, KeyEvent::LeaveOut).restore(2, Some(&image), ALL);
+    assert_eq!(cluster.connect(&[0, 2]).signers(), NONE);
+}

@@ -168,6 +168,7 @@ fn drain_refuses_to_stop_the_only_cosigner_that_reaches_the_node() {
     mock_node.verify_with(cluster.public_key());
 
     while_voting(&mut mock_node, || {
+        wait::until(TIMEOUT, || cluster.log(1), || cluster.holder() == Some(1));
         assert!(output_of(&cluster, 1, &["status"]).contains("no redundancy left"));
         assert_refused(&drain(&cluster, 1, &[]), &["no other cosigner can reach a node"]);
         assert!(drain(&cluster, 2, &[]).status.success());

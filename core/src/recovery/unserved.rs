@@ -194,8 +194,9 @@ mod tests {
         let changed =
             unserved.merge(BTreeSet::from([id.clone()]), reports_for, None, UnixMillis(1));
 
-        let expected = reported.clone().with_inactive_reason(Some(InactiveReason::LeftOut));
+        let expected = transition(Some(&reported), KeyEvent::LeaveOut, UnixMillis(1)).unwrap();
         let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };
-        assert_eq!((chain, key, next.record()), (&id.0, &id.1, &expected));
+        assert_eq!((chain, key, next.record()), (&id.0, &id.1, expected.record()));
+        assert_eq!(next.record().inactive_reason(), Some(InactiveReason::LeftOut));
     }
 }

@@ -50,16 +50,20 @@ pub struct Ledger {
     /// This cosigner alone is inactive, for example because its settings lacked the chain. If too
     /// many are, that becomes the handover with this number.
     pub left_out: Option<u64>,
+    /// This cosigner has run without the chain since it was last active. It cannot tell whether a
+    /// lifting that it hears of came before or after that, so no lifting brings the key back.
+    #[serde(default, rename = "drop", skip_serializing_if = "std::ops::Not::not")]
+    pub is_dropped: bool,
     /// The first use of each [`Form`].
     pub first_uses: [Option<Binding>; 3],
     /// The latest cluster recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoveryStop>,
     /// The key was admitted here as new after the cluster recovery with this ID.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "new", skip_serializing_if = "Option::is_none")]
     pub new_since: Option<u64>,
     /// This cosigner has seen t cosigners serve the key as new after the recovery with this ID.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, rename = "in_use", skip_serializing_if = "Option::is_none")]
     pub in_use_since: Option<u64>,
     /// Set if a stopped cosigner has created this record, until a state recovery has
     /// [confirmed](crate::added_key::confirm) it.
@@ -78,7 +82,7 @@ pub enum Unchecked {
 }
 
 impl Ledger {
-    /// The space for a stored ledger. No valid ledger needs all of it.
+    /// The space for a stored ledger. Every valid ledger fits, because some field names are cut.
     pub(super) const MAX_BYTES: usize = 1500;
 
     /// Decodes a stored ledger. `None` if it is invalid.
@@ -147,7 +151,7 @@ impl Ledger {
             Some(InactiveReason::HandedOver) => self.handovers.impose(InactiveReason::HandedOver),
             laxer => {
                 self.handovers.approve(self.inactive_since().unwrap_or(0));
-                self.left_out = None;
+                self.take_back();
                 if laxer.is_some() {
                     self.leave_out();
                 }
@@ -157,6 +161,20 @@ impl Ledger {
 
     pub(super) fn leave_out(&mut self) {
         self.left_out.get_or_insert(self.handovers.next_number());
+    }
+
+    /// Records that the chain is missing from this cosigner's settings.
+    pub(super) fn drop_chain(&mut self) {
+        // One operator can lift a suspension, and must not bring the chain back with that.
+        if self.needs_no_approval() {
+            self.leave_out();
+        }
+        self.is_dropped = true;
+    }
+
+    /// Ends what keeps the key inactive on this cosigner alone.
+    const fn take_back(&mut self) {
+        (self.left_out, self.is_dropped) = (None, false);
     }
 
     /// Returns `record` with this ledger, and with the state that follows from it.

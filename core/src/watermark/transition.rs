@@ -336,8 +336,7 @@ fn enter_in_ledger(own: &Record, next: Record, event: KeyEvent<'_>) -> Record {
         KeyEvent::SetCeiling(Some(ceiling)) => ledger.impose_pause(ceiling.get()),
         KeyEvent::HandOver => ledger.handovers.impose(InactiveReason::HandedOver),
         KeyEvent::Reset => ledger.forget_heights(),
-        // One operator can lift a suspension, and must not bring the chain back with that.
-        KeyEvent::LeaveOut if ledger.needs_no_approval() => ledger.leave_out(),
+        KeyEvent::LeaveOut => ledger.drop_chain(),
         _ if own.state().is_active() && next.state() == KeyState::LeftOut => ledger.leave_out(),
         _ => {}
     }

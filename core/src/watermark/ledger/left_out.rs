@@ -18,14 +18,23 @@ impl Round<'_> {
         let is_only_suspended =
             self.suspension(own).0.is_some() && before.handovers.held.is_empty();
         let waiting = match own {
+            // Nothing else would bring back that the chain was also dropped everywhere.
+            None if is_only_suspended && self.source == Source::Unserved => {
+                self.reported_left_out(ledger, |_| true)
+            }
             _ if is_only_suspended => None,
             Some(own) => self.waits_for_peers(own, ledger),
             None => self.assumed_after_loss(ledger, peers),
         };
         ledger.left_out = ledger.left_out.max(waiting);
+        match self.source {
+            Source::Unserved => ledger.is_dropped |= ledger.left_out.is_some(),
+            Source::FirstShare => ledger.is_dropped = false,
+            Source::Connection | Source::Recovery => {}
+        }
 
         if self.is_back_in(ledger, peers) {
-            ledger.left_out = None;
+            ledger.take_back();
         }
         if let Some(number) = self.removal(&before, ledger, peers) {
             ledger.handovers.insert(Stop { number, level: InactiveReason::LeftOut });
@@ -85,8 +94,24 @@ impl Round<'_> {
         let serving = self.peers.iter().zip(peers).filter(|(report, _)| report.is_served);
         let present = serving.map(|(_, peer)| peer).filter(|peer| peer.inactive_since().is_none());
         let witnesses = present.clone().filter(|peer| Some(peer.handovers.lifted) >= own.left_out);
-        witnesses.count() >= self.quorums.witnesses
+        (!own.is_dropped && witnesses.count() >= self.quorums.witnesses)
             || present.count() >= self.quorums.approvals.min(self.quorums.peers).max(2)
+    }
+
+    /// The number under which a cosigner is inactive, unless the lifting through `lifted` may
+    /// bring it back.
+    fn absent_since(self, ledger: &Ledger, lifted: u64) -> Option<u64> {
+        let number = ledger.inactive_since()?;
+        if number > lifted || ledger.handovers.is_legacy {
+            return Some(number);
+        }
+        if ledger.is_dropped && ledger.handovers.lifted >= number {
+            return Some(lifted.saturating_add(1));
+        }
+
+        // The cosigner has not heard of the lifting, or its approval is still on the way. A state
+        // recovery cannot wait for its next report.
+        (ledger.is_dropped && self.source == Source::Recovery).then_some(number)
     }
 
     /// The number of the handover that results if so many cosigners have left the chain out that
@@ -99,12 +124,7 @@ impl Round<'_> {
         };
 
         let next = merged.handovers.next_number();
-        // A cosigner is not absent if it only waits to hear that its own approval has sufficed. One
-        // that has missed the lifting stays absent, because it could not record a removal since.
-        let inactive_since = |ledger: &Ledger| {
-            let is_lifted = |it: &u64| ledger.needs_no_approval() && *it <= merged.handovers.lifted;
-            ledger.inactive_since().filter(|it| !is_lifted(it))
-        };
+        let inactive_since = |ledger: &Ledger| self.absent_since(ledger, merged.handovers.lifted);
         let number = |ledger: &Ledger| {
             inactive_since(ledger).and_then(|it| legacy::number(ledger, it, next, self))
         };

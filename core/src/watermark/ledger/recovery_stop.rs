@@ -79,6 +79,7 @@ impl SurvivingState {
             pause_approval: None,
             handovers: self.stops(stop.id, Some(InactiveReason::HandedOver)),
             left_out: None,
+            is_dropped: false,
             // Any command may have been used before.
             first_uses: [Some(Binding { occasion: Occasion::default(), at_unix_ms: 0 }); 3],
             recovery: Some(stop),

@@ -83,6 +83,18 @@ impl Cluster {
         self
     }
 
+    /// Restores a backup whose settings lack the chain.
+    fn restore_unserved(&mut self, at: usize, from: &[usize]) -> &mut Self {
+        let reports = Reports {
+            peer_reports: &self.peers(at, from),
+            threshold: self.threshold,
+            min_generation: 0,
+        };
+        self.records[at] =
+            transition(None, KeyEvent::RecoverUnserved(reports), NOW).unwrap().record().clone();
+        self
+    }
+
     /// The cosigners that would sign any later height.
     fn signers(&self) -> Vec<usize> {
         (0..self.records.len()).filter(|at| self.records[*at].state() == KeyState::Active).collect()
@@ -258,6 +270,7 @@ fn ledger_is_bounded() {
         pause_approval: Some((i64::MAX, u64::MAX, u64::MAX, u64::MAX, 8).into()),
         handovers,
         left_out,
+        is_dropped: true,
         first_uses: [None; 3],
         recovery,
         new_since,
@@ -416,4 +429,85 @@ fn chain_that_all_have_dropped_stays_inactive_although_one_has_missed_a_lifting(
 
     cluster.run(ALL, KeyEvent::LeaveOut).restore(2, Some(&image), ALL);
     assert_eq!(cluster.connect(&[0, 2]).signers(), NONE);
+}
+
+#[test]
+fn dropped_chain_does_not_return_with_a_lifting_that_was_missed() {
+    for knows_the_stop in [false, true] {
+        let mut cluster = Cluster::new(2, 3);
+        let stopped = if knows_the_stop { ALL } else { &[1, 2] };
+        cluster.run(stopped, EXPORT).connect(stopped).run(&[1, 2], raise(20)).connect(&[1, 2]);
+
+        cluster.run(&[0, 1], KeyEvent::LeaveOut);
+        assert_eq!(cluster.connect(&[0, 2]).signers(), [2], "{knows_the_stop}");
+        assert_eq!(cluster.connect(ALL).signers(), NONE, "{knows_the_stop}");
+        assert_eq!(cluster.run(&[1, 2], raise(30)).connect(ALL).signers(), ALL);
+    }
+}
+
+#[test]
+fn missed_activation_and_one_dropped_chain_stop_nobody() {
+    for is_staged in [false, true] {
+        for recovers in [false, true] {
+            let mut cluster = Cluster::new(2, 3);
+            if is_staged {
+                cluster.records.fill(Record::staged(NOW));
+            } else {
+                cluster.run(ALL, EXPORT);
+            }
+
+            cluster.connect(ALL).run(&[0, 1], raise(20)).run(&[0], KeyEvent::LeaveOut);
+            if recovers {
+                let own = cluster.records[1].clone();
+                cluster.restore(1, Some(&own), ALL);
+            }
+            assert_eq!(cluster.connect(ALL).signers(), ALL, "{is_staged}, {recovers}");
+        }
+    }
+}
+
+#[test]
+fn cosigner_that_has_dropped_a_chain_counts_for_its_removal_despite_a_missed_lifting() {
+    let mut cluster = lifted_without_the_last(EXPORT, raise(20));
+    let image = cluster.records[0].clone();
+
+    cluster.run(ALL, KeyEvent::LeaveOut);
+    assert_eq!(cluster.restore(0, Some(&image), ALL).signers(), NONE);
+}
+
+#[test]
+fn suspended_chain_that_all_have_dropped_is_not_resumed_after_each_was_restored() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.records.fill(Record::floor(height(5), NOW).suspended(height(5)));
+    cluster.run(ALL, KeyEvent::LeaveOut);
+    for at in ALL {
+        cluster.restore_unserved(*at, ALL);
+    }
+    assert_eq!(cluster.run(ALL, KeyEvent::Resume(height(9))).connect(ALL).signers(), NONE);
+}
+
+#[test]
+fn cosigner_that_is_restored_without_a_chain_has_dropped_it() {
+    let mut cluster = lifted_without_the_last(EXPORT, raise(20));
+    cluster.connect(ALL).restore_unserved(0, ALL).run(&[1], KeyEvent::LeaveOut);
+    assert_eq!(cluster.connect(&[0, 2]).signers(), [2]);
+}
+
+#[test]
+fn activation_is_not_undone_while_its_approvals_are_on_the_way() {
+    let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
+    let before = cluster.run(all, KeyEvent::LeaveOut).connect(all).records.clone();
+    let after = cluster.run(ALL, raise(20)).connect(ALL).records.clone();
+
+    cluster.records[1..3].clone_from_slice(&before[1..3]);
+    for _ in 0..2 {
+        let peer_reports = &cluster.peers(4, all);
+        let reports = Reports { peer_reports, threshold: cluster.threshold, min_generation: 0 };
+        if let Some(next) = converge(&cluster.records[4], reports, NOW) {
+            cluster.records[4] = next.record().clone();
+        }
+    }
+
+    cluster.records[1..3].clone_from_slice(&after[1..3]);
+    assert_eq!(cluster.connect(all).signers(), all);
 }

@@ -182,7 +182,7 @@ impl MemberStart {
         };
         let watermarks = watermarks.doubting_pauses(may_be_restored);
         for file in &mut unconfigured_chains {
-            if file.record.ledger().needs_no_approval() && has_key(membership, file) {
+            if !file.record.ledger().is_dropped && has_key(membership, file) {
                 // If the process dies after marking the key, no boot record may still prove a disk
                 // snapshot in which the key is active.
                 current.iter().try_for_each(BootRecord::disown).map_err(RollbackError::persist)?;

@@ -63,6 +63,8 @@ impl Cases for Convergence {
                 (2, 3),
                 (4, 1),
             ),
+            case("2-of-3, missing settings", Handover, MissingSettings, (2, 3), (5, 0)),
+            case("3-of-4, missing settings", Handover, MissingSettings, (3, 4), (4, 0)),
             case("2-of-3, pauses, new machines", Pause, Membership, (2, 3), (3, 1)),
             case("2-of-3, handovers, new machines", Handover, Membership, (2, 3), (3, 1)),
             case("2-of-3, handovers, version 0.3.0", Handover, MixedReleases, (2, 3), (3, 0)),

@@ -141,6 +141,10 @@ impl Model for Convergence {
                 state.members[at].serves = true;
                 state.members[at].has_stopped = false;
                 self.recover(&mut state, at, image, &from)?;
+
+                // A restored cosigner that has dropped the chain cannot tell when it did so.
+                let has_chain = |member: &Member| !member.disk.record().ledger().is_dropped;
+                state.is_lifted &= state.count(has_chain) >= state.threshold;
             }
             Step::LoseState { at, from } => {
                 state.faults += 1;
@@ -333,8 +337,12 @@ impl Convergence {
         state.is_lifted &= serves || state.count(|member| !is_out(member)) >= state.threshold;
 
         // The manual asks for all. A threshold suffices if no disk is restored, and then the others
-        // count as approving.
-        let needed = if self.faults == 0 && serves { state.threshold } else { state.members.len() };
+        // count as approving. Fewer may drop the chain, as long as the rest cannot sign.
+        let needed = match (self.faults, serves) {
+            (0, true) => state.threshold,
+            (0, false) => state.members.len() + 1 - state.threshold,
+            _ => state.members.len(),
+        };
         if state.count(|member| member.has_stopped && member.disk.is_stopped()) >= needed {
             state.members.iter_mut().for_each(|member| member.has_approved |= !member.has_stopped);
             start_other_signer(state);

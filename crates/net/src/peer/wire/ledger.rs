@@ -26,6 +26,7 @@ pub(super) fn encode(ledger: &Ledger) -> pb::Ledger {
         pause_approval: ledger.pause_approval.map(encode_approval),
         handovers: Some(encode_stops(&ledger.handovers, level)),
         left_out: ledger.left_out,
+        dropped: Some(ledger.is_dropped),
         begin_from_chain,
         resume,
         resume_no_other_signer,
@@ -44,11 +45,13 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
     };
     let first_uses = [ledger.begin_from_chain, ledger.resume, ledger.resume_no_other_signer];
 
-    let ledger = Ledger {
+    let dropped = ledger.dropped;
+    let mut ledger = Ledger {
         pauses: decode_stops(ledger.pauses, Some).ok_or(INVALID)?,
         pause_approval: ledger.pause_approval.map(decode_approval),
         handovers: decode_stops(ledger.handovers, reason).ok_or(INVALID)?,
         left_out: ledger.left_out,
+        is_dropped: false,
         first_uses: first_uses.map(|binding| binding.map(decode_binding)),
         recovery: ledger
             .recovery_id
@@ -58,6 +61,9 @@ pub(super) fn decode(ledger: pb::Ledger) -> Result<Ledger, WireError> {
         new_since: None,
         unchecked: ledger.unchecked.then_some(Unchecked::Addition),
     };
+
+    // Version 0.4.0 may have run without the chain at any time while its key was inactive.
+    ledger.is_dropped = dropped.unwrap_or(!ledger.needs_no_approval());
     ledger.is_valid().then_some(ledger).ok_or(INVALID)
 }
 
@@ -108,4 +114,21 @@ const fn encode_binding(binding: Binding) -> pb::FirstUse {
 const fn decode_binding(binding: pb::FirstUse) -> Binding {
     let pb::FirstUse { pause, handover, suspension, at_unix_ms } = binding;
     Binding { occasion: Occasion { pause, handover, suspension }, at_unix_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inactive_peer_of_the_previous_release_may_have_dropped_the_chain() {
+        let inactive = Ledger { left_out: Some(1), ..Ledger::default() };
+        let dropped = Ledger { is_dropped: true, ..inactive.clone() };
+
+        for (sent, expected) in [(inactive, dropped), (Ledger::default(), Ledger::default())] {
+            assert_eq!(decode(encode(&sent)).unwrap(), sent);
+            assert_eq!(decode(encode(&expected)).unwrap(), expected);
+            assert_eq!(decode(pb::Ledger { dropped: None, ..encode(&sent) }).unwrap(), expected);
+        }
+    }
 }

@@ -41,7 +41,6 @@ pub use place::Sharing;
 pub use slot::BootRecordSlot;
 
 use file::BootRecordFile;
-use format::ENTRY_BYTES;
 
 /// The boot record of one state directory, locked, with the content that the previous process left.
 ///
@@ -315,56 +314,30 @@ impl BootRecord {
         tag: &Tag,
         disk: &BTreeMap<String, u64>,
     ) -> Result<BTreeMap<String, BootRecordSlot>, BootRecordError> {
-        let header = self.header(tag, disk)?;
-        let slots = self.write_entries(disk)?;
-        self.file.write_at(&header, 0).map_err(BootRecordError::io(&self.path, "write"))?;
-        Ok(slots)
-    }
-
-    fn header(
-        &self,
-        tag: &Tag,
-        disk: &BTreeMap<String, u64>,
-    ) -> Result<[u8; ENTRY_BYTES], BootRecordError> {
         let found = disk.len();
         let entries =
             u16::try_from(found).map_err(|_| BootRecordError::TooMany { found, most: u16::MAX })?;
-        Ok(format::header(entries, self.boot, *tag, &self.owner))
-    }
 
-    /// Writes the entries, but not the header. If the set of files has changed, the boot record is
-    /// invalid until the header is written. This also reserves all the memory that the entries
-    /// need.
-    fn write_entries(
-        &self,
-        disk: &BTreeMap<String, u64>,
-    ) -> Result<BTreeMap<String, BootRecordSlot>, BootRecordError> {
+        let header = format::header(entries, self.boot, *tag, &self.owner);
+        let mut content = header.to_vec();
         let mut slots = BTreeMap::new();
-        let mut offset = ENTRY_BYTES as u64;
         for (name, seq) in disk {
-            let slot = BootRecordSlot::new(&self.file, offset, name, *seq);
+            let slot = BootRecordSlot::new(&self.file, content.len() as u64, name, *seq);
             let slot = slot.ok_or_else(|| BootRecordError::Name { name: name.clone() })?;
-            slots.insert(name.clone(), (slot, *seq));
-            offset = offset.saturating_add(ENTRY_BYTES as u64);
+            content.extend(slot.entry());
+            slots.insert(name.clone(), slot);
         }
 
-        // The same files get the same offsets, so they are overwritten in place. If the process is
-        // killed here, the boot record still contradicts an older disk.
-        let has_same_files =
-            self.previous.as_ref().is_some_and(|content| content.files.keys().eq(disk.keys()));
-        if !has_same_files {
-            self.truncate().map_err(BootRecordError::io(&self.path, "write"))?;
+        // The same files get the same offsets, and overwriting them works even if memory is full. If
+        // the process is killed here, the boot record still contradicts an older disk.
+        if self.previous.as_ref().is_some_and(|previous| previous.files.keys().eq(disk.keys())) {
+            let noted =
+                slots.values_mut().zip(disk.values()).try_for_each(|(it, seq)| it.note(*seq));
+            let written = noted.and_then(|()| self.file.write_at(&header, 0));
+            written.map_err(BootRecordError::io(&self.path, "write"))?;
+        } else {
+            self.file.replace(&content)?;
         }
-        slots
-            .values_mut()
-            .try_for_each(|(slot, seq)| slot.note(*seq))
-            .map_err(BootRecordError::io(&self.path, "write"))?;
-
-        Ok(slots.into_iter().map(|(name, (slot, _))| (name, slot)).collect())
-    }
-
-    /// Empties the file, so that it is not a valid boot record until a header is written.
-    fn truncate(&self) -> std::io::Result<()> {
-        self.file.set_len(0)
+        Ok(slots)
     }
 }

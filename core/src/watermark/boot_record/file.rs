@@ -3,7 +3,7 @@
 //!
 //! [boot record]: crate::watermark::BootRecord
 
-use std::fs::File;
+use std::fs::{File, rename};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
@@ -19,6 +19,8 @@ pub(super) struct BootRecordFile {
     dir: PathBuf,
     path: PathBuf,
     file: Mutex<LockFile>,
+    /// Earlier files stay locked, because another process may just have opened one.
+    replaced: Mutex<Vec<LockFile>>,
     /// The lock files that keep other processes from signing with the same chain and key, from any
     /// home directory.
     locks: Mutex<Vec<(PathBuf, Sharing, LockFile)>>,
@@ -26,8 +28,8 @@ pub(super) struct BootRecordFile {
 
 impl BootRecordFile {
     pub(super) fn open(dir: &Path, path: PathBuf) -> Result<Self, BootRecordError> {
-        let file = Mutex::new(place::open(dir, &path)?);
-        Ok(Self { dir: dir.to_owned(), path, file, locks: Mutex::default() })
+        let (file, replaced) = (Mutex::new(place::open(dir, &path)?), Mutex::default());
+        Ok(Self { dir: dir.to_owned(), path, file, replaced, locks: Mutex::default() })
     }
 
     pub(super) fn read(&self) -> io::Result<Vec<u8>> {
@@ -42,9 +44,20 @@ impl BootRecordFile {
         Ok(())
     }
 
-    pub(super) fn set_len(&self, bytes: u64) -> io::Result<()> {
+    /// Replaces the whole content. A killed process leaves the old or the new content, and either
+    /// reveals a rollback.
+    pub(super) fn replace(&self, content: &[u8]) -> Result<(), BootRecordError> {
         announce_write(&self.path);
-        self.file().set_len(bytes)
+        let mut file = self.ensure_exists().map_err(BootRecordError::io(&self.path, "write"))?;
+
+        let path = self.path.with_extension("next");
+        let next = place::open(&self.dir, &path)?;
+        let written = fill(&next, content).and_then(|()| rename(&path, &self.path));
+        written.map_err(BootRecordError::io(&self.path, "write"))?;
+
+        let mut replaced = self.replaced.lock().unwrap_or_else(PoisonError::into_inner);
+        replaced.push(std::mem::replace(&mut file, next));
+        Ok(())
     }
 
     pub(super) fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -72,8 +85,7 @@ impl BootRecordFile {
         let copy = || {
             let mut content = vec![0; usize::try_from(removed.metadata()?.len()).unwrap_or(0)];
             removed.read_exact_at(&mut content, 0)?;
-            file.set_len(0)?;
-            file.write_all_at(&content, 0)
+            fill(&file, &content)
         };
         copy().map_err(BootRecordError::io(&self.path, "write"))?;
 
@@ -98,6 +110,17 @@ impl BootRecordFile {
     pub(super) fn broken() -> Self {
         let path = PathBuf::from("/dev/null");
         let file = Mutex::new(File::open(&path).unwrap().into());
-        Self { dir: PathBuf::new(), path, file, locks: Mutex::default() }
+        Self {
+            dir: PathBuf::new(),
+            path,
+            file,
+            replaced: Mutex::default(),
+            locks: Mutex::default(),
+        }
     }
+}
+
+fn fill(file: &File, content: &[u8]) -> io::Result<()> {
+    file.set_len(0)?;
+    file.write_all_at(content, 0)
 }

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::file::BootRecordFile;
-use super::format::{EncodedName, entry};
+use super::format::{ENTRY_BYTES, EncodedName, entry};
 
 /// Notes the writes to one file. Only a [`super::BootRecord`] creates it.
 #[derive(Debug)]
@@ -40,6 +40,10 @@ impl BootRecordSlot {
             seq,
             mirror: None,
         })
+    }
+
+    pub(super) fn entry(&self) -> [u8; ENTRY_BYTES] {
+        entry(self.seq, &self.encoded_name)
     }
 
     /// Notes that the file has reached a sequence number. Call this after the write to the disk and

@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use tempfile::TempDir;
 
+use super::format::ENTRY_BYTES;
 use super::*;
 
 const OWNER: [u8; 32] = [0xab; 32];
@@ -165,40 +166,30 @@ fn disowned_boot_record_proves_nothing_but_detects_rollback() {
 }
 
 #[test]
-fn interrupted_boot_record_setup_proves_nothing_but_detects_rollback() {
-    let disk = files(&[("a", 4), ("b", 9)]);
-    let run = RunDir::left_with(&disk);
-    let old = run.content();
-    let new_tag = Tag([3; 16]);
-    let completed = RunDir::new();
-    completed.open().begin(&new_tag, &disk).unwrap();
-    let new = completed.content();
+fn boot_record_for_other_files_replaces_the_previous_one_in_one_step() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
+    let (old, opened_before) = (run.content(), File::open(run.path()).unwrap());
+    fs::write(run.path().with_extension("next"), [1; 5 * ENTRY_BYTES]).unwrap();
+    fs::set_permissions(run.path().with_extension("next"), Permissions::from_mode(0o600)).unwrap();
 
-    // All entries, but no header yet.
-    let boot_record = run.open();
-    boot_record.disown().unwrap();
-    let slots = boot_record.write_entries(&disk).unwrap();
-    drop((boot_record, slots));
-    assert_eq!(run.content()[ENTRY_BYTES..], new[ENTRY_BYTES..]);
-    let tag_mismatch = Err(Unproven::OtherTag { witness: Tag::NONE, disk: TAG });
-    assert_eq!(run.proves(&[("a", 4), ("b", 9)]), tag_mismatch);
-    assert!(run.open().contradicts(&files(&[("a", 4), ("b", 8)])).is_some());
+    let running = run.open().begin(&TAG, &files(&[("c", 1)])).unwrap();
+    assert_eq!(place::read(&opened_before).unwrap(), old);
+    assert!(opened_before.try_lock().is_err());
+    assert!(matches!(run.try_open(), Err(BootRecordError::InUse { .. })));
 
-    // If the set of files has changed, there is no valid boot record until the header is written.
-    let boot_record = run.open();
-    drop(boot_record.write_entries(&files(&[("a", 4), ("b", 9), ("c", 1)])).unwrap());
-    drop(boot_record);
-    assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
-
-    // Interrupted before the entries are written.
-    run.open().truncate().unwrap();
-    assert_eq!(run.proves(&[("a", 4), ("b", 9)]), Err(Unproven::NoWitness));
-
-    // A new boot record keeps nothing of a longer previous one.
-    fs::write(run.path(), old).unwrap();
-    run.open().begin(&TAG, &files(&[("b", 9)])).unwrap();
-    assert_eq!(run.proves(&[("b", 9)]), Ok(()));
+    drop(running);
+    assert_eq!(run.proves(&[("c", 1)]), Ok(()));
     assert_eq!(run.content().len(), 2 * ENTRY_BYTES);
+}
+
+#[test]
+fn boot_record_for_the_same_files_needs_no_new_file() {
+    let run = RunDir::left_with(&files(&[("a", 4), ("b", 9)]));
+    fs::create_dir(run.path().with_extension("next")).unwrap();
+
+    run.open().begin(&TAG, &files(&[("a", 5), ("b", 9)])).unwrap();
+    assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Ok(()));
+    assert!(run.open().contradicts(&files(&[("a", 4), ("b", 9)])).is_some());
 }
 
 #[test]

@@ -52,6 +52,8 @@ pub struct Chain {
     pub paused_above: Option<i64>,
     /// The same for an export or a removal, which only `begin` lifts.
     pub handed_over_above: Option<i64>,
+    /// The same for a table that is deleted on so many cosigners that the others cannot sign.
+    pub deleted_above: Option<i64>,
     /// The member on which `state reset` has run.
     pub reset_on: Option<MemberId>,
 }
@@ -75,6 +77,11 @@ impl Chain {
         foreign.next_back().map_or(0, |(height, _)| *height)
     }
 
+    /// An operator activates the key.
+    pub const fn forget_handover(&mut self) {
+        (self.handed_over_above, self.deleted_above) = (None, None);
+    }
+
     fn last_vote(&self) -> i64 {
         self.last_own_vote().max(self.last_foreign_vote())
     }
@@ -85,7 +92,8 @@ impl Chain {
             return Err(format!("never gets two contents at one step: {earlier:?} and {vote:?}"));
         }
 
-        let limit = self.paused_above.into_iter().chain(self.handed_over_above).min();
+        let limits = [self.paused_above, self.handed_over_above, self.deleted_above];
+        let limit = limits.into_iter().flatten().min();
         match limit.filter(|limit| vote != Vote::OfOtherSigner && height > *limit) {
             Some(limit) => Err(format!("signs nothing above the reported stop at {limit}")),
             None => Ok(()),

@@ -85,6 +85,9 @@ const PLAYBOOK_COST: u64 = 10;
 /// One schedule with the general operator is run for this many other schedules.
 const OPERATIONS_COST: u64 = 10;
 
+/// One schedule is traced twice for this many others of its kind.
+const TRACE_COST: u64 = 50;
+
 /// Schedules that have failed, outside the seeds that always run. A change of the operator gives a
 /// seed another schedule, so a fault in the product also needs a guard.
 const RARE_OPERATIONS_SEEDS: [u64; 4] = [
@@ -151,9 +154,10 @@ fn no_operator_causes_a_double_sign_or_a_stop() {
 
 #[test]
 fn same_seed_produces_the_same_trace() {
-    let families = [(0, 50), (FIRST_OPERATIONS_SEED, 500), (FIRST_PLAYBOOK_SEED, 500)];
+    let families =
+        [(0, 1), (FIRST_OPERATIONS_SEED, OPERATIONS_COST), (FIRST_PLAYBOOK_SEED, PLAYBOOK_COST)];
     for (first, cost) in families {
-        for seed in first + 1..=first + runs().min(DEFAULT_RUNS).div_ceil(cost) {
+        for seed in first + 1..=first + runs().min(DEFAULT_RUNS).div_ceil(cost * TRACE_COST) {
             let [first, second] = [run::run_traced(seed), run::run_traced(seed)];
             assert_eq!(first.trace.hash(), second.trace.hash(), "seed {seed}");
         }

@@ -13,6 +13,7 @@ mod machines;
 mod membership;
 mod recovery;
 mod steps;
+mod tables;
 mod way_back;
 
 use std::fmt::Display;
@@ -25,7 +26,7 @@ use self::membership::ApprovedChange;
 use self::steps::Step;
 use super::chains::BLOCK_INTERVAL;
 use super::keys::chain;
-use super::plan::{MS, Micros, SECOND};
+use super::plan::{Micros, SECOND};
 use super::random::Rng;
 use super::state_commands::StateCommand;
 use super::tasks::WorldHandle;
@@ -42,6 +43,8 @@ enum Intent {
     Pause,
     Export,
     Remove,
+    /// Deletes the chain's table on some or all cosigners.
+    EditTables,
     /// The chain check finds another signer's vote.
     Suspend,
     Resume,
@@ -79,14 +82,16 @@ impl Intent {
 const REPETITIONS: [Intent; 2] = [Intent::Repeat, Intent::Move];
 
 /// The intents from which a schedule chooses, besides those that [`run`] adds more often.
-const INTENTS: [Intent; 15] = {
+const INTENTS: [Intent; 17] = {
     use Intent::*;
     [
         Pause,
         Export,
         Remove,
+        EditTables,
         Suspend,
         Resume,
+        Begin,
         Begin,
         Rename,
         Import,
@@ -154,6 +159,9 @@ pub async fn run(handle: WorldHandle) {
         // After a loss of data, operators tend to run their earlier playbooks.
         let is_catching_up = intent.loses_data() && operator.rng.per_mille(500);
         intent = operator.rng.pick(if is_catching_up { &REPETITIONS } else { &intents });
+        if operator.rng.per_mille(150) {
+            operator.handle.with(World::begin_long_outage).await;
+        }
         operator.pursue(intent).await;
     }
 
@@ -166,6 +174,9 @@ impl Operator {
         if self.rng.per_mille(300) {
             self.current_chain = self.rng.pick(&self.chains);
         }
+        if intent.loses_data() || matches!(intent, Intent::Move | Intent::ChangeMembers) {
+            self.handle.with(World::forget_deletions).await;
+        }
         let chain = self.current_chain.clone();
         let id = chain.clone();
         let height = self.handle.with(move |world| world.chain_mut(&id).height).await;
@@ -177,6 +188,7 @@ impl Operator {
             }
             Intent::Export => vec![command(Command::Export { shows_warnings: true })],
             Intent::Remove => vec![command(Command::Remove)],
+            Intent::EditTables => self.edit_tables(chain).await,
             Intent::Suspend => vec![Step::ForeignVote(chain)],
             Intent::Resume => {
                 self.stop_other_signer(&chain).await;
@@ -187,7 +199,7 @@ impl Operator {
                 self.stop_other_signer(&chain).await;
                 let above = StartingPoint::Height { height: height + 1, may_be_far_ahead: false };
                 let begin = command(Command::Begin(self.rng.pick(&[above, StartingPoint::Chain])));
-                vec![Step::Configure(chain), begin]
+                vec![Step::Configure { chain, members: self.members().await }, begin]
             }
             Intent::Rename => self.rename(chain).await,
             Intent::Import => self.import().await,
@@ -311,10 +323,7 @@ impl Operator {
 
     /// Gives up after a while, and leaves the judgement to the next step.
     async fn wait_until(&self, holds: impl Fn(&World) -> bool + Copy + Send + 'static) {
-        let deadline = self.handle.now() + SETTLE_TIMEOUT;
-        while self.handle.now() < deadline && !self.handle.with(move |world| holds(world)).await {
-            self.handle.sleep(200 * MS).await;
-        }
+        self.handle.wait_until(SETTLE_TIMEOUT, holds).await;
     }
 
     /// Counts an action for the statistics.
@@ -325,6 +334,17 @@ impl Operator {
 }
 
 impl World {
+    /// Cuts one machine off for so long that it misses several procedures.
+    fn begin_long_outage(&mut self) {
+        let member = self.random_member();
+        let offline = self.seats[self.own_seat(member)].machine;
+        let others = (0..self.machines.len()).filter(|other| *other != offline);
+        let pairs = others.flat_map(|other| [(offline, other), (other, offline)]).collect();
+
+        let duration = self.rng.between(3, 12) * SECOND;
+        self.block(pairs, duration);
+    }
+
     fn log_refusal<T>(&self, command: &str, result: Result<T, impl Display>) -> Option<T> {
         let log = |error| {
             let describe = || self.without_root(&format!("operator: `{command}` fails: {error}"));

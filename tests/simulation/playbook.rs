@@ -324,16 +324,8 @@ impl Playbook {
         property: &str,
         holds: impl Fn(&World) -> bool + Clone + Send + 'static,
     ) {
-        let deadline = self.handle.now() + CONVERGENCE_TIMEOUT;
-        loop {
-            let holds = holds.clone();
-            if self.handle.with(move |world| holds(world)).await {
-                return;
-            }
-            if self.handle.now() > deadline {
-                self.fail(property.to_owned()).await;
-            }
-            self.handle.sleep(50 * MS).await;
+        if !self.handle.wait_until(CONVERGENCE_TIMEOUT, holds).await {
+            self.fail(property.to_owned()).await;
         }
     }
 

@@ -10,6 +10,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::plan::{MS, Micros};
 use super::world::{Pid, World};
 
+const POLL_INTERVAL: Micros = 50 * MS;
+
 type TaskId = u64;
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// An action that a task has requested. It runs as an event.
@@ -90,6 +92,23 @@ impl WorldHandle {
 
     pub async fn sleep(&self, duration: Micros) {
         self.ask(move |world, promise| world.resolve_after(duration, promise, ())).await;
+    }
+
+    /// Returns `false` if the condition does not hold in time.
+    pub async fn wait_until(
+        &self,
+        timeout: Micros,
+        holds: impl Fn(&World) -> bool + Clone + Send + 'static,
+    ) -> bool {
+        let deadline = self.now() + timeout;
+        loop {
+            let holds = holds.clone();
+            let has_held = self.with(move |world| holds(world)).await;
+            if has_held || self.now() > deadline {
+                return has_held;
+            }
+            self.sleep(POLL_INTERVAL).await;
+        }
     }
 }
 

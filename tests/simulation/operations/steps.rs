@@ -36,8 +36,16 @@ pub enum Step {
         recovery: Option<u64>,
         origin: Option<KeyOrigin>,
     },
-    /// Restores the chain's table on every cosigner that has its key, and restarts them.
-    Configure(ChainId),
+    /// Deletes the chain's table on these members, and restarts them.
+    Delete {
+        chain: ChainId,
+        members: Vec<MemberId>,
+    },
+    /// Adds the table again.
+    Configure {
+        chain: ChainId,
+        members: Vec<MemberId>,
+    },
     /// `share import` on a stopped or a running cosigner.
     Import {
         file: ShareFile,
@@ -101,7 +109,8 @@ impl Step {
             Self::Command { command: Command::Export { .. }, .. } => "chain export",
             Self::Command { command: Command::Rename(_), .. } => "chain rename",
             Self::Command { .. } => "chain remove",
-            Self::Configure(_) => "add a table again",
+            Self::Delete { .. } => "delete a table",
+            Self::Configure { .. } => "add a table again",
             Self::Import { is_running: true, .. } => "share import, running",
             Self::Import { .. } => "share import, stopped",
             Self::Reshare(_) => "reshare",
@@ -132,7 +141,7 @@ impl Operator {
                 };
                 self.run_on_all(request).await
             }
-            Step::Configure(chain) => self.handle.with(move |world| world.configure(&chain)).await,
+            Step::Delete { chain, members } => self.delete_table(chain, members).await,
             Step::Reshare(chain) => self.reshare(chain).await,
             Step::Propose(proposal) => self.propose(proposal, is_repeated).await,
             Step::Import { file, origin, is_running: true } => {
@@ -169,7 +178,10 @@ impl Operator {
                     if was_configured && matches!(outcome, Ok(Conclusion::Changed(_))) {
                         world.check_effect(member, &request, was_suspended);
                     }
-                    world.note_outcome(&request, &outcome, starts_other_signer);
+                    // The command line does not ask for the removal of a chain that it lacks.
+                    if was_configured || request.command != Command::Remove {
+                        world.note_outcome(&request, &outcome, starts_other_signer);
+                    }
                 };
                 handle.with(note).await;
                 is_done
@@ -271,7 +283,7 @@ impl World {
                 self.chain_mut(chain).paused_above = None;
             }
             Step::Command { chain, command: Command::Begin(_), .. } if !is_repeated => {
-                self.chain_mut(chain).handed_over_above = None;
+                self.chain_mut(chain).forget_handover();
             }
             Step::State { chain, command: StateCommand::Ceiling(_), .. } => {
                 self.chain_mut(chain).paused_above = None;
@@ -281,11 +293,12 @@ impl World {
                 command: StateCommand::Raise(_) | StateCommand::Import(_),
                 ..
             } => {
-                self.chain_mut(chain).handed_over_above = None;
+                self.chain_mut(chain).forget_handover();
             }
             Step::State { chain, member, command: StateCommand::Reset } => {
                 let chain = self.chain_mut(chain);
-                (chain.handed_over_above, chain.reset_on) = (None, Some(*member));
+                chain.forget_handover();
+                chain.reset_on = Some(*member);
                 self.stop_for_state_loss(*member);
             }
             _ => {}
@@ -349,17 +362,6 @@ impl World {
         }
     }
 
-    fn configure(&mut self, chain: &ChainId) -> bool {
-        for member in self.members() {
-            let home = self.home_of(member);
-            if home.has_key(chain) && !home.is_configured(chain) {
-                self.stop(self.own_seat(member));
-                self.home_of(member).add_chain(chain, &self.initial_key);
-            }
-        }
-        true
-    }
-
     /// Runs a step that waits for no peer.
     pub(super) fn perform_at_once(&mut self, step: &Step) -> bool {
         match step {
@@ -367,10 +369,14 @@ impl World {
             Step::State { chain, member, command } => {
                 self.run_state_command(*member, chain, *command)
             }
+            Step::Configure { chain, members } => {
+                self.add_table(chain, members);
+                true
+            }
             Step::ForeignVote(chain) => {
                 self.show_foreign_vote(chain, self.chains.all[chain].height + 1)
             }
-            Step::Command { .. } | Step::Configure(_) | Step::Reshare(_) | Step::Propose(_) => {
+            Step::Command { .. } | Step::Delete { .. } | Step::Reshare(_) | Step::Propose(_) => {
                 panic!("{step:?} waits")
             }
         }

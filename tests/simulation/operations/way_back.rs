@@ -64,7 +64,8 @@ impl Operator {
     }
 
     async fn repair(&mut self, chain: &ChainId) -> bool {
-        self.perform(&Step::Configure(chain.clone()), false).await;
+        let configure = Step::Configure { chain: chain.clone(), members: self.members().await };
+        self.perform(&configure, false).await;
 
         for _ in 0..MAX_REMEDIES {
             self.wait_until(World::is_settled).await;
@@ -102,6 +103,7 @@ impl World {
         self.trace.log(self.now, 0, || "the faults are over".to_owned());
         self.faults_ended = true;
         self.calm_down();
+        self.forget_deletions();
         self.chains.all.values_mut().for_each(|chain| chain.other_signer_above = None);
 
         let leader = self.random_member();

@@ -9,7 +9,7 @@ mod exchange;
 mod keys;
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
 use cosigner_core::fs::{remove_secret, replace_private};
 use cosigner_core::types::MemberId;
@@ -100,10 +100,31 @@ impl RecoveryError {
     }
 }
 
-/// One cosigner's attempt at a cluster recovery.
-pub struct ClusterRecovery<'h> {
-    own: Participant<'h>,
-    listener: TcpListener,
+/// Runs one cosigner's attempt at a cluster recovery. Has the operator `confirm` the recovery of the
+/// participants, then agrees on the plan and writes it, unless this cosigner is left out.
+/// `keeps_waiting` is called while participants are missing.
+pub fn recover_cluster(
+    home: &Home,
+    locked: &LockedState,
+    destroyed: &BTreeSet<MemberId>,
+    drops_unmatched: bool,
+    confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
+    keeps_waiting: impl FnMut(&Missing) -> bool,
+) -> Result<Plan, Failure> {
+    // Check everything that needs no peer before asking the operator.
+    let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
+    let own = Participant::prepare(home, locked, destroyed, drops_unmatched, next_identity)?;
+    let listener = listen::open("[node] listen", own.listen).map_err(RecoveryError::failed)?;
+    confirm(&own.offer.participants)?;
+
+    let KnownMembers { me, cluster, certificates } = &own.members;
+    let accepted = certificates.clone().for_cluster_recovery();
+    let setup = |it| command_setup(cluster, *me, &own.identity, it).map_err(RecoveryError::Failed);
+    let (listening, dialling) = (setup(accepted.clone().with_visitors(*me))?, setup(accepted)?);
+    let plan = exchange::agree(listener, listening, dialling, own.offer.clone(), keeps_waiting)?;
+
+    own.write(&plan)?;
+    Ok(plan)
 }
 
 /// What one cosigner offers in a cluster recovery, and the disk to which it writes the plan.
@@ -118,48 +139,6 @@ pub struct Participant<'h> {
     next_identity: Identity,
     keys: HomeKeys,
     pub offer: Offer,
-}
-
-impl<'h> ClusterRecovery<'h> {
-    /// Checks everything that needs no peer.
-    pub fn prepare(
-        home: &'h Home,
-        locked: &'h LockedState,
-        destroyed: &BTreeSet<MemberId>,
-        drops_unmatched: bool,
-    ) -> Result<Self, RecoveryError> {
-        let next_identity = Identity::generate().map_err(RecoveryError::failed)?;
-        let own = Participant::prepare(home, locked, destroyed, drops_unmatched, next_identity)?;
-        let listener = listen::open("[node] listen", own.listen).map_err(RecoveryError::failed)?;
-        Ok(Self { own, listener })
-    }
-
-    /// Has the operator `confirm` the recovery of the participants, then agrees on the plan and
-    /// writes it, unless this cosigner is left out. `keeps_waiting` is called while participants
-    /// are missing.
-    pub fn run(
-        self,
-        confirm: impl FnOnce(&BTreeSet<MemberId>) -> Result<(), Failure>,
-        keeps_waiting: impl FnMut(&Missing) -> bool,
-    ) -> Result<Plan, Failure> {
-        confirm(&self.own.offer.participants)?;
-        Ok(self.recover(keeps_waiting)?)
-    }
-
-    fn recover(self, keeps_waiting: impl FnMut(&Missing) -> bool) -> Result<Plan, RecoveryError> {
-        let Self { own, listener } = self;
-        let KnownMembers { me, cluster, certificates } = &own.members;
-
-        let accepted = certificates.clone().for_cluster_recovery();
-        let setup =
-            |it| command_setup(cluster, *me, &own.identity, it).map_err(RecoveryError::Failed);
-        let (listening, dialling) = (setup(accepted.clone().with_visitors(*me))?, setup(accepted)?);
-        let plan =
-            exchange::agree(listener, listening, dialling, own.offer.clone(), keeps_waiting)?;
-
-        own.write(&plan)?;
-        Ok(plan)
-    }
 }
 
 impl<'h> Participant<'h> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use cosigner_daemon::cluster_recovery::{ClusterRecovery, Missing};
+use cosigner_daemon::cluster_recovery::{Missing, recover_cluster};
 use cosigner_engine::custody::cluster_recovery::{KeyOffer, KeyPlan, Offer, Plan, ShareState};
 use cosigner_home::Home;
 use cosigner_home::load::lock_state;
@@ -51,17 +51,20 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<Outcome, Failure> {
     let locked = lock_state(home)?;
     let destroyed = args.destroyed.iter().copied().collect();
-    let recovery = ClusterRecovery::prepare(home, &locked, &destroyed, args.drop_unmatched_shares)?;
     let confirm = |participants: &_| confirm_recovery(participants, &destroyed);
 
     let mut reported = Missing::new();
-    let plan = recovery.run(confirm, |missing| {
+    let report_missing = |missing: &Missing| {
         for (member, reason) in missing.iter().filter(|(it, _)| !reported.contains_key(it)) {
             note(format_args!("waiting for the same command on cosigner {member} ({reason})"));
         }
         reported.clone_from(missing);
         keeps_waiting(true)
-    })?;
+    };
+
+    let drops_unmatched = args.drop_unmatched_shares;
+    let plan =
+        recover_cluster(home, &locked, &destroyed, drops_unmatched, confirm, report_missing)?;
     let is_left_out = locked.settings.node.iter().any(|own| plan.left_out.contains_key(&own.id));
     Outcome::from_changed(!is_left_out).report(&next_steps(&plan))
 }

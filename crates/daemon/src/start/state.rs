@@ -10,7 +10,7 @@ use cosigner_engine::signing::Replica;
 use cosigner_home::Home;
 use cosigner_home::config::CosignerSettings;
 use cosigner_home::incarnation_store::IncarnationStore;
-use cosigner_home::load::{LoadedChain, Membership, StoredShares};
+use cosigner_home::load::{LoadedChain, Membership};
 use cosigner_home::rollback::MemberStart;
 use cosigner_home::store::Store;
 use cosigner_net::node::Control;
@@ -50,12 +50,10 @@ pub(super) struct StartupState {
 
 /// The part of the startup state that only a member of a cluster has.
 pub(super) struct MemberState {
+    started: StartedMember,
     cluster: watch::Receiver<Arc<Cluster>>,
     network: Network,
     channels: RaftChannels,
-    state: Store,
-    incarnation_store: IncarnationStore,
-    shares: StoredShares,
     peer_calls: Arc<PeerCalls>,
 }
 
@@ -70,11 +68,11 @@ pub(super) type MemberParts = (
 
 impl MemberState {
     pub(super) fn split(member: Option<Self>) -> MemberParts {
-        let Some(Self { cluster, network, channels, state, incarnation_store, .. }) = member else {
+        let Some(Self { started, cluster, network, channels, .. }) = member else {
             return MemberParts::default();
         };
-        let incarnations = (Arc::clone(&network.setup), incarnation_store);
-        (Some(cluster), Some(network), Some((channels, state)), Some(incarnations))
+        let StartedMember { setup, state, incarnation_store, .. } = started;
+        (Some(cluster), Some(network), Some((channels, state)), Some((setup, incarnation_store)))
     }
 }
 
@@ -109,7 +107,7 @@ impl StartupState {
             let running_home = RunningHome {
                 home: home.clone(),
                 settings: reloader.settings.clone(),
-                cipher: member.shares.cipher.clone(),
+                cipher: member.started.shares.cipher.clone(),
                 watermarks: self.disk.watermarks.clone(),
                 newly_held: Arc::default(),
             };
@@ -143,7 +141,7 @@ impl StartupState {
             return Ok(Keepers::standalone(keys, reloader));
         };
 
-        let setup = &member.network.setup;
+        let (setup, stored) = (&member.network.setup, &mut member.started.shares);
         let certificates = CertificateKeeper {
             home: home.clone(),
             cluster: member.cluster.clone(),
@@ -155,7 +153,7 @@ impl StartupState {
         // During a reshare, a key has several generations of shares. The engine must get them
         // before any request.
         for (starting, _) in &parts.starting {
-            if let Some(input) = first_generations_input(me, &starting.key, &mut member.shares)? {
+            if let Some(input) = first_generations_input(me, &starting.key, stored)? {
                 let _ = events.send(EngineEvent::Input(input));
             }
         }
@@ -203,10 +201,11 @@ impl StartupState {
         // Open the port first: if it is in use, nothing on the disk may change.
         let listener = listen::open("[node] listen", membership.listen)?;
         let replica = replica(raft.clone());
-        let (disk, StartedMember { setup, state, incarnation_store, shares }) =
+        let (disk, started) =
             StartedDisk::for_member(home, own, membership, member_start, replica)?;
 
         // Prepare the connections to the other members.
+        let setup = Arc::clone(&started.setup);
         let cluster = setup.cluster.subscribe();
         let channels = RaftChannels::new(Arc::clone(&setup))?;
         let peer_calls = Arc::<PeerCalls>::default();
@@ -218,15 +217,7 @@ impl StartupState {
         };
         let network = Network { setup, listener, incoming };
 
-        let member = MemberState {
-            cluster,
-            network,
-            channels,
-            state,
-            incarnation_store,
-            shares,
-            peer_calls,
-        };
+        let member = MemberState { started, cluster, network, channels, peer_calls };
         Ok(Self { disk, member: Some(member) })
     }
 

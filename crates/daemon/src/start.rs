@@ -39,6 +39,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
+use self::disk::StartedDisk;
 use self::state::{MemberState, StartupState, replica};
 use crate::chains::{ChainParts, KeyFacts};
 use crate::clock::wall;
@@ -170,7 +171,10 @@ impl RunningCosigner {
             Some((membership, own)) => {
                 StartupState::for_member(&home, own, membership, &chains, &raft, &memory)?
             }
-            None => StartupState::for_standalone(&home, &mut chains, &raft)?,
+            None => {
+                let disk = StartedDisk::for_standalone(&home, &mut chains, replica(raft.clone()))?;
+                StartupState { disk, member: None }
+            }
         };
         let history_saver = HistorySaver::start(&history, &home);
 

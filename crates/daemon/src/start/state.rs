@@ -220,17 +220,6 @@ impl StartupState {
         let member = MemberState { started, cluster, network, channels, peer_calls };
         Ok(Self { disk, member: Some(member) })
     }
-
-    pub(super) fn for_standalone(
-        home: &Home,
-        chains: &mut BTreeMap<ChainId, LoadedChain>,
-        raft: &watch::Receiver<Option<Raft>>,
-    ) -> Result<Self, DaemonError> {
-        Ok(Self {
-            disk: StartedDisk::for_standalone(home, chains, replica(raft.clone()))?,
-            member: None,
-        })
-    }
 }
 
 /// Looks up the newest signature of a chain's key that Raft has replicated. Finds none until Raft

@@ -20,17 +20,15 @@ use cosigner_core::watermark::{Denial, Tag};
 use cosigner_engine::VERSION;
 use cosigner_engine::history::History;
 use cosigner_engine::log::{error, info, warn};
-use cosigner_engine::signing::{Engine, Input, Start};
+use cosigner_engine::signing::{Engine, Input};
 use cosigner_home::Home;
 use cosigner_home::config::{NodeSettings, Settings};
 use cosigner_home::directory::read_histories;
-use cosigner_home::incarnation_store::IncarnationStore;
 use cosigner_home::load::{Loaded, LoadedService};
-use cosigner_home::rollback::{BootRecordWriter, Watermarks};
 use cosigner_home::store::Store;
 use cosigner_monitor::RequestStats;
 use cosigner_net::node::Control;
-use cosigner_net::peer::{RaftChannels, Setup};
+use cosigner_net::peer::RaftChannels;
 use cosigner_net::transport::noise;
 use getrandom::SysRng;
 use tokio::net::TcpListener;
@@ -196,30 +194,37 @@ impl RunningCosigner {
         let keepers = startup.start_keepers(&home, origin, &parts, &events, &control, &raft)?;
         let (cluster, network, raft_parts, incarnations) = MemberState::split(startup.member);
 
-        let mut disk = startup.disk;
+        let StartedDisk { mut options, watermarks, mut boot_record, boot_record_places } =
+            startup.disk;
         for (name, writer) in parts.handles {
-            disk.boot_record.add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
+            boot_record.add_writer(name, move |slot| writer.attach_boot_record_slot(slot));
         }
-        let start = disk.options.start;
-        let (incarnations, boot_record) = start_incarnation_keeper(
-            home.clone(),
-            incarnations,
-            disk.boot_record,
-            disk.watermarks,
-            &start,
-            &events,
-            report,
-        )?;
+        let (incarnations, boot_record) = match incarnations {
+            Some((setup, incarnation_store)) => {
+                let home = home.clone();
+                let storage =
+                    KeeperStorage { home, setup, incarnation_store, boot_record, watermarks };
+                let keeper =
+                    IncarnationKeeper::start(storage, &options.start, events.clone(), report)?;
+                (Some(keeper), None)
+            }
+            None => {
+                // A standalone signer has no keeper, and its disk has no tag. Only the boot and the
+                // sequence numbers are compared.
+                boot_record.begin(&Tag::STANDALONE, 0)?;
+                (None, Some(boot_record))
+            }
+        };
 
         // Save the location only after the boot record there has begun. If the start crashes before
         // that, the next start still finds both the previous and the new location.
-        disk.boot_record_places.save(&home);
+        boot_record_places.save(&home);
         // A standalone signer's boot record stays locked until the process exits.
         boot_record.map(|writer| tokio::spawn(writer.keep_in_place()));
 
         // Build the engine and the thread that carries out its effects.
-        disk.options.chains = parts.starting;
-        let engine = Engine::new(disk.options, SysRng, Instant::now(), wall());
+        options.chains = parts.starting;
+        let engine = Engine::new(options, SysRng, Instant::now(), wall());
         let deferred_work = deferred_work(raft_commands, history, &raft, &parts.facts);
         let compute = Compute::start(events.clone()).map_err(DaemonError::System)?;
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };
@@ -455,28 +460,4 @@ fn deferred_work(
     let newest: NewestSignatureFn =
         Box::new(move |chain| replica(chain, keys.get(chain)?, None)?.hrs().ok());
     DeferredWork::new(commands, RequestStats::new(facts.keys(), &Denial::REASONS), history, newest)
-}
-
-/// Starts the thread that stores incarnations and the boot record.
-///
-/// A standalone signer has no such thread. Its boot record begins here, and stays locked until the
-/// returned writer is dropped.
-fn start_incarnation_keeper(
-    home: Home,
-    incarnations: Option<(Arc<Setup>, IncarnationStore)>,
-    mut boot_record: BootRecordWriter,
-    watermarks: Watermarks,
-    start: &Start,
-    events: &UnboundedSender<EngineEvent>,
-    report: oneshot::Sender<()>,
-) -> Result<(Option<IncarnationKeeper>, Option<BootRecordWriter>), DaemonError> {
-    let Some((setup, incarnation_store)) = incarnations else {
-        // A standalone signer's disk has no tag. Only the boot and the sequence numbers are
-        // compared.
-        boot_record.begin(&Tag::STANDALONE, 0)?;
-        return Ok((None, Some(boot_record)));
-    };
-
-    let storage = KeeperStorage { home, setup, incarnation_store, boot_record, watermarks };
-    Ok((Some(IncarnationKeeper::start(storage, start, events.clone(), report)?), None))
 }

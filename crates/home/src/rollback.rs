@@ -49,9 +49,7 @@ pub use service_user::ServiceUser;
 pub use standalone::record_rollback;
 pub use standalone_start::{leave_out_all, start_standalone};
 pub use start_count::StartCount;
-pub use watermarks::{
-    Watermarks, WritableWatermark, create_first_watermark, create_first_watermarks,
-};
+pub use watermarks::{Watermarks, WritableWatermark, create_first_watermarks};
 
 /// The disk of a starting cosigner, after its verdict was recorded.
 pub struct OpenDisk {

@@ -40,17 +40,7 @@ pub struct Watermarks {
     may_be_restored: bool,
 }
 
-/// Creates the watermark of a new home.
-pub fn create_first_watermark(
-    home: &Home,
-    chain: &ChainId,
-    key: &KeyId,
-    record: &Record,
-) -> Result<(), FileError> {
-    create_first_watermarks(home, [(chain, key, record)])
-}
-
-/// Like [`create_first_watermark`], for several chains.
+/// Creates the watermarks of a new home.
 pub fn create_first_watermarks<'w>(
     home: &Home,
     watermarks: impl IntoIterator<Item = (&'w ChainId, &'w KeyId, &'w Record)>,
@@ -343,7 +333,7 @@ mod tests {
         fs::create_dir_all(home.watermarks()).unwrap();
         let create = |name| {
             let chain = ChainId::new(name).unwrap();
-            create_first_watermark(&home, &chain, &KeyId::from_bytes([8; 32]), &record_at(5))
+            create_first_watermarks(&home, [(&chain, &KeyId::from_bytes([8; 32]), &record_at(5))])
         };
         create("a-1").unwrap();
         assert!(matches!(create("b-1").unwrap_err().fault, Fault::Exists));

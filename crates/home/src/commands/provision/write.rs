@@ -21,9 +21,7 @@ use crate::failure::Failure;
 use crate::identities::{NoiseIdentityError, read_noise_identity};
 use crate::incarnation_store::{put_incarnation, put_lost, put_owner};
 use crate::keystore::Keystore;
-use crate::rollback::{
-    StartCount, create_first_watermark, create_first_watermarks, next_incarnation,
-};
+use crate::rollback::{StartCount, create_first_watermarks, next_incarnation};
 use crate::store::Batch;
 
 /// A new cluster, with one home directory for each cosigner.
@@ -245,7 +243,7 @@ fn write_watermark(
     key: &PublicKey,
     record: &Record,
 ) -> Result<(), Failure> {
-    create_first_watermark(home, chain, &key.id(), record).map_err(Failure::failed)
+    create_first_watermarks(home, [(chain, &key.id(), record)]).map_err(Failure::failed)
 }
 
 /// Writes the state's owner, the disk's first incarnation (I8), and an empty Raft state.

@@ -134,7 +134,7 @@ impl<R> Restore<R> {
                     Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
                 })?;
                 StoredKeys::restore(&unfinished, entries).map_err(Failure::failed)?;
-                write_empty_state(&unfinished, node.id, certificate, home.now(), hooks)?;
+                write_empty_state(&unfinished, node.id, certificate, hooks)?;
                 names.insert("keys".to_owned());
             }
             None => write_standalone_state(&unfinished, watermarks)?,

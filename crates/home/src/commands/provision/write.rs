@@ -274,21 +274,17 @@ pub(crate) fn write_empty_state(
     home: &Home,
     me: MemberId,
     certificate: CertificatePin,
-    now: UnixMillis,
     hooks: &Hooks,
 ) -> Result<(), Failure> {
     // A later Raft generation makes this cosigner a new voter, which a majority must admit. In a
     // cluster of two, the other cosigner is no majority, so keep the first generation. Forgetting
     // this cosigner's Raft votes is safe there, because the other is part of every majority.
     let is_one_of_two = home.cluster()?.members().len() == 2;
+    let now = home.now();
     let raft_generation =
         if is_one_of_two { hooks.first_raft_generation } else { later_generation(now, hooks) };
-    write_state(
-        home,
-        put_lost(first_incarnation(home, me, certificate, 1)?),
-        raft_generation,
-        hooks,
-    )
+    let batch = first_incarnation(home, me, certificate, 1)?;
+    write_state(home, put_lost(batch), raft_generation, hooks)
 }
 
 /// The Raft generation for a state that is created after the cluster. Peers treat a member with a

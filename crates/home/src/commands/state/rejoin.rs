@@ -32,6 +32,6 @@ pub fn rejoin(
     };
 
     confirm(me)?;
-    write_empty_state(home, me, certificate, home.now(), hooks)?;
+    write_empty_state(home, me, certificate, hooks)?;
     Ok(me)
 }

@@ -29,8 +29,9 @@ impl StagedOutput {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
         created.map_err(Failure::could_not("create", directory))?;
 
-        let suffix = hex::encode(random::<8>()?);
-        let unfinished = directory.join(format!(".unfinished-{suffix}"));
+        let suffix = getrandom::u64()
+            .map_err(|error| Failure::failed(format!("could not get random bytes: {error}")))?;
+        let unfinished = directory.join(format!(".unfinished-{suffix:016x}"));
         let out = Self {
             directory: directory.to_owned(),
             is_new,
@@ -100,13 +101,6 @@ impl Drop for StagedOutput {
             let _ = fs::remove_dir(&self.directory);
         }
     }
-}
-
-fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
-    let mut bytes = [0; BYTES];
-    getrandom::fill(&mut bytes)
-        .map_err(|error| Failure::failed(format!("could not get random bytes: {error}")))?;
-    Ok(bytes)
 }
 
 pub(super) fn make_directory(path: &Path) -> Result<(), Failure> {

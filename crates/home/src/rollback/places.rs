@@ -81,12 +81,10 @@ impl BootRecordPlaces {
     /// Both directories, plus every directory that another start by this user could have used. A
     /// restored disk may have saved a different directory, and a new state has saved none.
     pub(super) fn all_for_current_user(&self, machine: &dyn Machine) -> BTreeSet<PathBuf> {
-        let mut defaults = default_dirs(machine);
-        defaults.extend(
-            ServiceUser::for_root(machine)
-                .iter()
-                .flat_map(|user| default_dirs_of(machine, user.uid)),
-        );
+        let mut defaults = default_dirs(machine, geteuid().as_raw());
+        if let Some(service_user) = ServiceUser::for_root(machine) {
+            defaults.extend(default_dirs(machine, service_user.uid));
+        }
         let linked: Vec<PathBuf> = defaults.iter().flat_map(|dir| linked_from(dir)).collect();
         self.all().map(Path::to_owned).chain(defaults).chain(linked).collect()
     }
@@ -95,8 +93,8 @@ impl BootRecordPlaces {
     /// disk from before the directory was chosen does not name it. Without the link, a start from
     /// that disk would leave a boot record here that keeps proving a later disk snapshot.
     pub(super) fn link_current(&self, machine: &dyn Machine) {
-        let Some(dir) = self.current.as_ref().filter(|dir| !default_dirs(machine).contains(*dir))
-        else {
+        let defaults = default_dirs(machine, geteuid().as_raw());
+        let Some(dir) = self.current.as_ref().filter(|dir| !defaults.contains(*dir)) else {
             return;
         };
 
@@ -161,12 +159,8 @@ impl BootRecordPlaces {
     }
 }
 
-/// The directories that a start by this user may use if none is configured.
-fn default_dirs(machine: &dyn Machine) -> BTreeSet<PathBuf> {
-    default_dirs_of(machine, geteuid().as_raw())
-}
-
-fn default_dirs_of(machine: &dyn Machine, user: u32) -> BTreeSet<PathBuf> {
+/// The directories that a start by `user` may use if none is configured.
+fn default_dirs(machine: &dyn Machine, user: u32) -> BTreeSet<PathBuf> {
     let own = [
         machine.path(&format!("{LOGIN_RUNTIME_ROOT}/{user}/cosigner")),
         shared_memory_dir(machine, user),

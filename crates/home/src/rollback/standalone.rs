@@ -142,8 +142,22 @@ impl Standalone {
         let current = open_in(&self.places.current)?;
         let previous = open_in(&self.places.previous)?;
 
-        check_no_other_home(&self.home, &self.places, keys)?;
+        self.check_no_other_home()?;
         Ok(BootRecords { current, previous })
+    }
+
+    /// Fails if another standalone signer is using one of the keys and keeps its boot record in
+    /// another directory. The caller must take its own locks first, so that when two signers start
+    /// at once, at least one sees the other.
+    fn check_no_other_home(&self) -> Result<(), RollbackError> {
+        let dirs = self.places.all_for_current_user(self.home.machine());
+        for dir in dirs.iter().filter(|dir| !self.places.contains(dir)) {
+            for (chain, key) in &self.disk.served {
+                BootRecord::check_unlocked_in(dir, &file_name(chain, key))
+                    .map_err(RollbackError::Running)?;
+            }
+        }
+        Ok(())
     }
 
     /// Ends the approval of each pause that a restore may have brought back, so that it pages.
@@ -213,25 +227,6 @@ fn served_in_this_boot(home: &Home, places: &BootRecordPlaces, served: &Keys) ->
     let has_started = |name: String| dirs.iter().any(|dir| BootRecord::has_started_in(dir, &name));
     let started = served.iter().filter(|(chain, key)| has_started(file_name(chain, key)));
     started.map(|(chain, _)| chain.clone()).collect()
-}
-
-/// Fails if another standalone signer is using one of `keys` and keeps its boot record in another
-/// directory. The caller must take its own locks first, so that when two signers start at once, at
-/// least one sees the other.
-fn check_no_other_home(
-    home: &Home,
-    places: &BootRecordPlaces,
-    keys: &Keys,
-) -> Result<(), RollbackError> {
-    for dir in
-        places.all_for_current_user(home.machine()).iter().filter(|dir| !places.contains(dir))
-    {
-        for (chain, key) in keys {
-            BootRecord::check_unlocked_in(dir, &file_name(chain, key))
-                .map_err(RollbackError::Running)?;
-        }
-    }
-    Ok(())
 }
 
 fn open(dir: &Path, keys: &Keys) -> Result<Option<BootRecord>, RollbackError> {

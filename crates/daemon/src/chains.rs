@@ -153,7 +153,7 @@ impl ChainParts {
         let observe = write_observer(self.history.clone(), chain.clone(), writes, watched);
         let writer = Writer::start(chain.clone(), file, events.clone(), observe);
         let writer = writer.map_err(DaemonError::System)?;
-        self.handles.insert(name, writer.handle().clone());
+        self.handles.insert(name, writer.handle.clone());
         self.writers.insert(chain, writer);
         Ok(())
     }

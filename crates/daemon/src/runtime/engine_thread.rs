@@ -191,7 +191,7 @@ impl EngineThread {
             for (chain, transition) in writes {
                 steps::reached("write begun");
                 let writer = self.threads.writers.get(&chain);
-                if !writer.is_some_and(|writer| writer.handle().write(transition)) {
+                if !writer.is_some_and(|writer| writer.handle.write(transition)) {
                     self.handle_input(Input::WriteFailed { chain });
                 }
             }

@@ -25,7 +25,7 @@ use crate::runtime::event::EngineEvent;
 
 /// The thread that runs a [`WriteQueue`].
 pub(crate) struct Writer {
-    handle: WriterHandle,
+    pub(crate) handle: WriterHandle,
     thread: JoinHandle<()>,
 }
 
@@ -78,10 +78,6 @@ impl Writer {
         })?;
 
         Ok(Self { handle, thread })
-    }
-
-    pub(crate) const fn handle(&self) -> &WriterHandle {
-        &self.handle
     }
 
     /// Waits until all queued jobs are done.

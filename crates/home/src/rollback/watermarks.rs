@@ -184,10 +184,8 @@ impl Watermarks {
             "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
         );
 
-        let (mut file, record, _) = self.open_for_writing(
-            WatermarkFile::read(&self.home.watermarks(), chain, key)?,
-            !is_stale,
-        )?;
+        let file = WatermarkFile::read(&self.home.watermarks(), chain, key)?;
+        let (mut file, record, _) = self.open_for_writing(file, !is_stale)?;
         let next = transition(Some(&record), KeyEvent::LeaveOut, self.home.now());
         file.commit(&next.map_err(RollbackError::persist)?)?;
         unconfigured.record = file.record().clone();
@@ -273,13 +271,8 @@ impl WritableWatermark {
             }
             Some(FileState::Absent { chain, key }) => {
                 let (dir, record) = (self.home.watermarks(), transition.record());
-                WatermarkFile::create_after(
-                    &dir,
-                    &chain,
-                    &key,
-                    record,
-                    sequence_at(self.home.now()),
-                )?;
+                let count = sequence_at(self.home.now());
+                WatermarkFile::create_after(&dir, &chain, &key, record, count)?;
                 let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
                 (file, receipt)
             }

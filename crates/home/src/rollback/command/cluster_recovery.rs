@@ -53,10 +53,8 @@ impl StoppedDisk<'_> {
             ..member.incarnations.clone()
         };
         let mut store = IncarnationStore::new(member.state.clone(), &previous);
-        let own = next_incarnation(
-            self.home,
-            previous.own.number.saturating_add(1).max(self.home.now().0),
-        )?;
+        let number = previous.own.number.saturating_add(1).max(self.home.now().0);
+        let own = next_incarnation(self.home, number)?;
         store.begin(own).map_err(RollbackError::persist)?;
         store.forget(&previous.recorded.into_keys().collect()).map_err(RollbackError::persist)?;
         Ok(member.prove_in(store)?)

@@ -5,7 +5,7 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use cosigner::types::ChainId;
+use cosigner::types::{ChainId, UnixMillis};
 use cosigner_daemon::BackupRecord;
 use cosigner_home::commands::backup::{OpenedBackup, fuzz_restored_paths};
 use cosigner_home::keystore::{SealedBackup, fuzz_backup_entries, fuzz_key_record};
@@ -30,7 +30,9 @@ fn check_path(path: &Path) {
 
 fn check_manifest(json: &[u8]) {
     let plan = |state_later| {
-        OpenedBackup::<BackupRecord>::fuzz_manifest(json)?.plan(&[], state_later).ok()
+        OpenedBackup::<BackupRecord>::fuzz_manifest(json)?
+            .plan(&[], state_later, UnixMillis(1))
+            .ok()
     };
 
     // Without a height from the operator, a key gets no watermark or is staged.

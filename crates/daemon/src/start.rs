@@ -177,17 +177,10 @@ impl RunningCosigner {
         let history_saver = HistorySaver::start(&history, &home);
 
         // Start the threads that block: watermark writers, whole keys, incarnations.
-        let me = startup.disk.options.me;
+        let (me, members) = (startup.disk.options.me, startup.member_list());
         let mut parts = ChainParts::new(&home, history.clone());
         for (chain, loaded) in chains {
-            parts.add(
-                me,
-                startup.member_list().as_deref(),
-                chain,
-                loaded,
-                &startup.disk.watermarks,
-                &events,
-            )?;
+            parts.add(me, members.as_deref(), chain, loaded, &startup.disk.watermarks, &events)?;
         }
 
         let explainer = startup.explainer(memory);

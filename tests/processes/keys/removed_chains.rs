@@ -2,6 +2,8 @@
 
 use std::{fs, thread};
 
+use cosigner::types::ChainId;
+use cosigner::watermark;
 use cosigner_home::config::without_chain;
 use support::cli::run_ok;
 use support::cluster::{CHAIN, Cluster, ClusterSpec, edit};
@@ -60,7 +62,7 @@ fn chain_that_is_commented_out_by_hand_is_not_reported_as_removed() {
     let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
     cluster.start_all();
     let served = fs::read_to_string(cluster.home(1).join("cosigner.toml")).unwrap();
-    let commented = without_chain(&served, &cosigner::types::ChainId::new(CHAIN).unwrap()).unwrap();
+    let commented = without_chain(&served, &ChainId::new(CHAIN).unwrap()).unwrap();
     let is_removed_with = |settings: &str, chains| {
         edit(&cluster, 1, |_| settings.to_owned());
         reload(&cluster, 1);
@@ -108,4 +110,35 @@ fn removal_during_the_import_of_another_chain_keeps_both_edits() {
         wait::until(TIMEOUT, || cluster.log(id), || configured(&cluster, id) == [CHAIN, SECOND]);
     }
     signs(&mut second.mock_node, 6);
+}
+
+#[test]
+fn chain_that_most_have_deleted_does_not_return_with_a_missed_activation() {
+    let mut cluster = Cluster::new(ClusterSpec::new(2, 3));
+    cluster.start_all();
+    let out = cluster.directory().display().to_string();
+    changes_all(&cluster, &format!("chain export --out {out}/{{}}.json"));
+    cluster.terminate(1);
+    changes_all(&cluster, "begin --state-height 20 --skip-chain-check");
+    cluster.terminate(2);
+    cluster.terminate(3);
+
+    let served = fs::read_to_string(cluster.home(1).join("cosigner.toml")).unwrap();
+    let chain = ChainId::new(CHAIN).unwrap();
+    for id in [1, 2] {
+        edit(&cluster, id, |text| without_chain(&text, &chain).unwrap().to_string());
+        cluster.start(id);
+        wait_serving(&cluster, id, 0);
+        cluster.terminate(id);
+    }
+
+    edit(&cluster, 1, |_| served);
+    cluster.start(1);
+    cluster.start(3);
+    let record = || {
+        let files = watermark::list(&cluster.home(1).join("state/watermarks")).unwrap();
+        files.into_iter().flatten().next().unwrap().record
+    };
+    wait::until(TIMEOUT, || cluster.log(1), || record().ledger().handovers.lifted > 0);
+    assert!(!record().state().is_active());
 }

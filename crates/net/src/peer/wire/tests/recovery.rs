@@ -164,6 +164,7 @@ fn longest_ledger() -> Ledger {
         pause_approval: Some((i64::MAX, u64::MAX - 2, u64::MAX - 1, u64::MAX, 8).into()),
         handovers: stops(reasons, false),
         left_out: Some(u64::MAX),
+        is_dropped: true,
         new_since: None,
         in_use_since: Some(u64::MAX - 1),
         unchecked: Some(Unchecked::Addition),

@@ -118,10 +118,10 @@ fn chain_that_most_have_deleted_does_not_return_with_a_missed_activation() {
     cluster.start_all();
     let out = cluster.directory().display().to_string();
     changes_all(&cluster, &format!("chain export --out {out}/{{}}.json"));
-    cluster.terminate(1);
+    cluster.kill(1);
     changes_all(&cluster, "begin --state-height 20 --skip-chain-check");
-    cluster.terminate(2);
-    cluster.terminate(3);
+    cluster.kill(2);
+    cluster.kill(3);
 
     let served = fs::read_to_string(cluster.home(1).join("cosigner.toml")).unwrap();
     let chain = ChainId::new(CHAIN).unwrap();
@@ -129,7 +129,7 @@ fn chain_that_most_have_deleted_does_not_return_with_a_missed_activation() {
         edit(&cluster, id, |text| without_chain(&text, &chain).unwrap().to_string());
         cluster.start(id);
         wait_serving(&cluster, id, 0);
-        cluster.terminate(id);
+        cluster.kill(id);
     }
 
     edit(&cluster, 1, |_| served);

@@ -50,8 +50,8 @@ pub struct Ledger {
     /// This cosigner alone is inactive, for example because its settings lacked the chain. If too
     /// many are, that becomes the handover with this number.
     pub left_out: Option<u64>,
-    /// This cosigner has run without the chain since it was last active. It cannot tell whether a
-    /// lifting that it hears of came before or after that, so no lifting brings the key back.
+    /// This cosigner has run without the chain, and cannot tell yet whether a lifting that it hears
+    /// of came before or after that. No lifting brings the key back while this is set.
     #[serde(default, rename = "drop", skip_serializing_if = "std::ops::Not::not")]
     pub is_dropped: bool,
     /// The first use of each [`Form`].
@@ -98,7 +98,7 @@ impl Ledger {
 
     /// Whether the key is inactive only until peers confirm a lifting.
     pub fn is_awaiting_activation(&self) -> bool {
-        self.inactive_since().is_some_and(|number| number <= self.handovers.approved)
+        !self.is_dropped && self.inactive_since().is_some_and(|it| it <= self.handovers.approved)
     }
 
     /// Whether the key is active, or would become so without another approval on this cosigner.

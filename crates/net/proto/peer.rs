@@ -313,7 +313,7 @@ pub struct Ledger {
     /// Who has asked for a pause. Version 0.4.0 sends none.
     #[prost(message, optional, tag = "11")]
     pub pause_approval: ::core::option::Option<PauseApproval>,
-    /// The sender has run without the chain since it was last active. Version 0.4.0 does not say.
+    /// The sender has run without the chain, and follows no lifting yet. Version 0.4.0 does not say.
     #[prost(bool, optional, tag = "12")]
     pub dropped: ::core::option::Option<bool>,
 }

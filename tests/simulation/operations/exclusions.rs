@@ -5,6 +5,7 @@
 //! |---|---|
 //! | Another signer has the key. | [`Exclusion::OtherSignerIsRunning`] |
 //! | Two cosigners are rolled back at the same time. | [`Exclusion::SecondStaleDisk`], except in a cluster recovery |
+//! | A chain is deleted by hand on only some cosigners. | Another signer starts only after all have deleted it. |
 //! | `state reset` runs on several cosigners. | [`Exclusion::ResetOfLiveChain`] |
 //! | A lost key is imported with `--new-since-recovery`. | Only a new chain gets that flag. A repeated playbook keeps its old one. |
 //! | A removed, replaced or lost machine runs again. | [`World::destroy`] also destroys its images and backups. |

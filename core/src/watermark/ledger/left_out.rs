@@ -30,7 +30,8 @@ impl Round<'_> {
         match self.source {
             Source::Unserved => ledger.is_dropped |= ledger.left_out.is_some(),
             Source::FirstShare => ledger.is_dropped = false,
-            Source::Connection | Source::Recovery => {}
+            Source::Connection => ledger.is_dropped &= !self.is_before_lifting(ledger, peers),
+            Source::Recovery => {}
         }
 
         if self.is_back_in(ledger, peers) {
@@ -82,6 +83,15 @@ impl Round<'_> {
         let is_in_use = self.peers.iter().zip(peers).any(shows_use);
         let inherited = self.reported_left_out(merged, |peer| !is_in_use || peer.is_staged());
         inherited.filter(|number| *number > merged.handovers.lifted)
+    }
+
+    /// Whether t cosigners have not approved lifting what keeps the key inactive here. Any t
+    /// approvers include one of them, so a lifting can only come later.
+    fn is_before_lifting(self, own: &Ledger, peers: &[Ledger]) -> bool {
+        let has_not_approved = |it: &&Ledger| {
+            !it.handovers.is_legacy && Some(it.handovers.approved) < own.inactive_since()
+        };
+        peers.iter().chain([own]).filter(has_not_approved).count() >= self.quorums.approvals
     }
 
     /// Whether the peers show that the cluster still has a key that is left out here. Only proven

@@ -496,7 +496,7 @@ fn cosigner_that_is_restored_without_a_chain_has_dropped_it() {
 #[test]
 fn activation_is_not_undone_while_its_approvals_are_on_the_way() {
     let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
-    let before = cluster.run(all, KeyEvent::LeaveOut).connect(all).records.clone();
+    let before = cluster.run(all, EXPORT).connect(all).run(all, KeyEvent::LeaveOut).records.clone();
     let after = cluster.run(ALL, raise(20)).connect(ALL).records.clone();
 
     cluster.records[1..3].clone_from_slice(&before[1..3]);
@@ -510,4 +510,27 @@ fn activation_is_not_undone_while_its_approvals_are_on_the_way() {
 
     cluster.records[1..3].clone_from_slice(&after[1..3]);
     assert_eq!(cluster.connect(all).signers(), all);
+}
+
+#[test]
+fn cosigner_that_has_the_chain_back_before_an_activation_follows_one_peer() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, KeyEvent::LeaveOut).connect(ALL).run(&[1, 2], raise(20)).connect(&[1, 2]);
+    assert_eq!(cluster.connect(&[0, 2]).signers(), ALL);
+}
+
+#[test]
+fn missed_lifting_is_no_approval_by_a_cosigner_that_has_dropped_the_chain() {
+    let mut cluster = lifted_without_the_last(EXPORT, raise(20));
+    let ledger = cluster.run(&[2], KeyEvent::LeaveOut).connect(&[1, 2]).records[2].ledger();
+    assert_eq!(ledger.handovers.lifted, 1);
+    assert!(!ledger.is_awaiting_activation());
+}
+
+#[test]
+fn two_stale_cosigners_of_five_do_not_show_that_no_lifting_has_happened() {
+    let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
+    cluster.run(all, EXPORT).connect(all).run(ALL, raise(20)).connect(ALL);
+    cluster.run(&[2, 3, 4], KeyEvent::LeaveOut).connect(&[3, 4]);
+    assert_eq!(cluster.connect(&[0, 1, 4]).signers(), [0, 1]);
 }

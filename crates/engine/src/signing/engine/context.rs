@@ -53,8 +53,8 @@ fn inactive_only_here(chain: &ChainId, state: KeyState) -> String {
     format!(
         "its key is {state} while other cosigners are active: if you are handing the chain over, \
          stop those cosigners too. If the other signer is permanently stopped, run `cosigner \
-         approve --chain-id {chain}` on the affected cosigner, or repeat the cutover there. See \
-         docs/migrate.md#the-cutover-by-hand",
+         approve --chain-id {chain}` on the affected cosigner. If nothing is pending, start the \
+         offline cosigners, or run `cosigner begin` there. See docs/migrate.md#the-cutover-by-hand",
         chain = shell_quote(&chain)
     )
 }

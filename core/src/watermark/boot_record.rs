@@ -117,6 +117,12 @@ impl BootRecord {
         self.file.lock(&place::lock_name(name), sharing)
     }
 
+    /// Keeps the boot record and the keys locked, even if [`Self::begin`] fails.
+    #[doc(hidden)]
+    pub fn lock(&self) -> BootRecordLock {
+        BootRecordLock { locked: Arc::clone(&self.file) }
+    }
+
     /// Whether this owner has a boot record in `dir`. Unlike [`Self::open`], this creates none.
     pub fn is_in(dir: &Path, owner: &[u8; 32]) -> bool {
         dir.join(place::file_name(owner)).exists()

@@ -132,6 +132,7 @@ impl BootRecordWriter {
         // handle is dropped.
         let mut writers = std::mem::take(&mut self.writers);
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
+        self.locks.push(boot_record.lock());
         self.incarnation_slot = None;
         self.unconfigured_slots.clear();
 
@@ -169,8 +170,7 @@ impl BootRecordWriter {
         }
 
         match boot_record.begin(tag, &disk) {
-            Ok((lock, slots)) => {
-                self.locks.push(lock);
+            Ok((_, slots)) => {
                 self.start_mark.iter().for_each(StartMark::write);
                 for (name, slot) in slots {
                     let slot = slot.with_mirror(previous_slots.remove(&name));
@@ -290,5 +290,21 @@ mod tests {
         for tag in [previous_tag, current_tag] {
             assert!(open().proves(&tag, &readable).is_err());
         }
+    }
+
+    #[test]
+    fn boot_record_stays_locked_if_it_cannot_be_written() {
+        let boot_record_dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let disk = tempfile::tempdir().unwrap();
+        let home = Home::new(disk.path());
+        std::fs::create_dir_all(home.watermarks()).unwrap();
+        let open = || BootRecord::open(boot_record_dir.path(), &[7; 32]);
+        let boot_record = open().unwrap();
+        std::fs::create_dir(boot_record.path().with_extension("next")).unwrap();
+
+        let mut boot_record_writer = BootRecordWriter::new(Some(boot_record), None, home);
+        boot_record_writer.begin(&Tag([1; 16]), 1).unwrap();
+        assert!(boot_record_writer.incarnation_slot.is_none());
+        assert!(matches!(open(), Err(BootRecordError::InUse { .. })));
     }
 }

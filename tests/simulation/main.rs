@@ -91,14 +91,14 @@ const TRACE_COST: u64 = 50;
 /// Schedules that have failed, outside the seeds that always run. A change of the operator gives a
 /// seed another schedule, so a fault in the product also needs a guard.
 const RARE_OPERATIONS_SEEDS: [u64; 4] = [
-    // A restored disk hears of a machine that it does not know.
-    500_000_002_716,
-    // A chain is taken back, and the cosigners start without it.
-    500_001_000_919,
-    // A restore loses a share that became part of no signature.
-    500_001_001_650,
-    // No member has a watermark for a key.
-    500_001_002_133,
+    // A chain is removed before its import is complete.
+    500_000_000_801,
+    // A suspended chain is deleted by hand, and each cosigner is restored.
+    500_000_001_098,
+    // A start dies while it adds a chain to the boot record, and the disk is rolled back.
+    500_000_001_250,
+    // A member that has lost its share in an interrupted change pauses the chain.
+    500_002_000_577,
 ];
 
 const RARE_PLAYBOOK_SEEDS: [u64; 3] = [

@@ -306,6 +306,11 @@ impl World {
         true
     }
 
+    /// The lowest threshold of a chain's key on any member. They differ during a change.
+    pub(super) fn threshold_of(&self, chain: &ChainId) -> Option<usize> {
+        self.member_homes().filter_map(|home| Some(home.keys().get(chain)?.1)).min()
+    }
+
     fn is_suspended(&self, chain: &ChainId) -> bool {
         let mut stored = self.member_homes().filter_map(|home| home.watermark_of(chain));
         stored.any(|stored| stored.record.suspended_at().is_some())
@@ -336,7 +341,7 @@ impl World {
             _ => {
                 let stored = self.member_homes().filter_map(|it| it.watermark_of(&request.chain));
                 let stopped = stored.filter(|stored| stored.record.state() != KeyState::Active);
-                stopped.count() >= home.keys()[&request.chain].1
+                self.threshold_of(&request.chain).is_some_and(|needed| stopped.count() >= needed)
             }
         });
         if !has_effect {

@@ -58,8 +58,7 @@ impl World {
             is_inactive && self.process_of(home.member).is_some_and(|own| !own.serves(id))
         };
         let remaining = self.member_homes().filter(|home| !has_dropped(home)).count();
-        let thresholds = self.member_homes().filter_map(|home| Some(home.keys().get(id)?.1));
-        let is_stopped = thresholds.min().is_some_and(|threshold| remaining < threshold);
+        let is_stopped = self.threshold_of(id).is_some_and(|threshold| remaining < threshold);
 
         let chain = self.chain_mut(id);
         if is_stopped {

@@ -57,17 +57,7 @@ impl StartedDisk {
             IncarnationStore::new(membership.state.clone(), &membership.incarnations);
         let (disk, incarnation) = member_start.open(&membership, &mut incarnation_store)?;
 
-        let Membership {
-            cluster,
-            me,
-            identity,
-            rotated,
-            certificates,
-            state,
-            incarnations,
-            shares,
-            ..
-        } = membership;
+        let Membership { cluster, me, identity, state, incarnations, shares, .. } = membership;
         let is_trusted =
             matches!(disk.start, Start::StateRecovery(plan) if plan.is_operator_trusted());
 
@@ -88,8 +78,8 @@ impl StartedDisk {
         let setup = Arc::new(Setup {
             me,
             identity,
-            rotated,
-            certificates: watch::Sender::new(certificates),
+            rotated: membership.rotated,
+            certificates: watch::Sender::new(membership.certificates),
             hello: hello(&cluster, incarnation),
             cluster: watch::Sender::new(Arc::new(cluster)),
             unsupported: UnsupportedPeers::default(),

@@ -85,13 +85,13 @@ impl Round<'_> {
         inherited.filter(|number| *number > merged.handovers.lifted)
     }
 
-    /// Whether t cosigners have not approved lifting what keeps the key inactive here. Any t
-    /// approvers include one of them, so a lifting can only come later.
+    /// Whether all approvals for lifting the key's stop are still to come. Any cosigner could have
+    /// given one before the chain was dropped, so all must answer.
     fn is_before_lifting(self, own: &Ledger, peers: &[Ledger]) -> bool {
-        let has_not_approved = |it: &&Ledger| {
-            !it.handovers.is_legacy && Some(it.handovers.approved) < own.inactive_since()
+        let knows_no_approval = |it: &Ledger| {
+            !it.handovers.is_legacy && Some(it.handovers.contested) < own.inactive_since()
         };
-        peers.iter().chain([own]).filter(has_not_approved).count() >= self.quorums.approvals
+        peers.len() >= self.quorums.peers && peers.iter().chain([own]).all(knows_no_approval)
     }
 
     /// Whether the peers show that the cluster still has a key that is left out here. Only proven

@@ -528,9 +528,21 @@ fn missed_lifting_is_no_approval_by_a_cosigner_that_has_dropped_the_chain() {
 }
 
 #[test]
-fn two_stale_cosigners_of_five_do_not_show_that_no_lifting_has_happened() {
-    let (mut cluster, all) = (Cluster::new(3, 5), &[0, 1, 2, 3, 4]);
-    cluster.run(all, EXPORT).connect(all).run(ALL, raise(20)).connect(ALL);
-    cluster.run(&[2, 3, 4], KeyEvent::LeaveOut).connect(&[3, 4]);
-    assert_eq!(cluster.connect(&[0, 1, 4]).signers(), [0, 1]);
+fn approval_from_before_a_chain_was_dropped_does_not_count() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(ALL, EXPORT).connect(ALL).run(&[1], raise(20));
+    cluster.run(ALL, KeyEvent::LeaveOut).connect(&[0, 2]);
+
+    let own = cluster.run(&[2], raise(20)).records[2].clone();
+    assert_eq!(cluster.restore(2, Some(&own), ALL).connect(&[0, 2]).signers(), NONE);
+}
+
+#[test]
+fn dropped_chain_does_not_return_although_all_report_the_missed_lifting() {
+    let mut cluster = lifted_without_the_last(EXPORT, raise(20));
+    cluster.run(&[1, 2], KeyEvent::LeaveOut);
+
+    let peer_reports = &cluster.peers(2, ALL);
+    let reports = Reports { peer_reports, threshold: cluster.threshold, min_generation: 0 };
+    assert!(!converge(&cluster.records[2], reports, NOW).unwrap().record().state().is_active());
 }

@@ -1,4 +1,4 @@
-//! Edits `cosigner.toml` by hand: deletes a chain's table on some or all cosigners, and adds it again.
+//! Edits `cosigner.toml` by hand: deletes a chain's table on any cosigners, and adds it again.
 
 use cosigner::types::{ChainId, MemberId};
 

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use cosigner::types::{Height, MemberId};
+use cosigner::types::{ChainId, Height, MemberId};
 use cosigner::watermark::KeyState;
 use cosigner_home::commands::state::{self, StoppedHome};
 
@@ -121,7 +121,7 @@ impl World {
 
         let is_done = match ceiling {
             Some(_) => self.set_ceiling(member, ceiling),
-            None if removes_chain => self.remove_chain(member),
+            None if removes_chain => self.remove_chain(member, chain()),
             None => self.run_state_command(member, chain(), StateCommand::Export),
         };
 
@@ -132,21 +132,21 @@ impl World {
 
     /// Removes the chain from the last member's settings. The other members must keep signing.
     pub fn remove_chain_from_last_member(&mut self) {
-        self.remove_chain(self.plan.members().pop_last().unwrap());
+        self.remove_chain(self.plan.members().pop_last().unwrap(), chain());
     }
 
     /// Restarts a member without the chain in its settings. Returns `false` if it had none.
-    fn remove_chain(&mut self, member: MemberId) -> bool {
-        if !self.home_of(member).is_chain_configured() {
+    pub fn remove_chain(&mut self, member: MemberId, chain: &ChainId) -> bool {
+        if !self.home_of(member).is_configured(chain) {
             return false;
         }
 
         let seat = self.own_seat(member);
         self.stop(seat);
         self.allow_state_recovery(seat);
-        self.home_of(member).remove_chain(chain());
+        self.home_of(member).remove_chain(chain);
         self.stats.removed_chains += 1;
-        self.trace.log(self.now, 0, || format!("member {member} leaves the chain out"));
+        self.trace.log(self.now, 0, || format!("member {member} leaves {chain} out"));
         true
     }
 

@@ -336,13 +336,8 @@ impl Operator {
 impl World {
     /// Cuts one machine off for so long that it misses several procedures.
     fn begin_long_outage(&mut self) {
-        let member = self.random_member();
-        let offline = self.seats[self.own_seat(member)].machine;
-        let others = (0..self.machines.len()).filter(|other| *other != offline);
-        let pairs = others.flat_map(|other| [(offline, other), (other, offline)]).collect();
-
-        let duration = self.rng.between(3, 12) * SECOND;
-        self.block(pairs, duration);
+        let (member, duration) = (self.random_member(), self.rng.between(3, 12) * SECOND);
+        self.cut_off(member, duration);
     }
 
     fn log_refusal<T>(&self, command: &str, result: Result<T, impl Display>) -> Option<T> {

@@ -40,12 +40,7 @@ impl Operator {
 impl World {
     fn delete_table(&mut self, chain: &ChainId, members: &[MemberId]) {
         for member in self.members().into_iter().filter(|member| members.contains(member)) {
-            if self.home_of(member).is_configured(chain) {
-                let seat = self.own_seat(member);
-                self.stop(seat);
-                self.allow_state_recovery(seat);
-                self.home_of(member).remove_chain(chain);
-            }
+            self.remove_chain(member, chain);
         }
     }
 

@@ -58,40 +58,37 @@ impl Cluster {
             .collect()
     }
 
+    fn reports<'a>(&self, peer_reports: &'a [PeerReport]) -> Reports<'a> {
+        Reports { peer_reports, threshold: self.threshold, min_generation: 0 }
+    }
+
+    /// One cosigner merges the records of its connected peers.
+    fn hear(&mut self, at: usize, from: &[usize]) -> &mut Self {
+        if let Some(next) = converge(&self.records[at], self.reports(&self.peers(at, from)), NOW) {
+            self.records[at] = next.record().clone();
+        }
+        self
+    }
+
     fn connect(&mut self, members: &[usize]) -> &mut Self {
         for at in members.repeat(4) {
-            let reports = Reports {
-                peer_reports: &self.peers(at, members),
-                threshold: self.threshold,
-                min_generation: 0,
-            };
-            if let Some(next) = converge(&self.records[at], reports, NOW) {
-                self.records[at] = next.record().clone();
-            }
+            self.hear(at, members);
         }
         self
     }
 
     fn restore(&mut self, at: usize, image: Option<&Record>, from: &[usize]) -> &mut Self {
-        let reports = Reports {
-            peer_reports: &self.peers(at, from),
-            threshold: self.threshold,
-            min_generation: 0,
-        };
-        self.records[at] =
-            transition(image, KeyEvent::Recover(reports), NOW).unwrap().record().clone();
+        let peers = self.peers(at, from);
+        let event = KeyEvent::Recover(self.reports(&peers));
+        self.records[at] = transition(image, event, NOW).unwrap().record().clone();
         self
     }
 
     /// Restores a backup whose settings lack the chain.
     fn restore_unserved(&mut self, at: usize, from: &[usize]) -> &mut Self {
-        let reports = Reports {
-            peer_reports: &self.peers(at, from),
-            threshold: self.threshold,
-            min_generation: 0,
-        };
-        self.records[at] =
-            transition(None, KeyEvent::RecoverUnserved(reports), NOW).unwrap().record().clone();
+        let peers = self.peers(at, from);
+        let event = KeyEvent::RecoverUnserved(self.reports(&peers));
+        self.records[at] = transition(None, event, NOW).unwrap().record().clone();
         self
     }
 
@@ -500,13 +497,7 @@ fn activation_is_not_undone_while_its_approvals_are_on_the_way() {
     let after = cluster.run(ALL, raise(20)).connect(ALL).records.clone();
 
     cluster.records[1..3].clone_from_slice(&before[1..3]);
-    for _ in 0..2 {
-        let peer_reports = &cluster.peers(4, all);
-        let reports = Reports { peer_reports, threshold: cluster.threshold, min_generation: 0 };
-        if let Some(next) = converge(&cluster.records[4], reports, NOW) {
-            cluster.records[4] = next.record().clone();
-        }
-    }
+    cluster.hear(4, all).hear(4, all);
 
     cluster.records[1..3].clone_from_slice(&after[1..3]);
     assert_eq!(cluster.connect(all).signers(), all);
@@ -542,7 +533,7 @@ fn dropped_chain_does_not_return_although_all_report_the_missed_lifting() {
     let mut cluster = lifted_without_the_last(EXPORT, raise(20));
     cluster.run(&[1, 2], KeyEvent::LeaveOut);
 
-    let peer_reports = &cluster.peers(2, ALL);
-    let reports = Reports { peer_reports, threshold: cluster.threshold, min_generation: 0 };
-    assert!(!converge(&cluster.records[2], reports, NOW).unwrap().record().state().is_active());
+    let peers = cluster.peers(2, ALL);
+    let next = converge(&cluster.records[2], cluster.reports(&peers), NOW).unwrap();
+    assert!(!next.record().state().is_active());
 }

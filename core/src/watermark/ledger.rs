@@ -82,7 +82,7 @@ pub enum Unchecked {
 }
 
 impl Ledger {
-    /// The space for a stored ledger. Every valid ledger fits, because some field names are cut.
+    /// The space for a stored ledger. The largest one fits only with the short field names.
     pub(super) const MAX_BYTES: usize = 1500;
 
     /// Decodes a stored ledger. `None` if it is invalid.

@@ -18,7 +18,7 @@ impl Round<'_> {
         let is_only_suspended =
             self.suspension(own).0.is_some() && before.handovers.held.is_empty();
         let waiting = match own {
-            // Nothing else would bring back that the chain was also dropped everywhere.
+            // `resume` lifts the suspension, so a lost record must also regain its peers' drop.
             None if is_only_suspended && self.source == Source::Unserved => {
                 self.reported_left_out(ledger, |_| true)
             }

@@ -24,12 +24,12 @@ mod unserved;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::latest_recovery;
+use crate::added_key::{confirm, latest_recovery};
 use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Mark, Transition};
+use crate::watermark::{JumpLimit, Mark, Record, Reports, Transition};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
 pub use unserved::{UnservedChains, UnservedKey, UnservedWatermark};
@@ -53,6 +53,27 @@ pub struct AdoptedRecords {
     pub served: Vec<(ChainId, Transition)>,
     /// The records of all other chains.
     pub unserved: Vec<(ChainId, KeyId, Transition)>,
+}
+
+/// What a recovery has found out about all records of a disk.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Findings {
+    /// The latest cluster recovery.
+    cluster_recovery: Option<u64>,
+    is_rolled_back: bool,
+}
+
+impl Findings {
+    /// The local record that is merged with the reports. `own` is `None` if it is lost.
+    pub(crate) fn correct(
+        self,
+        own: Option<&Record>,
+        reports: Reports<'_>,
+        now: UnixMillis,
+    ) -> Option<Record> {
+        let own = confirm(own, self.cluster_recovery, reports, now).or_else(|| own.cloned())?;
+        Some(if self.is_rolled_back { own.without_undecided_approvals() } else { own })
+    }
 }
 
 /// Why a recovery adopts nothing yet.
@@ -104,6 +125,7 @@ impl Recovery {
     /// incarnation is stale, even if its operator has vouched for it.
     pub const fn retry_plan(&self) -> RecoveryPlan {
         let mut plan = self.plan;
+        plan.is_rolled_back = true;
         plan.is_operator_trusted = false;
         plan.resumption = None;
         plan
@@ -233,17 +255,18 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max().or(self.cluster_recovery);
+        let found = Findings { cluster_recovery: latest, is_rolled_back: self.plan.is_rolled_back };
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
             participant
-                .merge(&chain, &reports(&chain, &key), 0, latest, now)
+                .merge(&chain, &reports(&chain, &key), 0, found, now)
                 .map(|transition| (chain, transition))
         };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
 
         reported.retain(|(chain, key)| participant.key_id(chain) != Some(*key));
-        let unserved = unserved.merge(reported, reports, latest, now);
+        let unserved = unserved.merge(reported, reports, found, now);
 
         for (member, incarnation) in answers.incarnations() {
             participant.record_incarnation(member, incarnation);

@@ -99,6 +99,8 @@ pub struct RecoveryPlan {
     /// The minimum number of peers that must answer.
     pub(crate) needed: usize,
     is_lost: bool,
+    /// Whether a boot record or a peer has shown that the disk is stale.
+    pub(crate) is_rolled_back: bool,
     pub(crate) is_operator_trusted: bool,
     pub(crate) resumption: Option<Resumption>,
 }
@@ -214,7 +216,8 @@ impl DiskAtStart<'_> {
 
     /// Decides whether the cosigner may sign immediately, or must run state recovery first.
     pub fn start(&self, holders: &Holders) -> Start {
-        let (is_lost, is_operator_trusted) = match self.verdict() {
+        let verdict = self.verdict();
+        let (is_lost, is_operator_trusted) = match verdict {
             // Another machine may still have a boot record that proves an image of this disk. So
             // the peers must learn of a new incarnation, although the start does not wait for them.
             DiskVerdict::Current if self.is_vouched_for => (false, true),
@@ -235,6 +238,7 @@ impl DiskAtStart<'_> {
         Start::StateRecovery(RecoveryPlan {
             needed: holders.answers_needed(self.is_replacement),
             is_lost,
+            is_rolled_back: matches!(verdict, DiskVerdict::RolledBack(_)),
             is_operator_trusted,
             resumption: self.resumption(is_lost),
         })

@@ -46,6 +46,11 @@ impl StateCommand {
         }
     }
 
+    /// Whether the command can approve the lifting of a stop.
+    pub const fn may_approve(self) -> bool {
+        matches!(self, Self::Ceiling(None) | Self::Raise(_) | Self::Import(_))
+    }
+
     /// `file` is the path of the imported or exported state. Returns the exported watermark.
     fn run(
         self,

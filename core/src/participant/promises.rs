@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checkpoint, Participant};
-use crate::added_key::confirm;
 use crate::protocol::KnownWatermark;
+use crate::recovery::Findings;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
@@ -179,22 +179,22 @@ impl Participant {
     }
 
     /// I8: merges the record with the peers' records (`watermark::merge_records`), and retires the
-    /// generations of shares below `min_generation`. `recovery` is the latest cluster
-    /// recovery. Returns the record to write, unless the file already holds it.
+    /// generations of shares below `min_generation`. Returns the record to write, unless the file
+    /// already holds it.
     pub(crate) fn merge(
         &mut self,
         chain: &ChainId,
         peer_reports: &[PeerReport],
         min_generation: u32,
-        recovery: Option<u64>,
+        findings: Findings,
         now: UnixMillis,
     ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.is_unreadable).then_some(&state.record);
         let reports =
             Reports { peer_reports, threshold: state.weakest_threshold(), min_generation };
-        let confirmed = confirm(own, recovery, reports, now);
-        let next = transition(confirmed.as_ref().or(own), KeyEvent::Recover(reports), now).ok()?;
+        let own = findings.correct(own, reports, now);
+        let next = transition(own.as_ref(), KeyEvent::Recover(reports), now).ok()?;
 
         // Even if the record is unchanged, it now also stands for what the peers have signed.
         state.agreements.forget_through(next.record().hrs());

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::added_key::{confirm, is_undecided};
+use super::Findings;
+use crate::added_key::is_undecided;
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{KeyEvent, PeerReport, Record, Reports, Transition, transition};
@@ -119,7 +120,7 @@ impl UnservedChains {
         &mut self,
         reported: BTreeSet<(ChainId, KeyId)>,
         reports_for: impl Fn(&ChainId, &KeyId) -> Vec<PeerReport>,
-        recovery: Option<u64>,
+        findings: Findings,
         now: UnixMillis,
     ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
@@ -129,14 +130,14 @@ impl UnservedChains {
             let own = self.records.get(&id);
             let peer_reports = &reports_for(&id.0, &id.1);
             // A copy would count as checked, whatever the key's holder decides.
-            if own.is_none() && recovery.is_some() && is_undecided(peer_reports) {
+            if own.is_none() && findings.cluster_recovery.is_some() && is_undecided(peer_reports) {
                 continue;
             }
 
             let reports = Reports { peer_reports, threshold, min_generation: 0 };
-            let confirmed = confirm(own, recovery, reports, now);
-            let event = KeyEvent::RecoverUnserved(reports);
-            if let Ok(next) = transition(confirmed.as_ref().or(own), event, now)
+            let corrected = findings.correct(own, reports, now);
+            if let Ok(next) =
+                transition(corrected.as_ref(), KeyEvent::RecoverUnserved(reports), now)
                 && own != Some(next.record())
             {
                 self.records.insert(id.clone(), next.record().clone());
@@ -156,6 +157,8 @@ mod tests {
     use crate::watermark::InactiveReason;
     use crate::watermark::ledger::Unchecked;
 
+    const RECOVERED: Findings = Findings { cluster_recovery: Some(20), is_rolled_back: false };
+
     #[test]
     fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {
         let (chain, key, now) =
@@ -164,7 +167,7 @@ mod tests {
         let files = vec![UnservedWatermark { chain: chain.clone(), key, record }];
         let mut unserved = UnservedChains::new(files, Vec::new(), 3);
 
-        unserved.merge(BTreeSet::new(), |_, _| Vec::new(), Some(20), now);
+        unserved.merge(BTreeSet::new(), |_, _| Vec::new(), RECOVERED, now);
 
         assert_eq!(unserved.record(&chain, &key).unwrap().recovery_stop().unwrap().id, 20);
     }
@@ -175,7 +178,7 @@ mod tests {
         let copy_of = |reported: Record| {
             let mut unserved = UnservedChains::new(Vec::new(), Vec::new(), 4);
             let reports_for = |_: &ChainId, _: &KeyId| vec![PeerReport::from(reported.clone())];
-            unserved.merge(BTreeSet::from([id.clone()]), reports_for, Some(20), now);
+            unserved.merge(BTreeSet::from([id.clone()]), reports_for, RECOVERED, now);
             unserved.record(&id.0, &id.1).cloned()
         };
 
@@ -191,8 +194,12 @@ mod tests {
         let mut unserved = UnservedChains::new(Vec::new(), Vec::new(), 3);
         let reports_for = |_: &ChainId, _: &KeyId| vec![PeerReport::from(reported.clone()); 2];
 
-        let changed =
-            unserved.merge(BTreeSet::from([id.clone()]), reports_for, None, UnixMillis(1));
+        let changed = unserved.merge(
+            BTreeSet::from([id.clone()]),
+            reports_for,
+            Findings::default(),
+            UnixMillis(1),
+        );
 
         let expected = transition(Some(&reported), KeyEvent::LeaveOut, UnixMillis(1)).unwrap();
         let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };

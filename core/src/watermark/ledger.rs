@@ -207,6 +207,24 @@ impl Record {
         ledger.is_removed() && (is_after_staging || !self.is_staged())
     }
 
+    /// The record of a stale disk, without the approvals that have not led to a lifting. The
+    /// cosigner may have run without them since, and reported a stop as final.
+    pub(crate) fn without_undecided_approvals(self) -> Self {
+        let mut ledger = self.ledger();
+        let Ledger { pauses, handovers, .. } = &ledger;
+        if !pauses.is_undecided() && !handovers.is_undecided() {
+            return self;
+        }
+
+        // An approval ends a stop that is only local, such as staging, so that stop returns too.
+        if handovers.is_undecided() && ledger.inactive_since() < Some(handovers.approved) {
+            ledger.left_out = Some(handovers.approved);
+        }
+        ledger.pauses.approved = ledger.pauses.lifted;
+        ledger.handovers.approved = ledger.handovers.lifted;
+        ledger.applied_to(self)
+    }
+
     /// Whether both records have the same stops, liftings and first uses.
     pub(crate) fn has_key_state_of(&self, other: &Self) -> bool {
         let state = |record: &Self| (record.ledger(), record.state(), record.resumed_through());

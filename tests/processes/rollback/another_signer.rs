@@ -1473,6 +1473,45 @@ fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
     assert_refuses(&cluster, &mut mock_node, 23, 1);
 }
 
+/// Each approval is undone by a restore before its cosigner starts, so no peer hears of it.
+#[test]
+fn approvals_that_exist_only_in_images_do_not_lift_a_handover() {
+    let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));
+    assert_signs(&mut mock_node, 10, 1);
+    for id in stop_all(&mut cluster) {
+        run_state_ok(&cluster, id, &["export"]);
+    }
+    start_and_recover(&mut cluster, &[1, 2, 3]);
+
+    // The boot record shows that the image of 2 is stale, and only the peers show that of 3.
+    for (id, is_rebooted) in [(2, false), (3, true)] {
+        cluster.terminate(id);
+        let images = ["before", "approved"].map(|it| cluster.directory().join(format!("{it}{id}")));
+        disk::copy(cluster.home(id), &images[0]);
+        run_state_ok(&cluster, id, &["raise", "--height", "20"]);
+        disk::copy(cluster.home(id), &images[1]);
+
+        for image in images {
+            disk::copy(&image, cluster.home(id));
+            if is_rebooted {
+                cluster.reboot(id);
+            }
+            start_and_recover(&mut cluster, &[id]);
+            cluster.terminate(id);
+        }
+        start_and_recover(&mut cluster, &[id]);
+    }
+
+    // The key needs two new approvals.
+    for (id, height) in [(1, 30), (2, 40)] {
+        assert_refuses(&cluster, &mut mock_node, height - 1, 1);
+        cluster.terminate(id);
+        run_state_ok(&cluster, id, &["raise", "--height", &height.to_string()]);
+        start_and_recover(&mut cluster, &[id]);
+    }
+    assert_signs(&mut mock_node, 41, 1);
+}
+
 #[test]
 fn ceiling_kept_by_one_cosigner_does_not_return_to_its_peers() {
     let (mut cluster, mut mock_node) =

@@ -372,7 +372,11 @@ impl World {
         match step {
             Step::Import { file, origin, .. } => self.import_into_stopped(file, *origin),
             Step::State { chain, member, command } => {
-                self.run_state_command(*member, chain, *command)
+                let has_succeeded = self.run_state_command(*member, chain, *command);
+                if has_succeeded && command.may_approve() {
+                    self.backups.push((*member, self.home_of(*member).copy()));
+                }
+                has_succeeded
             }
             Step::Configure { chain, members } => {
                 self.add_table(chain, members);

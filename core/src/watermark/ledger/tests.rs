@@ -135,6 +135,52 @@ fn restored_disk_does_not_bring_a_lifted_stop_back() {
     }
 }
 
+/// Cosigners 1 and 2 approve a lifting while they are stopped, and return to their earlier disks.
+/// Their images with the approvals are restored later.
+fn restore_undone_approvals(cluster: &mut Cluster, lift: KeyEvent<'_>) {
+    for at in [1, 2] {
+        let image = transition(Some(&cluster.records[at]), lift, NOW).unwrap().record().clone();
+        cluster.restore(at, Some(&image.without_undecided_approvals()), ALL).connect(ALL);
+    }
+}
+
+#[test]
+fn approvals_on_stale_disks_lift_nothing_until_they_are_repeated() {
+    for (stop, lift, again) in [(ceiling(9), CLEAR, CLEAR), (EXPORT, raise(20), raise(21))] {
+        let mut cluster = Cluster::new(2, 3);
+        restore_undone_approvals(cluster.run(ALL, stop).connect(ALL), lift);
+        assert_eq!(cluster.signers(), NONE);
+        assert_eq!(cluster.run(&[1, 2], again).connect(ALL).signers(), ALL);
+    }
+}
+
+#[test]
+fn stale_disk_that_has_activated_a_key_alone_is_inactive_again() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.records.fill(Record::staged(NOW));
+    let image = cluster.run(&[0], raise(20)).records[0].clone();
+    assert!(image.state().is_active());
+    assert!(!image.without_undecided_approvals().state().is_active());
+}
+
+#[test]
+fn stale_disk_without_its_approval_learns_the_lifting() {
+    for (stop, lift) in [(ceiling(9), CLEAR), (EXPORT, raise(20))] {
+        let mut cluster = Cluster::new(2, 3);
+        let image = cluster.run(ALL, stop).connect(ALL).run(&[0], lift).records[0].clone();
+        cluster.run(&[1], lift).connect(ALL);
+        cluster.restore(0, Some(&image.without_undecided_approvals()), ALL);
+        assert_eq!(cluster.connect(ALL).signers(), ALL);
+    }
+}
+
+#[test]
+fn export_on_all_outnumbers_an_approval_that_no_peer_has_heard_of() {
+    let mut cluster = Cluster::new(2, 3);
+    cluster.run(&[0], EXPORT).run(&[0], raise(6)).run(ALL, EXPORT).connect(ALL);
+    assert_eq!(cluster.run(&[1], raise(20)).connect(ALL).signers(), NONE);
+}
+
 #[test]
 fn earlier_approval_does_not_count_for_a_repeated_stop() {
     for repeated_on in [0, 1] {

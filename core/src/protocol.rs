@@ -272,21 +272,25 @@ pub enum RecoveryBody<I = (MemberId, Incarnation)> {
     /// new one above it.
     Refused(I),
     /// The sender has durably recorded the incarnation that asks, and reports what else it knows.
-    Given {
-        /// The sender's own current incarnation.
-        incarnation: Incarnation,
-        /// Every watermark that the sender has, whether or not it serves the chain.
-        watermarks: Vec<KnownWatermark>,
-        /// The highest incarnation that the sender has recorded of each member.
-        incarnations: Vec<I>,
-        /// The members that may have signed, as far as the sender knows.
-        signers: KnownSigners,
-        /// The members whose machines were replaced. Their recorded incarnations are signed under a
-        /// certificate that the receiver does not know as theirs.
-        replaced: BTreeMap<MemberId, CertificatePin>,
-        /// `None` if the sender cannot tell, or is an older release.
-        predecessor: Option<Predecessor>,
-    },
+    Given(PeerKnowledge<I>),
+}
+
+/// What a peer tells a recovering cosigner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerKnowledge<I = (MemberId, Incarnation)> {
+    /// The sender's own current incarnation.
+    pub incarnation: Incarnation,
+    /// Every watermark that the sender has, whether or not it serves the chain.
+    pub watermarks: Vec<KnownWatermark>,
+    /// The highest incarnation that the sender has recorded of each member.
+    pub incarnations: Vec<I>,
+    /// The members that may have signed, as far as the sender knows.
+    pub signers: KnownSigners,
+    /// The members whose machines were replaced. Their recorded incarnations are signed under a
+    /// certificate that the receiver does not know as theirs.
+    pub replaced: BTreeMap<MemberId, CertificatePin>,
+    /// `None` if the sender cannot tell, or is an older release.
+    pub predecessor: Option<Predecessor>,
 }
 
 /// The incarnation that a peer had recorded for a cosigner directly before the one that is asking.
@@ -303,24 +307,14 @@ impl<I> RecoveryAnswer<I> {
     pub fn map<J>(self, mut convert: impl FnMut(I) -> J) -> RecoveryAnswer<J> {
         let body = match self.body {
             RecoveryBody::Refused(later) => RecoveryBody::Refused(convert(later)),
-            RecoveryBody::Given {
-                incarnation,
-                watermarks,
-                incarnations,
-                signers,
-                replaced,
-                predecessor,
-            } => {
-                let incarnations = incarnations.into_iter().map(convert).collect();
-                RecoveryBody::Given {
-                    incarnation,
-                    watermarks,
-                    incarnations,
-                    signers,
-                    replaced,
-                    predecessor,
-                }
-            }
+            RecoveryBody::Given(given) => RecoveryBody::Given(PeerKnowledge {
+                incarnation: given.incarnation,
+                watermarks: given.watermarks,
+                incarnations: given.incarnations.into_iter().map(convert).collect(),
+                signers: given.signers,
+                replaced: given.replaced,
+                predecessor: given.predecessor,
+            }),
         };
         RecoveryAnswer { asked: self.asked, body }
     }

@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::added_key::{confirm, latest_recovery};
 use crate::participant::Participant;
-use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{KnownSigners, KnownWatermark, PeerKnowledge, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, PlannedStop, RecoveryPlan};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Mark, Record, Reports, Transition};
@@ -58,8 +58,8 @@ pub struct AdoptedRecords {
 /// What a recovery has found out about all records of a disk.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Findings {
-    /// The latest cluster recovery.
-    cluster_recovery: Option<u64>,
+    /// The ID of the latest cluster recovery.
+    latest_recovery: Option<u64>,
     is_rolled_back: bool,
 }
 
@@ -71,7 +71,7 @@ impl Findings {
         reports: Reports<'_>,
         now: UnixMillis,
     ) -> Option<Record> {
-        let own = confirm(own, self.cluster_recovery, reports, now).or_else(|| own.cloned())?;
+        let own = confirm(own, self.latest_recovery, reports, now).or_else(|| own.cloned())?;
         Some(if self.is_rolled_back { own.without_undecided_approvals() } else { own })
     }
 }
@@ -141,7 +141,7 @@ impl Recovery {
         unserved: &UnservedChains,
         now: UnixMillis,
     ) -> Option<Progress> {
-        if let RecoveryBody::Given { watermarks, .. } = &answer.body
+        if let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &answer.body
             && let Some(reason) =
                 reject_too_many_chains(participant, unserved, watermarks).or_else(|| {
                     watermarks.iter().find_map(|watermark| {
@@ -255,7 +255,7 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max().or(self.cluster_recovery);
-        let found = Findings { cluster_recovery: latest, is_rolled_back: self.plan.is_rolled_back };
+        let found = Findings { latest_recovery: latest, is_rolled_back: self.plan.is_rolled_back };
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {

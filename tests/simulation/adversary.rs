@@ -13,8 +13,8 @@ use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature
 use cosigner::watermark::{Denial, Mark};
 use cosigner_engine::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Failure, Forward, Forwarded, KnownWatermark,
-    Message, Part, RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare,
-    ShareRequest, SignVerdict, Signed, SignedIncarnation, Signer, SigningSet, Standing,
+    Message, Part, PeerKnowledge, RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId,
+    SetShare, ShareRequest, SignVerdict, Signed, SignedIncarnation, Signer, SigningSet, Standing,
 };
 
 use super::keys::{chain, identity};
@@ -213,14 +213,14 @@ impl World {
     fn corrupt_recovery_answer(&mut self, answer: RecoveryAnswer) -> RecoveryAnswer {
         let body = match answer.body {
             RecoveryBody::Refused(signed_incarnation) => RecoveryBody::Refused(signed_incarnation),
-            RecoveryBody::Given {
+            RecoveryBody::Given(PeerKnowledge {
                 incarnation,
                 watermarks,
                 incarnations,
                 signers,
                 replaced,
                 ..
-            } => {
+            }) => {
                 let draw = self.rng.below(4);
                 let corrupt = |world: &mut Self, known: KnownWatermark| {
                     let mark = if draw == 0 { None } else { Some(world.random_mark()) };
@@ -233,14 +233,14 @@ impl World {
                     _ => incarnation,
                 };
                 let incarnations = if self.rng.per_mille(300) { Vec::new() } else { incarnations };
-                RecoveryBody::Given {
+                RecoveryBody::Given(PeerKnowledge {
                     incarnation,
                     watermarks,
                     incarnations,
                     signers,
                     replaced,
                     predecessor: None,
-                }
+                })
             }
         };
         RecoveryAnswer { body, ..answer }

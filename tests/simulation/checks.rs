@@ -11,7 +11,9 @@ use cosigner::privval::{Fields, parse_sign_bytes};
 use cosigner::types::Signature;
 use cosigner::watermark::{self, Fault, Watermarked};
 use cosigner_core::approvals::Approved;
-use cosigner_engine::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
+use cosigner_engine::protocol::{
+    AnswerBody, Message, Part, PeerKnowledge, RawAnswerBody, RecoveryBody, Signed,
+};
 
 use super::keys::chain;
 use super::log_capture::Release;
@@ -140,7 +142,9 @@ impl World {
             }
             // A cosigner that does not serve the chain only passes on what its peers have reported.
             Message::RecoveryAnswer(answer) if has_chain_loaded => {
-                let RecoveryBody::Given { watermarks, .. } = &answer.body else { return };
+                let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &answer.body else {
+                    return;
+                };
                 let own = watermarks.iter().filter(|known| known.chain == *chain());
                 let marks = own.filter_map(|known| known.mark.as_ref());
                 let reported = marks.clone().map(watermark::Mark::hrs).max();

@@ -5,7 +5,7 @@ use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash as _, Hasher as _};
 use std::rc::Rc;
 
-use cosigner_engine::protocol::{AnswerBody, Message, RecoveryBody};
+use cosigner_engine::protocol::{AnswerBody, Message, PeerKnowledge, RecoveryBody};
 
 use super::plan::Micros;
 
@@ -117,7 +117,7 @@ pub fn summarize(message: &Message) -> String {
             RecoveryBody::Refused(signed_incarnation) => {
                 format!("state recovery refused: {} is known", signed_incarnation.incarnation())
             }
-            RecoveryBody::Given { incarnation, watermarks, .. } => {
+            RecoveryBody::Given(PeerKnowledge { incarnation, watermarks, .. }) => {
                 let marks = watermarks
                     .iter()
                     .map(|known| known.mark.as_ref().map(|mark| mark.hrs().to_string()));

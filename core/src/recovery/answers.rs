@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::added_key::without_undecided_stop;
-use crate::protocol::{KnownSigners, KnownWatermark, Predecessor, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{KnownSigners, KnownWatermark, PeerKnowledge, RecoveryAnswer, RecoveryBody};
 use crate::state_current::Resumption;
 use crate::types::{
     CertificatePin, ChainId, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis,
@@ -31,24 +31,11 @@ pub(super) struct RecoveryAnswers {
     signers: KnownSigners,
     /// How many peers must report that a machine was replaced or that a member has left.
     required_reports: usize,
-    received: BTreeMap<MemberId, PeerAnswer>,
+    received: BTreeMap<MemberId, PeerKnowledge>,
     /// The peers whose answers do not count, with the reasons.
     ignored: BTreeMap<MemberId, IgnoreReason>,
     /// The last chain with an unreadable watermark that no answer included.
     unknown_chain: Option<ChainId>,
-}
-
-/// The answer of one peer.
-struct PeerAnswer {
-    /// The peer's own incarnation.
-    incarnation: Incarnation,
-    watermarks: Vec<KnownWatermark>,
-    /// The highest incarnation that the peer has recorded of each member.
-    incarnations: BTreeMap<MemberId, Incarnation>,
-    signers: KnownSigners,
-    /// The members whose machines the peer reports as replaced, with their new certificates.
-    replaced: BTreeMap<MemberId, CertificatePin>,
-    predecessor: Option<Predecessor>,
 }
 
 /// Why a peer's answer does not count.
@@ -189,7 +176,7 @@ impl RecoveryAnswers {
     /// Whether a peer confirms a planned stop, or `None` if it has no answer that counts.
     pub(super) fn confirmation(&self, member: MemberId, resumption: Resumption) -> Option<bool> {
         let answer = self.received.get(&member).filter(|_| !self.ignored.contains_key(&member));
-        let PeerAnswer { signers, predecessor, replaced, .. } = answer?;
+        let PeerKnowledge { signers, predecessor, replaced, .. } = answer?;
 
         let has_same_holders = signers.members == self.signers.members && !signers.is_changing;
         let is_next =
@@ -201,7 +188,7 @@ impl RecoveryAnswers {
     fn have_agreed_on(&self, signers: &BTreeSet<MemberId>) -> bool {
         // An empty list does not count as agreement. It may come from a new member on an older
         // release, which reports only the chains that it serves.
-        let agrees = |(member, answer): &(&MemberId, &PeerAnswer)| {
+        let agrees = |(member, answer): &(&MemberId, &PeerKnowledge)| {
             let reported = &answer.signers;
             let is_signer = signers.is_empty() || signers.contains(member);
             reported.members == *signers && !reported.is_changing && is_signer
@@ -292,28 +279,16 @@ impl RecoveryAnswers {
             return Progress::Wait;
         }
 
-        let (incarnation, watermarks, incarnations, signers, replaced, predecessor) =
-            match answer.body {
-                RecoveryBody::Refused(later) => return self.check_own_incarnation(&[later]),
-                RecoveryBody::Given {
-                    incarnation,
-                    watermarks,
-                    incarnations,
-                    signers,
-                    replaced,
-                    predecessor,
-                } => (incarnation, watermarks, incarnations, signers, replaced, predecessor),
-            };
-        let progress = self.check_own_incarnation(&incarnations);
+        let given = match answer.body {
+            RecoveryBody::Refused(later) => return self.check_own_incarnation(&[later]),
+            RecoveryBody::Given(given) => given,
+        };
+        let progress = self.check_own_incarnation(&given.incarnations);
         if progress != Progress::Wait {
             return progress;
         }
 
-        let incarnations = incarnations.into_iter().collect();
-        self.received.insert(
-            from,
-            PeerAnswer { incarnation, watermarks, incarnations, signers, replaced, predecessor },
-        );
+        self.received.insert(from, given);
         self.ignored.remove(&from);
         self.ignore_superseded(recorded);
         self.ignore_replaced();
@@ -347,9 +322,9 @@ impl RecoveryAnswers {
 
     /// Ignores the answers of superseded processes, because their disks may be stale.
     fn ignore_superseded(&mut self, recorded: &BTreeMap<MemberId, Incarnation>) {
-        for (&member, &PeerAnswer { incarnation: reported, .. }) in &self.received {
-            let others =
-                self.received.values().filter_map(|answer| answer.incarnations.get(&member));
+        for (&member, &PeerKnowledge { incarnation: reported, .. }) in &self.received {
+            let all = self.received.values().flat_map(|answer| &answer.incarnations);
+            let others = all.filter(|(other, _)| *other == member).map(|(_, known)| known);
             if let Some(&known) =
                 others.chain(recorded.get(&member)).max().filter(|highest| **highest > reported)
             {
@@ -434,15 +409,14 @@ impl RecoveryAnswers {
     /// Every incarnation of a peer in any answer, including ignored answers.
     pub(super) fn incarnations(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
         let all = self.received.values().flat_map(|answer| &answer.incarnations);
-        all.filter(|(member, _)| **member != self.me)
-            .map(|(member, incarnation)| (*member, *incarnation))
+        all.copied().filter(|(member, _)| *member != self.me)
     }
 
-    fn counted_answers(&self) -> impl Iterator<Item = &PeerAnswer> {
+    fn counted_answers(&self) -> impl Iterator<Item = &PeerKnowledge> {
         self.counted_by_member().map(|(_, answer)| answer)
     }
 
-    fn counted_by_member(&self) -> impl Iterator<Item = (&MemberId, &PeerAnswer)> {
+    fn counted_by_member(&self) -> impl Iterator<Item = (&MemberId, &PeerKnowledge)> {
         self.received.iter().filter(|(member, _)| !self.ignored.contains_key(member))
     }
 }

@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::answers::{IgnoreReason, Progress, RecoveryAnswers};
-use crate::protocol::{KnownSigners, KnownWatermark, Predecessor, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{
+    KnownSigners, KnownWatermark, PeerKnowledge, Predecessor, RecoveryAnswer, RecoveryBody,
+};
 use crate::state_current::{PlannedStop, Resumption};
 use crate::types::{CertificatePin, ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{InactiveReason, Record};
@@ -32,14 +34,14 @@ const OWN_INCARNATION: Incarnation = incarnation(7);
 fn peer_answer(incarnations: &[(u64, u64)]) -> RecoveryAnswer {
     let incarnations =
         incarnations.iter().map(|&(member, number)| incarnation_of(member, number)).collect();
-    let body = RecoveryBody::Given {
+    let body = RecoveryBody::Given(PeerKnowledge {
         incarnation: incarnation(1),
         watermarks: Vec::new(),
         incarnations,
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
         predecessor: None,
-    };
+    });
     RecoveryAnswer { asked: OWN_INCARNATION, body }
 }
 
@@ -160,7 +162,7 @@ fn recovery_collects_every_reported_peer_incarnation() {
     recovery.add_answer(id(2), peer_answer(&[(4, 3), (3, 1), (ME, 7)]), &recorded);
     recovery.add_answer(id(3), peer_answer(&[(4, 5)]), &recorded);
     let reported: Vec<_> = recovery.incarnations().collect();
-    assert_eq!(reported, [incarnation_of(3, 1), incarnation_of(4, 3), incarnation_of(4, 5)]);
+    assert_eq!(reported, [incarnation_of(4, 3), incarnation_of(3, 1), incarnation_of(4, 5)]);
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn recovery_ignores_an_answer_from_a_replaced_cosigner() {
     let recorded = BTreeMap::new();
     let reporting_replaced = |replaced: &[u64]| {
         let mut answer = peer_answer(&[]);
-        if let RecoveryBody::Given { replaced: pins, .. } = &mut answer.body {
+        if let RecoveryBody::Given(PeerKnowledge { replaced: pins, .. }) = &mut answer.body {
             pins.extend(replaced.iter().map(|member| (id(*member), CertificatePin([9; 32]))));
         }
         answer
@@ -233,7 +235,7 @@ fn recovery_waits_for_all_peers_while_share_holders_change() {
         let same = KnownSigners { is_changing: false, ..same };
         [2, 3, 4, 5].map(|from| {
             let mut answer = peer_answer(&[]);
-            if let RecoveryBody::Given { signers, .. } = &mut answer.body {
+            if let RecoveryBody::Given(PeerKnowledge { signers, .. }) = &mut answer.body {
                 *signers = if from == 2 { reported.clone() } else { same.clone() };
             }
             recovery.add_answer(id(from), answer, &BTreeMap::new())
@@ -274,7 +276,7 @@ fn cosigner_without_a_share_does_not_trust_one_peers_signer_list() {
     let mut recovery = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
     let answers = [&[2, 9][..], &[2, 3, 4], &[2, 3, 4]].map(|members| {
         let mut answer = peer_answer(&[]);
-        if let RecoveryBody::Given { signers, .. } = &mut answer.body {
+        if let RecoveryBody::Given(PeerKnowledge { signers, .. }) = &mut answer.body {
             signers.members = members.iter().map(|member| id(*member)).collect();
         }
         answer
@@ -303,7 +305,7 @@ fn removed_cosigners_answer_counts_once_the_others_have_reshared() {
         let retired = KnownSigners { is_changing: true, ..KnownSigners::default() };
         let steps = [(2, retired), (3, changing(present))].map(|(from, reported)| {
             let mut answer = peer_answer(&[]);
-            if let RecoveryBody::Given { signers, .. } = &mut answer.body {
+            if let RecoveryBody::Given(PeerKnowledge { signers, .. }) = &mut answer.body {
                 *signers = reported;
             }
             recovery.add_answer(id(from), answer, &BTreeMap::new())
@@ -327,7 +329,7 @@ fn recovery_waits_for_signers_unknown_to_a_peer_without_a_share() {
     let reported = [known(&[], true), known(&[ME, 2, 3], true), known(&[ME, 3, 4], true)];
     let steps = (2..).zip(reported).map(|(from, reported)| {
         let mut answer = peer_answer(&[]);
-        if let RecoveryBody::Given { signers, .. } = &mut answer.body {
+        if let RecoveryBody::Given(PeerKnowledge { signers, .. }) = &mut answer.body {
             *signers = reported;
         }
         recovery.add_answer(id(from), answer, &BTreeMap::new())
@@ -343,7 +345,10 @@ fn left_out_report_counts_only_from_a_share_holder() {
     let key = KeyId::from_bytes([1; 32]);
     let reported_limit = |local_signers: &[u64], holders: &[u64], reason| {
         let mut answer = peer_answer(&[]);
-        let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
+        let RecoveryBody::Given(PeerKnowledge { watermarks, signers, .. }) = &mut answer.body
+        else {
+            panic!()
+        };
         let record = Record::never_signed(UnixMillis(0)).with_inactive_reason(Some(reason));
         watermarks.push(KnownWatermark {
             is_idle: true,
@@ -380,7 +385,8 @@ fn removed_cosigner_does_not_count_as_serving_a_chain() {
         answers.set_signers(KnownSigners::default(), required_reports);
         for (from, present) in [(2, present), (3, &[ME, 2, 3])] {
             let mut answer = peer_answer(&[]);
-            let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else {
+            let RecoveryBody::Given(PeerKnowledge { watermarks, signers, .. }) = &mut answer.body
+            else {
                 panic!()
             };
             let record = Record::never_signed(UnixMillis(0));
@@ -407,7 +413,10 @@ fn peer_without_a_share_does_not_count_as_serving_a_chain() {
         let present = present.iter().map(|member| id(*member)).collect();
         answers.set_signers(KnownSigners { present, ..KnownSigners::default() }, 1);
         let mut answer = peer_answer(&[]);
-        let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
+        let RecoveryBody::Given(PeerKnowledge { watermarks, signers, .. }) = &mut answer.body
+        else {
+            panic!()
+        };
         let record = Record::never_signed(UnixMillis(0));
         watermarks.push(KnownWatermark::from_record(chain.clone(), key, &record, 0));
         *signers = KnownSigners { is_changing: is_retired, ..KnownSigners::default() };
@@ -433,7 +442,7 @@ fn stop_is_confirmed_only_while_the_holders_are_the_same() {
 
     let confirms = |own: &KnownSigners, reported: &KnownSigners| {
         let mut answer = peer_answer(&[]);
-        if let RecoveryBody::Given { signers, predecessor, .. } = &mut answer.body {
+        if let RecoveryBody::Given(PeerKnowledge { signers, predecessor, .. }) = &mut answer.body {
             *signers = reported.clone();
             *predecessor =
                 Some(Predecessor { incarnation: incarnation(6), was_seen_running: true });

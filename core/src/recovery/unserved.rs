@@ -130,7 +130,7 @@ impl UnservedChains {
             let own = self.records.get(&id);
             let peer_reports = &reports_for(&id.0, &id.1);
             // A copy would count as checked, whatever the key's holder decides.
-            if own.is_none() && findings.cluster_recovery.is_some() && is_undecided(peer_reports) {
+            if own.is_none() && findings.latest_recovery.is_some() && is_undecided(peer_reports) {
                 continue;
             }
 
@@ -157,7 +157,7 @@ mod tests {
     use crate::watermark::InactiveReason;
     use crate::watermark::ledger::Unchecked;
 
-    const RECOVERED: Findings = Findings { cluster_recovery: Some(20), is_rolled_back: false };
+    const RECOVERED: Findings = Findings { latest_recovery: Some(20), is_rolled_back: false };
 
     #[test]
     fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {

@@ -31,8 +31,8 @@ use cosigner_core::watermark::{Record, Watermarked};
 
 use crate::log::{error, info, warn};
 use crate::protocol::{
-    self, KnownWatermark, LinkId, Message, Misbehaviour, RecoveryAnswer, RecoveryBody,
-    SignedIncarnation,
+    self, KnownWatermark, LinkId, Message, Misbehaviour, PeerKnowledge, RecoveryAnswer,
+    RecoveryBody, SignedIncarnation,
 };
 use crate::signing::engine::context::Context;
 use crate::signing::engine::io::{Effect, EngineOptions, RecoverySnapshot};
@@ -766,14 +766,14 @@ impl StateRecovery {
 
             // Not sent: the receiver derives `replaced` when it verifies the incarnations.
             let replaced = BTreeMap::new();
-            let body = RecoveryBody::Given {
+            let body = RecoveryBody::Given(PeerKnowledge {
                 incarnation,
                 watermarks,
                 incarnations,
                 signers,
                 replaced,
                 predecessor,
-            };
+            });
             cx.send_on(pending.link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
     }

@@ -3,7 +3,7 @@
 use cosigner::frost::RawCommitment;
 use cosigner::types::MemberId;
 use cosigner_engine::protocol::{
-    Declined, Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
+    Declined, Message, PeerKnowledge, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
 use cosigner_net::peer;
 
@@ -138,7 +138,9 @@ impl Attacker {
             }
             Message::RecoveryAnswer(answer) => {
                 answer.asked = incarnation(to, 1);
-                if let RecoveryBody::Given { incarnation: own, .. } = &mut answer.body {
+                if let RecoveryBody::Given(PeerKnowledge { incarnation: own, .. }) =
+                    &mut answer.body
+                {
                     *own = incarnation(id(ATTACKER), self.own);
                 }
             }

@@ -21,9 +21,9 @@ use super::cheats::assert_is_signed;
 use super::cluster::{Cluster, TestRng, chain, id, incarnation, precommit, prevote, proposal};
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, KnownWatermark, Message,
-    Misbehaviour, Outcome, Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer,
-    RecoveryBody, Report, RequestId, SessionId, SetShare, SignVerdict, Signed, SignedIncarnation,
-    Standing,
+    Misbehaviour, Outcome, Part, PeerKnowledge, RawAnswer, RawAnswerBody, RawShareRequest,
+    RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare, SignVerdict, Signed,
+    SignedIncarnation, Standing,
 };
 
 /// The member ID of the malicious cosigner.
@@ -256,14 +256,14 @@ impl Walk {
                 let record = Record::at_mark(Mark::signed(self.fields()), UnixMillis(0));
                 let watermarks = vec![KnownWatermark::from_record(chain, key, &record, 0)];
                 let incarnation = self.incarnation();
-                let body = RecoveryBody::Given {
+                let body = RecoveryBody::Given(PeerKnowledge {
                     incarnation,
                     watermarks,
                     incarnations: vec![],
                     signers: crate::protocol::KnownSigners::default(),
                     replaced: BTreeMap::new(),
                     predecessor: None,
-                };
+                });
                 Message::RecoveryAnswer(RecoveryAnswer { asked: self.incarnation(), body })
             }
             2 => Message::Standing(Standing {

@@ -13,7 +13,7 @@ use cosigner_core::types::{ClusterKey, Incarnation, MemberId, SetupHash, Thresho
 use rand_core::TryRng as _;
 
 use super::cluster::{Cluster, TestRng, chain, id, precommit, prevote};
-use crate::protocol::{Failure, KnownSigners, RecoveryBody};
+use crate::protocol::{Failure, KnownSigners, PeerKnowledge, RecoveryBody};
 use crate::signing::{ChainKey, Input, KeyCommand, SignVerdict};
 
 type Keys = BTreeMap<MemberId, Arc<ChainKey>>;
@@ -268,7 +268,8 @@ fn recovery_answers_list_previous_holders_until_the_change_settles() {
         let input = Input::Generations { key: Arc::clone(&key), others: Vec::new(), unsettled };
         cluster.input(id(2), input);
         cluster.queue_recovery_request(id(1), id(2), Incarnation { number, id: [0; 16] });
-        let RecoveryBody::Given { signers, .. } = cluster.recovery_answers_of(id(2)).remove(0).body
+        let RecoveryBody::Given(PeerKnowledge { signers, .. }) =
+            cluster.recovery_answers_of(id(2)).remove(0).body
         else {
             panic!("refused")
         };

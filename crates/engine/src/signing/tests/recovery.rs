@@ -16,7 +16,9 @@ use cosigner_core::types::{CertificatePin, Incarnation, MemberId};
 
 use super::cluster::{Cluster, chain, id, prevote};
 use super::process::clone_of;
-use crate::protocol::{AnswerBody, Failure, Message, RecoveryBody, SignedIncarnation};
+use crate::protocol::{
+    AnswerBody, Failure, Message, PeerKnowledge, RecoveryBody, SignedIncarnation,
+};
 use crate::signing::RawVerdict;
 
 /// Clusters of three and of five, with a split key and with a whole key.
@@ -127,7 +129,7 @@ fn state_recovery_takes_one_round_trip_with_all_peers_online() {
 /// not know.
 fn report_member_3_replaced(message: &mut Message, from: MemberId) {
     if let Message::RecoveryAnswer(answer) = message
-        && let RecoveryBody::Given { replaced, .. } = &mut answer.body
+        && let RecoveryBody::Given(PeerKnowledge { replaced, .. }) = &mut answer.body
         && from == id(2)
     {
         replaced.insert(id(3), CertificatePin([9; 32]));

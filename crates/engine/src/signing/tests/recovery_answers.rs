@@ -13,7 +13,8 @@ use cosigner_core::watermark::{Mark, Record};
 use super::cluster::{Cluster, START_TIME, chain, id, prevote};
 use super::process::Damage;
 use crate::protocol::{
-    Failure, KnownSigners, KnownWatermark, Message, RecoveryAnswer, RecoveryBody, SignedIncarnation,
+    Failure, KnownSigners, KnownWatermark, Message, PeerKnowledge, RecoveryAnswer, RecoveryBody,
+    SignedIncarnation,
 };
 use crate::signing::{Input, UnservedKey};
 
@@ -23,7 +24,7 @@ fn members() -> [MemberId; 3] {
 
 fn marks(answer: &RecoveryAnswer) -> Vec<Option<Mark>> {
     match &answer.body {
-        RecoveryBody::Given { watermarks, .. } => {
+        RecoveryBody::Given(PeerKnowledge { watermarks, .. }) => {
             watermarks.iter().map(|known| known.mark.clone()).collect()
         }
         RecoveryBody::Refused(signed_incarnation) => panic!("refused: {signed_incarnation:?}"),
@@ -396,7 +397,7 @@ fn watermark_survives_successive_rollbacks_of_both_signers() {
 fn recovery_answer_with_too_many_unknown_chains_is_ignored() {
     fn add_unknown_chains(answer: &mut Message, count: usize) {
         if let Message::RecoveryAnswer(answer) = answer
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             watermarks.extend((0..count).map(|number| {
                 let (chain, key) = unconfigured_chain(&format!("chain-{number}"));
@@ -435,7 +436,7 @@ fn unknown_chain_watermark_does_not_affect_served_chains() {
     let [peer_1, recovering, peer_2] = members();
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             let (chain, key) = unconfigured_chain("nobodys");
             let mark = Mark::bytes_unknown(prevote(9_000_000, 1, 6).hrs());
@@ -459,7 +460,7 @@ fn watermark_of_another_key_does_not_affect_the_served_key() {
     assert!(cluster.signs(recovering, prevote(5, 1, 6)));
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             let chain = chain();
             let key = KeyId::from_bytes([8; 32]);
@@ -483,7 +484,7 @@ fn state_recovery_adopts_the_lowest_peer_ceiling() {
     assert!(cluster.signs(recovering, prevote(5, 1, 6)));
     cluster.tamper = Some(|message, from, _| {
         if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             let ceiling = Height::new(6 + i64::from(from.get())).ok();
             watermarks.iter_mut().for_each(|watermark| watermark.ceiling = ceiling);
@@ -510,7 +511,7 @@ fn state_recovery_waits_for_all_peers_before_dropping_a_ceiling() {
     let [peer_without_ceiling, recovering, first, second] = [1, 2, 3, 4].map(id);
     cluster.tamper = Some(|message, from, _| {
         if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
             && from != id(1)
         {
             watermarks.iter_mut().for_each(|watermark| watermark.ceiling = Height::new(7).ok());
@@ -542,7 +543,8 @@ fn recovery_answer_includes_a_held_but_unserved_key() {
     let answer = |cluster: &mut Cluster, number| {
         cluster.queue_recovery_request(recovering, peer_2, Incarnation { number, id: [0; 16] });
         let mut answers = cluster.recovery_answers_of(peer_2);
-        let RecoveryBody::Given { watermarks, signers, .. } = answers.remove(0).body else {
+        let RecoveryBody::Given(PeerKnowledge { watermarks, signers, .. }) = answers.remove(0).body
+        else {
             panic!("refused")
         };
         (watermarks.into_iter().find(|known| known.chain == chain), signers)

@@ -16,7 +16,9 @@ use cosigner_core::watermark::{Mark, Record};
 
 use super::cluster::{Cluster, START_TIME, chain, id, prevote};
 use super::process::{Damage, clone_of};
-use crate::protocol::{AnswerBody, Failure, Message, RawAnswerBody, RecoveryAnswer, RecoveryBody};
+use crate::protocol::{
+    AnswerBody, Failure, Message, PeerKnowledge, RawAnswerBody, RecoveryAnswer, RecoveryBody,
+};
 use crate::signing::{Input, RawVerdict, SignVerdict};
 
 fn members() -> [MemberId; 3] {
@@ -179,7 +181,7 @@ fn unreadable_watermark_is_not_recreated_if_no_peer_has_one() {
     let [x, b, y] = members();
     cluster.tamper = Some(|message, _, _| {
         if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             watermarks.clear();
         }
@@ -259,7 +261,7 @@ fn recovery_answer_beyond_the_height_jump_limit_is_ignored() {
     cluster.tamper = Some(|message, from, _| {
         if from == id(3)
             && let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             watermarks[0].mark = Some(Mark::bytes_unknown(prevote(9_000_000, 1, 6).hrs()));
         }

@@ -8,7 +8,7 @@ use cosigner_core::types::{ChainId, KeyId, MemberId, UnixMillis};
 use cosigner_core::watermark::{Mark, Record};
 
 use super::cluster::{Cluster, chain, id, prevote};
-use crate::protocol::{KnownWatermark, Message, RecoveryBody};
+use crate::protocol::{KnownWatermark, Message, PeerKnowledge, RecoveryBody};
 
 /// Prevotes at one step. The votes for blocks 1 and 2 conflict, and must never both be signed.
 fn vote_for(block: u8) -> Fields {
@@ -46,7 +46,7 @@ fn install_forgery(cluster: &mut Cluster, forgery: usize) {
     fn falsify(message: &mut Message, from: MemberId, forgery: usize) {
         if from == id(3)
             && let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &mut answer.body
         {
             FORGERIES[forgery](watermarks);
         }

@@ -44,14 +44,14 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
         signed_incarnation(&network, 2, 2, 4),
     ];
     let answer = |incarnations| {
-        let body = RecoveryBody::Given {
+        let body = RecoveryBody::Given(cosigner_engine::protocol::PeerKnowledge {
             incarnation: incarnation(4),
             watermarks: vec![],
             incarnations,
             signers: KnownSigners::default(),
             replaced: BTreeMap::new(),
             predecessor: None,
-        };
+        });
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body })
     };
 

@@ -9,8 +9,9 @@ use cosigner_core::protocol::Predecessor;
 use cosigner_core::types::{CertificatePin, ChainId, Height, MemberId};
 use cosigner_core::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_engine::protocol::{
-    Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, Message, RecoveryAnswer,
-    RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
+    Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, Message, PeerKnowledge,
+    RecoveryAnswer, RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing,
+    UncheckedIncarnation,
 };
 use pb::known_watermark::Mark as WireMark;
 use pb::recovery_answer::Body;
@@ -66,20 +67,16 @@ fn check_lengths(signed: &pb::SignedIncarnation) -> Result<(), WireError> {
 pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer, WireError> {
     let body = match answer.body {
         RecoveryBody::Refused(signed) => Body::Refused(encode_signed_incarnation(&signed)?),
-        RecoveryBody::Given {
-            incarnation, watermarks, incarnations, signers, predecessor, ..
-        } => {
-            check_limit("known watermarks", MAX_KNOWN_WATERMARKS, watermarks.len())?;
-            check_limit("incarnations", MAX_SIGNERS, incarnations.len())?;
+        RecoveryBody::Given(given) => {
+            check_limit("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
+            check_limit("incarnations", MAX_SIGNERS, given.incarnations.len())?;
+            let incarnations = given.incarnations.iter().map(encode_signed_incarnation);
             Body::Given(pb::Given {
-                incarnation: Some(encode_incarnation(incarnation)),
-                watermarks: watermarks.into_iter().map(encode_watermark).collect(),
-                incarnations: incarnations
-                    .iter()
-                    .map(encode_signed_incarnation)
-                    .collect::<Result<_, _>>()?,
-                signers: encode_signers(&signers),
-                predecessor: predecessor.map(|predecessor| pb::Predecessor {
+                incarnation: Some(encode_incarnation(given.incarnation)),
+                watermarks: given.watermarks.into_iter().map(encode_watermark).collect(),
+                incarnations: incarnations.collect::<Result<_, _>>()?,
+                signers: encode_signers(&given.signers),
+                predecessor: given.predecessor.map(|predecessor| pb::Predecessor {
                     incarnation: Some(encode_incarnation(predecessor.incarnation)),
                     seen_running: predecessor.was_seen_running,
                 }),
@@ -105,14 +102,14 @@ pub(super) fn decode_answer(
             let watermarks = given.watermarks.into_iter().map(decode_watermark);
             let (incarnations, replaced) = reported_incarnations(given.incarnations, certificates)?;
 
-            RecoveryBody::Given {
+            RecoveryBody::Given(PeerKnowledge {
                 incarnation: decode_incarnation(given.incarnation)?,
                 watermarks: watermarks.collect::<Result<_, _>>()?,
                 incarnations,
                 signers,
                 replaced,
                 predecessor: given.predecessor.map(decode_predecessor).transpose()?,
-            }
+            })
         }
     };
 

@@ -17,8 +17,8 @@ use cosigner_core::types::{
 use cosigner_core::watermark::Denial;
 use cosigner_engine::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, CarriedExtension, Declined, Forward, Forwarded,
-    Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryBody, Report, RequestId, SessionId,
-    SetShare, ShareRequest, SignVerdict, Signed, Signer, SigningSet,
+    Part, PeerKnowledge, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryBody, Report,
+    RequestId, SessionId, SetShare, ShareRequest, SignVerdict, Signed, Signer, SigningSet,
 };
 use pb::envelope::Body;
 use proptest::prelude::*;
@@ -640,7 +640,7 @@ proptest! {
         }) {
             // The decoder derives `replaced` from the certificates, and it is never encoded.
             if let Message::RecoveryAnswer(answer) = &mut message
-                && let RecoveryBody::Given { replaced, .. } = &mut answer.body
+                && let RecoveryBody::Given(PeerKnowledge { replaced, .. }) = &mut answer.body
             {
                 replaced.clear();
             }

@@ -11,8 +11,8 @@ use cosigner_core::watermark::ledger::{
 };
 use cosigner_core::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_engine::protocol::{
-    Identity, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, RecoveryAnswer, RecoveryBody,
-    SignedIncarnation, SignedIncarnationError, Standing,
+    Identity, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, PeerKnowledge, RecoveryAnswer,
+    RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing,
 };
 
 use super::*;
@@ -84,14 +84,14 @@ fn given(watermarks: Vec<KnownWatermark>, incarnations: Vec<SignedIncarnation>) 
         ..KnownSigners::default()
     };
     let replaced = BTreeMap::new();
-    RecoveryBody::Given {
+    RecoveryBody::Given(PeerKnowledge {
         incarnation: incarnation(5),
         watermarks,
         incarnations,
         signers,
         replaced,
         predecessor: None,
-    }
+    })
 }
 
 fn every_watermark() -> Vec<KnownWatermark> {
@@ -203,7 +203,7 @@ fn decode_changed_answer(change: impl FnOnce(&mut pb::Given)) -> Result<Recovery
 
 fn decode_incarnations(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {
     match decode_changed_answer(|given| given.incarnations = incarnations) {
-        Ok(RecoveryBody::Given { incarnations, .. }) => incarnations,
+        Ok(RecoveryBody::Given(PeerKnowledge { incarnations, .. })) => incarnations,
         other => panic!("expected Given, got {other:?}"),
     }
 }
@@ -263,18 +263,21 @@ fn incarnation_with_an_unknown_certificate_marks_the_member_as_replaced() {
         SignedIncarnation::sign(identity, id(member), incarnation(4)).unwrap()
     };
     let incarnations = vec![signed(2, &new), signed(1, &IDENTITIES[0])];
-    let body = RecoveryBody::Given {
+    let body = RecoveryBody::Given(PeerKnowledge {
         incarnation: incarnation(5),
         watermarks: Vec::new(),
         incarnations: incarnations.clone(),
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
         predecessor: None,
-    };
+    });
 
     let sent = encode(Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body }));
     let Ok(Message::RecoveryAnswer(answer)) = decode(sent.unwrap().0) else { panic!("refused") };
-    let RecoveryBody::Given { incarnations: known, replaced, .. } = answer.body else { panic!() };
+    let RecoveryBody::Given(PeerKnowledge { incarnations: known, replaced, .. }) = answer.body
+    else {
+        panic!()
+    };
     assert_eq!((known.as_slice(), replaced), (&incarnations[1..], [(id(2), new.pin())].into()));
 }
 

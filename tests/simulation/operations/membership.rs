@@ -144,12 +144,14 @@ impl Operator {
             return false;
         };
         self.unfinished = Some(ApprovedChange { change, waiting });
-        self.continue_change().await
+        // Some operators turn to other procedures while a change is waiting for a retry.
+        let attempts = self.rng.pick(&[1, MAX_ATTEMPTS, MAX_ATTEMPTS]);
+        self.continue_change(attempts).await
     }
 
     pub(super) async fn finish_or_withdraw(&mut self) {
         let Some(ApprovedChange { change, .. }) = self.unfinished.clone() else { return };
-        let is_complete = self.continue_change().await;
+        let is_complete = self.continue_change(MAX_ATTEMPTS).await;
         self.count("continue a membership change", is_complete).await;
 
         if self.unfinished.take().is_some() {
@@ -157,9 +159,9 @@ impl Operator {
         }
     }
 
-    async fn continue_change(&mut self) -> bool {
+    async fn continue_change(&mut self, attempts: usize) -> bool {
         let approved = self.unfinished.clone().unwrap();
-        for _ in 0..MAX_ATTEMPTS {
+        for _ in 0..attempts {
             self.wait_until(World::are_all_running).await;
             if self.attempt_change(&approved).await.is_some() {
                 self.unfinished = None;

@@ -53,6 +53,8 @@ pub struct AdoptedRecords {
     pub served: Vec<(ChainId, Transition)>,
     /// The records of all other chains.
     pub unserved: Vec<(ChainId, KeyId, Transition)>,
+    /// Whether the records have lost their undecided approvals, if they had any.
+    pub may_be_stale: bool,
 }
 
 /// What a recovery has found out about all records of a disk.
@@ -60,7 +62,7 @@ pub struct AdoptedRecords {
 pub(crate) struct Findings {
     /// The ID of the latest cluster recovery.
     latest_recovery: Option<u64>,
-    is_rolled_back: bool,
+    may_be_stale: bool,
 }
 
 impl Findings {
@@ -72,7 +74,7 @@ impl Findings {
         now: UnixMillis,
     ) -> Option<Record> {
         let own = confirm(own, self.latest_recovery, reports, now).or_else(|| own.cloned())?;
-        Some(if self.is_rolled_back { own.without_undecided_approvals() } else { own })
+        Some(if self.may_be_stale { own.without_undecided_approvals() } else { own })
     }
 }
 
@@ -125,7 +127,7 @@ impl Recovery {
     /// incarnation is stale, even if its operator has vouched for it.
     pub const fn retry_plan(&self) -> RecoveryPlan {
         let mut plan = self.plan;
-        plan.is_rolled_back = true;
+        plan.continues = None;
         plan.is_operator_trusted = false;
         plan.resumption = None;
         plan
@@ -255,7 +257,10 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max().or(self.cluster_recovery);
-        let found = Findings { latest_recovery: latest, is_rolled_back: self.plan.is_rolled_back };
+        // Fewer answers suffice only if the confirmers or the operator vouch for the disk.
+        let is_contradicted = |previous| !is_incomplete && answers.contradicts(previous);
+        let may_be_stale = self.plan.continues.is_none_or(is_contradicted);
+        let found = Findings { latest_recovery: latest, may_be_stale };
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
@@ -276,7 +281,8 @@ impl Recovery {
             .iter()
             .map(|(chain, _)| (chain.clone(), participant.last_write(chain)))
             .collect();
-        Ok(AdoptedRecords { adoption: Adoption { writing, is_storing: true }, served, unserved })
+        let adoption = Adoption { writing, is_storing: true };
+        Ok(AdoptedRecords { adoption, served, unserved, may_be_stale })
     }
 
     /// The minimum number of answers.

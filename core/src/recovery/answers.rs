@@ -184,6 +184,13 @@ impl RecoveryAnswers {
         Some(has_same_holders && replaced.is_empty() && is_next)
     }
 
+    /// Whether a peer has recorded another incarnation than `previous` before the one that asks.
+    /// Either this disk has missed a start, or its previous start has not reached that peer.
+    pub(super) fn contradicts(&self, previous: Incarnation) -> bool {
+        let mut reported = self.counted_answers().filter_map(|answer| answer.predecessor);
+        reported.any(|predecessor| predecessor.incarnation != previous)
+    }
+
     /// Whether enough peers have reported exactly these signers, with no change in progress.
     fn have_agreed_on(&self, signers: &BTreeSet<MemberId>) -> bool {
         // An empty list does not count as agreement. It may come from a new member on an older

@@ -77,6 +77,26 @@ fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
 }
 
 #[test]
+fn disk_that_is_known_to_be_stale_continues_no_incarnation() {
+    let incarnation = Incarnation { number: 7, id: [0; 16] };
+    let plan = |has_recorded_rollback| {
+        let disk = DiskAtStart {
+            incarnation: Some(incarnation),
+            has_recorded_rollback,
+            ..DiskAtStart::default()
+        };
+        let Start::StateRecovery(plan) = disk.start(&three_holders()) else { panic!("proven") };
+        plan
+    };
+
+    assert_eq!(plan(false).continues, Some(incarnation));
+    assert_eq!(plan(true).continues, None);
+
+    let recovery = crate::recovery::Recovery::new(MemberId::FIRST, plan(false), incarnation);
+    assert_eq!(recovery.retry_plan().continues, None, "a peer knows a later incarnation");
+}
+
+#[test]
 fn operator_override_requires_its_boot_record() {
     assert_eq!(start(|disk| disk.is_vouched_for = true), "recovers without waiting");
     assert_eq!(start(|disk| (disk.is_vouched_for, disk.current) = (true, None)), "recovers");

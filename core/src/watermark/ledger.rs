@@ -96,6 +96,11 @@ impl Ledger {
         has_valid_ceilings && self.pauses.is_bounded() && self.handovers.is_bounded()
     }
 
+    /// Whether this cosigner has approved a lifting that too few peers are known to have joined.
+    pub const fn is_undecided(&self) -> bool {
+        self.pauses.is_undecided() || self.handovers.is_undecided()
+    }
+
     /// Whether the key is inactive only until peers confirm a lifting.
     pub fn is_awaiting_activation(&self) -> bool {
         !self.is_dropped && self.inactive_since().is_some_and(|it| it <= self.handovers.approved)
@@ -207,18 +212,18 @@ impl Record {
         ledger.is_removed() && (is_after_staging || !self.is_staged())
     }
 
-    /// The record of a stale disk, without the approvals that have not led to a lifting. The
-    /// cosigner may have run without them since, and reported a stop as final.
+    /// The record of a disk that may be stale, without the approvals that have not led to a lifting.
+    /// The cosigner may have run without them since, and reported a stop as final.
     pub(crate) fn without_undecided_approvals(self) -> Self {
         let mut ledger = self.ledger();
-        let Ledger { pauses, handovers, .. } = &ledger;
-        if !pauses.is_undecided() && !handovers.is_undecided() {
+        if !ledger.is_undecided() {
             return self;
         }
 
         // An approval ends a stop that is only local, such as staging, so that stop returns too.
-        if handovers.is_undecided() && ledger.inactive_since() < Some(handovers.approved) {
-            ledger.left_out = Some(handovers.approved);
+        let approved = Some(ledger.handovers.approved);
+        if ledger.handovers.is_undecided() && ledger.inactive_since() < approved {
+            ledger.left_out = approved;
         }
         ledger.pauses.approved = ledger.pauses.lifted;
         ledger.handovers.approved = ledger.handovers.lifted;

@@ -1483,23 +1483,39 @@ fn approvals_that_exist_only_in_images_do_not_lift_a_handover() {
     }
     start_and_recover(&mut cluster, &[1, 2, 3]);
 
-    // The boot record shows that the image of 2 is stale, and only the peers show that of 3.
-    for (id, is_rebooted) in [(2, false), (3, true)] {
+    for id in [2, 3] {
         cluster.terminate(id);
-        let images = ["before", "approved"].map(|it| cluster.directory().join(format!("{it}{id}")));
-        disk::copy(cluster.home(id), &images[0]);
+        let [before, approved] =
+            ["before", "approved"].map(|name| cluster.directory().join(format!("{name}-{id}")));
+        disk::copy(cluster.home(id), &before);
         run_state_ok(&cluster, id, &["raise", "--height", "20"]);
-        disk::copy(cluster.home(id), &images[1]);
 
-        for image in images {
-            disk::copy(&image, cluster.home(id));
-            if is_rebooted {
-                cluster.reboot(id);
-            }
-            start_and_recover(&mut cluster, &[id]);
+        // A start that reaches nobody lets this image catch up with the incarnation that the peers
+        // will know. After a reboot, only its random ID then shows that the image is stale.
+        let is_hidden = id == 3;
+        if is_hidden {
+            stop_all(&mut cluster);
+            cluster.start(id);
+            cluster.wait_recovery_blocked_on(id, &[1, 2]);
             cluster.terminate(id);
         }
+        disk::copy(cluster.home(id), &approved);
+
+        disk::copy(&before, cluster.home(id));
+        cluster.reboot(id);
+        start_and_recover(&mut cluster, if is_hidden { &[1, 2, 3] } else { &[2] });
+
+        cluster.terminate(id);
+        disk::copy(&approved, cluster.home(id));
+        if is_hidden {
+            cluster.reboot(id);
+        } else {
+            let output = run_state_ok(&cluster, id, &["raise", "--height", "21"]);
+            assert!(output.contains("start this cosigner once"), "{output}");
+        }
         start_and_recover(&mut cluster, &[id]);
+        let has_warned = || cluster.log(id).contains("no longer count");
+        wait::until(TIMEOUT, || cluster.log(id), has_warned);
     }
 
     // The key needs two new approvals.

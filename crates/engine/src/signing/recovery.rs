@@ -107,6 +107,9 @@ const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the oth
     disagree about which cosigners hold shares; if it has left the cluster, never start it, but \
     replace the cosigner that is waiting for it";
 
+const DROPPED_APPROVALS: &str = "this disk may have been restored, so its approvals to activate or \
+    resume a key no longer count. If a key stays stopped and no other signer has it, repeat the command";
+
 /// An answer to a peer's recovery request. It is held back until everything that it reports is on
 /// disk.
 struct PendingAnswer {
@@ -556,11 +559,11 @@ impl StateRecovery {
     /// Merges the answers into the local state, and requests the writes that make it durable.
     fn adopt(&mut self, cx: &mut Context) {
         let Phase::Asking(recovery) = &mut self.phase else { return };
-        let AdoptedRecords { adoption, served, unserved } = match recovery.adopt(
-            &mut cx.participant,
-            &mut self.unserved,
-            cx.wall,
-        ) {
+        let mut records = cx.keys.keys().filter_map(|chain| cx.participant.record(chain));
+        let has_approvals = records.any(|record| record.ledger().is_undecided());
+
+        let adopted = recovery.adopt(&mut cx.participant, &mut self.unserved, cx.wall);
+        let AdoptedRecords { adoption, served, unserved, may_be_stale } = match adopted {
             Ok(adopted) => adopted,
             Err(AdoptError::TooFewAnswers) => return,
             Err(AdoptError::UnknownToAll(chain)) => {
@@ -573,6 +576,9 @@ impl StateRecovery {
         let counted = recovery.counted();
         if !counted.is_empty() {
             info!("{} answered; applying the reported state", name_members(&counted));
+        }
+        if may_be_stale && has_approvals {
+            warn!("{DROPPED_APPROVALS}");
         }
         cx.effects.extend(
             served.into_iter().map(|(chain, transition)| Effect::Write { chain, transition }),

@@ -9,14 +9,18 @@ use crate::addition::Arrival;
 use crate::directory::Home;
 use crate::failure::Failure;
 use crate::load::{LoadError, LockedState};
-use crate::rollback::StoppedDisk;
+use crate::rollback::{DiskVerdict, StoppedDisk};
 
 const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record of this \
      cosigner's last start. If the cosigner runs in a container with a mount for the boot record, \
      give this command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before \
      this command is accepted as current until the machine reboots.";
 
-/// Opens the disk for writing, and warns if the boot record of the last start cannot be found.
+const ROLLED_BACK_WARNING: &str = "cosigner: this disk was rolled back. To activate a key or lift a \
+     ceiling, start this cosigner once and then repeat the command, because that start undoes both.";
+
+/// Opens the disk for writing, and warns if the boot record of the last start cannot be found, or
+/// if the next start will drop an approval.
 pub(crate) fn open_disk<'t>(
     home: &'t Home,
     locked: &'t LockedState,
@@ -25,6 +29,9 @@ pub(crate) fn open_disk<'t>(
     let disk = StoppedDisk::open(home, locked)?;
     if disk.misses_boot_record() {
         note(format_args!("{MISSING_BOOT_RECORD_WARNING}"));
+    }
+    if locked.incarnations.is_some() && matches!(disk.verdict(), DiskVerdict::RolledBack(_)) {
+        note(format_args!("{ROLLED_BACK_WARNING}"));
     }
     Ok(disk)
 }

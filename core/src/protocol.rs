@@ -50,15 +50,7 @@ pub struct RawShareRequest {
 }
 
 /// A cosigner's answer to one [`RawShareRequest`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RawAnswer {
-    /// The signing session.
-    pub session: SessionId,
-    /// The signing sets that this answers.
-    pub sets: Vec<u32>,
-    /// The shares, or the reason why there are none.
-    pub body: RawAnswerBody,
-}
+pub type RawAnswer = Answer<RawAnswerBody>;
 
 /// The shares over raw bytes, or why there are none.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,13 +154,13 @@ pub struct Signer {
 
 /// A cosigner's answer to one request for shares or an approval.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct Answer<B = AnswerBody> {
     /// The signing session.
     pub session: SessionId,
     /// The signing sets that this answers. Empty for a request for an approval.
     pub sets: Vec<u32>,
     /// The shares or the approval, or the reason why there is none.
-    pub body: AnswerBody,
+    pub body: B,
 }
 
 /// The shares or the approval, or why there is none.

@@ -108,19 +108,10 @@ pub fn plan_stop(
 }
 
 impl Recovery {
-    /// Starts a recovery for this cosigner's new incarnation.
-    pub fn new(me: MemberId, plan: RecoveryPlan, incarnation: Incarnation) -> Self {
-        Self {
-            answers: RecoveryAnswers::new(me, plan.needed, incarnation),
-            plan,
-            cluster_recovery: None,
-        }
-    }
-
-    /// Names the cluster recovery that the disk shows. A trusted disk may get no answer that does.
-    #[must_use]
-    pub fn after_cluster_recovery(self, id: Option<u64>) -> Self {
-        Self { cluster_recovery: id, ..self }
+    /// Starts a recovery for this cosigner's new incarnation. `latest` is the cluster recovery that
+    /// the disk shows, because a trusted disk may get no answer that does.
+    pub fn new(me: MemberId, plan: RecoveryPlan, own: Incarnation, latest: Option<u64>) -> Self {
+        Self { answers: RecoveryAnswers::new(me, plan.needed, own), plan, cluster_recovery: latest }
     }
 
     /// The plan for the next attempt after [`Progress::BeginAbove`]. A disk that has lost an
@@ -143,13 +134,10 @@ impl Recovery {
         unserved: &UnservedChains,
         now: UnixMillis,
     ) -> Option<Progress> {
+        let reject_jump = |reported| reject_height_jump(participant, unserved, reported, now);
         if let RecoveryBody::Given(PeerKnowledge { watermarks, .. }) = &answer.body
-            && let Some(reason) =
-                reject_too_many_chains(participant, unserved, watermarks).or_else(|| {
-                    watermarks.iter().find_map(|watermark| {
-                        reject_height_jump(participant, unserved, watermark, now)
-                    })
-                })
+            && let Some(reason) = reject_too_many_chains(participant, unserved, watermarks)
+                .or_else(|| watermarks.iter().find_map(reject_jump))
         {
             self.answers.ignore(from, reason);
             return None;

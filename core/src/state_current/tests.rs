@@ -92,7 +92,7 @@ fn disk_that_is_known_to_be_stale_continues_no_incarnation() {
     assert_eq!(plan(false).continues, Some(incarnation));
     assert_eq!(plan(true).continues, None);
 
-    let recovery = crate::recovery::Recovery::new(MemberId::FIRST, plan(false), incarnation);
+    let recovery = crate::recovery::Recovery::new(MemberId::FIRST, plan(false), incarnation, None);
     assert_eq!(recovery.retry_plan().continues, None, "a peer knows a later incarnation");
 }
 

@@ -62,7 +62,7 @@ use observations::ChainObservations;
 use seen::{PeersAhead, Sightings};
 
 /// How long one call may keep retrying after transient errors.
-const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The RPC of one chain, and the results of its check.
 pub(crate) struct WatchedChain {
@@ -100,19 +100,6 @@ pub(crate) struct WatchedChain {
 impl WatchedChain {
     /// `record` is `None` if the watermark file cannot be read.
     pub(crate) fn new(
-        settings: &ChainSettings,
-        key: &PublicKey,
-        record: Option<&Record>,
-        home: &Home,
-        history: &History,
-        events: &UnboundedSender<EngineEvent>,
-    ) -> Result<Arc<Self>, String> {
-        let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &settings.id, key);
-        let reader = settings.rpc.as_ref().map(reader).transpose()?;
-        Self::with_reader(reader, settings, key, record, home, history, events)
-    }
-
-    fn with_reader(
         reader: Option<ChainReader>,
         settings: &ChainSettings,
         key: &PublicKey,

@@ -18,9 +18,10 @@ use cosigner_home::config::{Bech32Prefix, ChainSettings, GiveUp, KeySource};
 use cosigner_home::load::{LoadedChain, LoadedKey};
 use cosigner_home::rollback::Watermarks;
 use cosigner_monitor::SharedDurations;
+use cosigner_net::rpc::ChainReader;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::chain_check::WatchedChain;
+use crate::chain_check::{RPC_RETRY_TIMEOUT, WatchedChain};
 use crate::clock::now;
 use crate::error::DaemonError;
 use crate::runtime::event;
@@ -116,15 +117,13 @@ impl ChainParts {
             KeySource::Whole(source) => source.name(),
         };
         let writes = SharedDurations::default();
-        let watched = WatchedChain::new(
-            &settings,
-            &public_key,
-            record.as_ref(),
-            &self.home,
-            &self.history,
-            events,
-        )
-        .map_err(|reason| DaemonError::System(std::io::Error::other(reason)))?;
+        let failed = |reason: String| DaemonError::System(std::io::Error::other(reason));
+        let reader = |urls| ChainReader::new(urls, RPC_RETRY_TIMEOUT, &chain, &public_key);
+        let reader = settings.rpc.as_ref().map(reader).transpose().map_err(failed)?;
+        let (stored, home, history) = (record.as_ref(), &self.home, &self.history);
+        let watched =
+            WatchedChain::new(reader, &settings, &public_key, stored, home, history, events)
+                .map_err(failed)?;
         let facts = KeyFacts {
             settings: settings.cluster_wide_settings(),
             watched: Arc::clone(&watched),

@@ -135,8 +135,8 @@ impl StateRecovery {
             Start::StateCurrent(_) => (Phase::StateCurrent, 0, false, None),
             Start::StateRecovery(plan) => {
                 let stop_waiting_at = plan.is_operator_trusted().then(|| now + ANSWER_TIMEOUT);
-                let recovery = Recovery::new(options.me, plan, signed_incarnation.incarnation())
-                    .after_cluster_recovery(options.cluster_recovery);
+                let own = signed_incarnation.incarnation();
+                let recovery = Recovery::new(options.me, plan, own, options.cluster_recovery);
                 let needed = recovery.needed();
                 (Phase::Asking(Box::new(recovery)), needed, plan.is_lost(), stop_waiting_at)
             }
@@ -546,8 +546,7 @@ impl StateRecovery {
         cx.participant.begin_recovery(plan);
         cx.coordinator.record_standing(cx.me, incarnation, false);
         self.signed_incarnation = signed;
-        let recovery =
-            Recovery::new(cx.me, plan, incarnation).after_cluster_recovery(self.cluster_recovery);
+        let recovery = Recovery::new(cx.me, plan, incarnation, self.cluster_recovery);
         self.phase = Phase::Asking(Box::new(recovery));
 
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();

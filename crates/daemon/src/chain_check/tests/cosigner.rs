@@ -74,8 +74,7 @@ impl Cosigner {
         let reader = settings.rpc.as_ref().map(|urls| nodes.reader(urls));
         let key = public_key();
         let watched =
-            WatchedChain::with_reader(reader, &settings, &key, record, home, &history, &engine)
-                .unwrap();
+            WatchedChain::new(reader, &settings, &key, record, home, &history, &engine).unwrap();
 
         let peers = PeerCaller { me, channels: Some(transport), events: engine };
         let checker = Arc::new(ChainChecker::new([Arc::clone(&watched)].into_iter(), &peers));

@@ -44,7 +44,7 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
         signed_incarnation(&network, 2, 2, 4),
     ];
     let answer = |incarnations| {
-        let body = RecoveryBody::Given(cosigner_engine::protocol::PeerKnowledge {
+        let body = RecoveryBody::Given(PeerKnowledge {
             incarnation: incarnation(4),
             watermarks: vec![],
             incarnations,

@@ -213,18 +213,14 @@ impl Record {
     }
 
     /// The record of a disk that may be stale, without the approvals that have not led to a lifting.
-    /// The cosigner may have run without them since, and reported a stop as final.
+    /// The cosigner may have run without them since, and reported a stop as final. If an approval
+    /// has ended a stop that was only local, the merge restores it as it does for any active image.
     pub(crate) fn without_undecided_approvals(self) -> Self {
         let mut ledger = self.ledger();
         if !ledger.is_undecided() {
             return self;
         }
 
-        // An approval ends a stop that is only local, such as staging, so that stop returns too.
-        let approved = Some(ledger.handovers.approved);
-        if ledger.handovers.is_undecided() && ledger.inactive_since() < approved {
-            ledger.left_out = approved;
-        }
         ledger.pauses.approved = ledger.pauses.lifted;
         ledger.handovers.approved = ledger.handovers.lifted;
         ledger.applied_to(self)

@@ -92,6 +92,12 @@ impl Cluster {
         self
     }
 
+    /// The fewest peers that complete a cosigner's state recovery.
+    fn peers_needed_by(&self, at: usize) -> Vec<usize> {
+        let n = self.records.len();
+        (1..=Threshold::in_every_set(n)).map(|distance| (at + distance) % n).collect()
+    }
+
     /// The cosigners that would sign any later height.
     fn signers(&self) -> Vec<usize> {
         (0..self.records.len()).filter(|at| self.records[*at].state() == KeyState::Active).collect()
@@ -155,12 +161,35 @@ fn approvals_on_stale_disks_lift_nothing_until_they_are_repeated() {
 }
 
 #[test]
-fn stale_disk_that_has_activated_a_key_alone_is_inactive_again() {
-    let mut cluster = Cluster::new(2, 3);
-    cluster.records.fill(Record::staged(NOW));
-    let image = cluster.run(&[0], raise(20)).records[0].clone();
-    assert!(image.state().is_active());
-    assert!(!image.without_undecided_approvals().state().is_active());
+fn approvals_on_stale_disks_do_not_activate_a_staged_key() {
+    for (t, n) in [(2, 2), (2, 3), (3, 4), (3, 5), (4, 6)] {
+        let mut cluster = Cluster::new(t, n);
+        cluster.records.fill(Record::staged(NOW));
+        let all = Vec::from_iter(0..usize::from(n));
+        let staged = Record::staged(NOW);
+        let image = transition(Some(&staged), raise(20), NOW).unwrap().record().clone();
+
+        for at in 0..all.len() {
+            let answering = cluster.peers_needed_by(at);
+            cluster.restore(at, Some(&image.clone().without_undecided_approvals()), &answering);
+            assert_eq!(cluster.signers(), NONE, "{t} of {n}, cosigner {at}");
+            assert_eq!(cluster.connect(&all).signers(), NONE, "{t} of {n}, cosigner {at}");
+        }
+    }
+}
+
+/// A disk is also doubted after a start that has reached no peer.
+#[test]
+fn signing_key_survives_the_loss_of_an_old_approval() {
+    for (t, n) in [(2, 2), (2, 3), (3, 4)] {
+        let mut cluster = Cluster::new(t, n);
+        let online = Vec::from_iter(0..usize::from(t));
+        let image = cluster.run(&[0], EXPORT).run(&[0], raise(6)).records[0].clone();
+        assert!(image.ledger().is_undecided());
+
+        cluster.restore(0, Some(&image.without_undecided_approvals()), &online).connect(&online);
+        assert_eq!(cluster.signers().len(), usize::from(n), "{t} of {n}");
+    }
 }
 
 #[test]

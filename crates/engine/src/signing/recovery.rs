@@ -107,8 +107,9 @@ const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the oth
     disagree about which cosigners hold shares; if it has left the cluster, never start it, but \
     replace the cosigner that is waiting for it";
 
-const DROPPED_APPROVALS: &str = "this disk may have been restored, so its approvals to activate or \
-    resume a key no longer count. If a key stays stopped and no other signer has it, repeat the command";
+const DROPPED_APPROVALS: &str = "this disk's approvals to activate or resume the key no longer count, \
+    because it was restored, or a peer has missed its last start. If the key stays stopped and no other \
+    signer has it, repeat the command";
 
 /// An answer to a peer's recovery request. It is held back until everything that it reports is on
 /// disk.
@@ -558,8 +559,9 @@ impl StateRecovery {
     /// Merges the answers into the local state, and requests the writes that make it durable.
     fn adopt(&mut self, cx: &mut Context) {
         let Phase::Asking(recovery) = &mut self.phase else { return };
-        let mut records = cx.keys.keys().filter_map(|chain| cx.participant.record(chain));
-        let has_approvals = records.any(|record| record.ledger().is_undecided());
+        let (mut approved, _) = cx.participant.watermarks_to_report();
+        approved.extend(self.unserved.watermarks());
+        approved.retain(|known| known.ledger.as_ref().is_some_and(|ledger| ledger.is_undecided()));
 
         let adopted = recovery.adopt(&mut cx.participant, &mut self.unserved, cx.wall);
         let AdoptedRecords { adoption, served, unserved, may_be_stale } = match adopted {
@@ -576,8 +578,8 @@ impl StateRecovery {
         if !counted.is_empty() {
             info!("{} answered; applying the reported state", name_members(&counted));
         }
-        if may_be_stale && has_approvals {
-            warn!("{DROPPED_APPROVALS}");
+        for KnownWatermark { chain, .. } in approved.iter().filter(|_| may_be_stale) {
+            warn!(%chain, "{DROPPED_APPROVALS}");
         }
         cx.effects.extend(
             served.into_iter().map(|(chain, transition)| Effect::Write { chain, transition }),

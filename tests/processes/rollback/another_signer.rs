@@ -1473,7 +1473,7 @@ fn one_handed_over_cosigner_does_not_stop_a_reactivated_chain() {
     assert_refuses(&cluster, &mut mock_node, 23, 1);
 }
 
-/// Each approval is undone by a restore before its cosigner starts, so no peer hears of it.
+/// Each approval is undone by a restore before any peer hears of it.
 #[test]
 fn approvals_that_exist_only_in_images_do_not_lift_a_handover() {
     let (mut cluster, mut mock_node) = start_cluster(ClusterSpec::new(2, 3));

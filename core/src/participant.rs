@@ -35,6 +35,7 @@ use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
 use crate::protocol::{CarriedExtension, Failure, KnownSigners, Part, ShareRequest, SigningSet};
 use crate::provenance::{Agreements, Hold};
+use crate::recovery::IncarnationLogs;
 use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, quorums_intersect,
@@ -99,6 +100,7 @@ pub struct Participant {
     computing: HashMap<(Caller, ChainId), usize>,
     chains: BTreeMap<ChainId, ChainState>,
     predecessors: predecessors::Predecessors,
+    logs: IncarnationLogs,
 }
 
 /// An admitted share request: the record to write before any share leaves, and the shares to
@@ -185,6 +187,7 @@ impl Participant {
         let chains = chains.into_iter().map(chain_state).collect();
         Self {
             predecessors: predecessors::Predecessors::default(),
+            logs: IncarnationLogs::new(),
             me,
             incarnation,
             incarnations,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::bls::SignatureShare;
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Extension, Fields, RawMessage};
+use crate::recovery::IncarnationLogs;
 use crate::types::{
     CertificatePin, ChainId, Height, Incarnation, KeyId, MemberId, SetupHash, UnixMillis,
 };
@@ -283,6 +284,8 @@ pub struct PeerKnowledge<I = (MemberId, Incarnation)> {
     pub replaced: BTreeMap<MemberId, CertificatePin>,
     /// `None` if the sender cannot tell, or is an older release.
     pub predecessor: Option<Predecessor>,
+    /// Includes the sender's log of itself. Empty if that is an older release.
+    pub logs: IncarnationLogs,
 }
 
 /// The incarnation that a peer had recorded for a cosigner directly before the one that is asking.
@@ -306,6 +309,7 @@ impl<I> RecoveryAnswer<I> {
                 signers: given.signers,
                 replaced: given.replaced,
                 predecessor: given.predecessor,
+                logs: given.logs,
             }),
         };
         RecoveryAnswer { asked: self.asked, body }

@@ -12,6 +12,7 @@
 //! detect one that is too low.
 //!
 //! - `answers` decides whose answers are needed.
+//! - `incarnation_log` shows whether a disk has missed a start.
 //! - `unserved` tracks and reports the chains that this cosigner does not sign for.
 //!
 //! [incarnation]: crate::types::Incarnation
@@ -20,6 +21,7 @@
 mod answers;
 #[cfg(test)]
 mod answers_tests;
+mod incarnation_log;
 mod unserved;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +34,7 @@ use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Mark, Record, Reports, Transition};
 use answers::RecoveryAnswers;
 pub use answers::{IgnoreReason, Progress};
+pub use incarnation_log::{IncarnationLog, IncarnationLogs, entries};
 pub use unserved::{UnservedChains, UnservedKey, UnservedWatermark};
 
 /// The maximum number of chains and keys in one answer that this cosigner does not know. Even from
@@ -54,7 +57,7 @@ pub struct AdoptedRecords {
     /// The records of all other chains.
     pub unserved: Vec<(ChainId, KeyId, Transition)>,
     /// Whether the records have lost their undecided approvals, if they had any.
-    pub may_be_stale: bool,
+    pub is_stale: bool,
 }
 
 /// What a recovery has found out about all records of a disk.
@@ -62,7 +65,7 @@ pub struct AdoptedRecords {
 pub(crate) struct Findings {
     /// The ID of the latest cluster recovery.
     latest_recovery: Option<u64>,
-    may_be_stale: bool,
+    is_stale: bool,
 }
 
 impl Findings {
@@ -74,7 +77,7 @@ impl Findings {
         now: UnixMillis,
     ) -> Option<Record> {
         let own = confirm(own, self.latest_recovery, reports, now).or_else(|| own.cloned())?;
-        Some(if self.may_be_stale { own.without_undecided_approvals() } else { own })
+        Some(if self.is_stale { own.without_undecided_approvals() } else { own })
     }
 }
 
@@ -118,7 +121,7 @@ impl Recovery {
     /// incarnation is stale, even if its operator has vouched for it.
     pub const fn retry_plan(&self) -> RecoveryPlan {
         let mut plan = self.plan;
-        plan.continues = None;
+        plan.is_rolled_back = true;
         plan.is_operator_trusted = false;
         plan.resumption = None;
         plan
@@ -221,6 +224,7 @@ impl Recovery {
             return Err(AdoptError::TooFewAnswers);
         }
 
+        let has_missed_a_start = self.answers.find_stale_disks(participant.logs());
         let answers = &self.answers;
         let reports = |chain: &ChainId, key: &_| answers.reports_for(chain, key, now);
 
@@ -245,10 +249,8 @@ impl Recovery {
             latest_recovery(records, participant.required_limit_reports())
         };
         let latest = reported.iter().filter_map(recovery_in).max().or(self.cluster_recovery);
-        // Fewer answers suffice only if the confirmers or the operator vouch for the disk.
-        let is_contradicted = |previous| !is_incomplete && answers.contradicts(previous);
-        let may_be_stale = self.plan.continues.is_none_or(is_contradicted);
-        let found = Findings { latest_recovery: latest, may_be_stale };
+        let is_stale = self.plan.is_rolled_back || has_missed_a_start;
+        let found = Findings { latest_recovery: latest, is_stale };
 
         let keys = participant.keys().into_iter();
         let merged = |(chain, key)| {
@@ -264,13 +266,18 @@ impl Recovery {
         for (member, incarnation) in answers.incarnations() {
             participant.record_incarnation(member, incarnation);
         }
+        participant.merge_logs(answers.logged());
+        // The operator's word is not enough, because the peers may never hear of this incarnation.
+        if !is_incomplete || is_confirmed {
+            participant.restart_own_log();
+        }
 
         let writing = served
             .iter()
             .map(|(chain, _)| (chain.clone(), participant.last_write(chain)))
             .collect();
         let adoption = Adoption { writing, is_storing: true };
-        Ok(AdoptedRecords { adoption, served, unserved, may_be_stale })
+        Ok(AdoptedRecords { adoption, served, unserved, is_stale })
     }
 
     /// The minimum number of answers.

@@ -22,7 +22,7 @@ mod waiting_record;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::ChainKey;
-use crate::types::{ChainId, Incarnation, KeyId, MemberId, Threshold};
+use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, file_name};
 
 pub use standalone::{StandaloneDisk, WriteCounts};
@@ -99,8 +99,7 @@ pub struct RecoveryPlan {
     /// The minimum number of peers that must answer.
     pub(crate) needed: usize,
     is_lost: bool,
-    /// The incarnation that the disk held at this start. `None` if the disk is known to be stale.
-    pub(crate) continues: Option<Incarnation>,
+    pub(crate) is_rolled_back: bool,
     pub(crate) is_operator_trusted: bool,
     pub(crate) resumption: Option<Resumption>,
 }
@@ -174,8 +173,6 @@ pub struct DiskAtStart<'a> {
     /// without proof, by a command that writes to the disk, and by a later process that uses
     /// another location.
     pub tag: Option<Tag>,
-    /// The incarnation of the previous start.
-    pub incarnation: Option<Incarnation>,
     /// The sequence number of each watermark file that can be read, and of the [`INCARNATIONS`].
     pub writes: BTreeMap<String, u64>,
     /// The state was recreated, or the watermark of a served chain cannot be read.
@@ -240,7 +237,7 @@ impl DiskAtStart<'_> {
         Start::StateRecovery(RecoveryPlan {
             needed: holders.answers_needed(self.is_replacement),
             is_lost,
-            continues: self.incarnation.filter(|_| !matches!(verdict, DiskVerdict::RolledBack(_))),
+            is_rolled_back: matches!(verdict, DiskVerdict::RolledBack(_)),
             is_operator_trusted,
             resumption: self.resumption(is_lost),
         })

@@ -219,6 +219,7 @@ impl World {
                 incarnations,
                 signers,
                 replaced,
+                logs,
                 ..
             }) => {
                 let draw = self.rng.below(4);
@@ -240,6 +241,7 @@ impl World {
                     signers,
                     replaced,
                     predecessor: None,
+                    logs,
                 })
             }
         };

@@ -312,7 +312,7 @@ impl World {
 
 fn describe(task: &Task) -> String {
     match task {
-        Task::Store(signed, _) => {
+        Task::Store(signed, ..) => {
             format!("incarnation {} of {}", signed.incarnation(), signed.member())
         }
         Task::Begin { number } => format!("its incarnation {number}"),

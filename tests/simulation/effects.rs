@@ -85,12 +85,12 @@ impl World {
         match effect {
             Effect::Send { link, message } => self.send(pid, link, message),
             Effect::Write { chain, transition } => self.queue_write(pid, chain, transition),
-            Effect::StoreIncarnation { signed, predecessor } => {
-                self.queue_task(pid, Task::Store(signed, predecessor))
+            Effect::StoreIncarnation { signed, predecessor, log } => {
+                self.queue_task(pid, Task::Store(signed, predecessor, log))
             }
             Effect::BeginIncarnation { number } => self.queue_task(pid, Task::Begin { number }),
-            Effect::Adopt { incarnations, unconfigured_chains } => {
-                self.queue_task(pid, Task::Adopt { incarnations, unconfigured_chains });
+            Effect::Adopt { incarnations, logs, unconfigured_chains } => {
+                self.queue_task(pid, Task::Adopt { incarnations, logs, unconfigured_chains });
             }
             Effect::Prove => self.queue_task(pid, Task::Prove),
             Effect::ForgetMembers(members) => self.queue_task(pid, Task::Forget(members)),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checkpoint, Participant};
 use crate::protocol::KnownWatermark;
-use crate::recovery::Findings;
+use crate::recovery::{Findings, IncarnationLogs};
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
@@ -52,11 +52,36 @@ impl Participant {
             self.predecessors.replace(member, *recorded, self.state_current.is_some());
         }
         *recorded = incarnation.max(*recorded);
+        self.merge_logs([(member, incarnation)]);
+    }
+
+    /// Takes the logs that are on disk, including this incarnation.
+    pub fn recall_logs(&mut self, logs: IncarnationLogs) {
+        self.logs = logs;
+    }
+
+    /// The logs of all members, including this cosigner.
+    pub const fn logs(&self) -> &IncarnationLogs {
+        &self.logs
+    }
+
+    pub(crate) fn merge_logs(
+        &mut self,
+        entries: impl IntoIterator<Item = (MemberId, Incarnation)>,
+    ) {
+        for (member, entry) in entries.into_iter().filter(|(member, _)| *member != self.me) {
+            self.logs.entry(member).or_default().record(entry);
+        }
+    }
+
+    pub(crate) fn restart_own_log(&mut self) {
+        self.logs.insert(self.me, self.incarnation.into());
     }
 
     /// Forgets the incarnations of members that have left, or whose IDs were reassigned.
     pub fn forget_incarnations(&mut self, members: &BTreeSet<MemberId>) {
         self.incarnations.retain(|member, _| !members.contains(member));
+        self.logs.retain(|member, _| !members.contains(member));
         members.iter().for_each(|member| self.predecessors.forget(*member));
     }
 

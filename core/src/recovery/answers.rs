@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{IncarnationLogs, entries};
 use crate::added_key::without_undecided_stop;
 use crate::protocol::{KnownSigners, KnownWatermark, PeerKnowledge, RecoveryAnswer, RecoveryBody};
 use crate::state_current::Resumption;
@@ -31,6 +32,8 @@ pub(super) struct RecoveryAnswers {
     signers: KnownSigners,
     /// How many peers must report that a machine was replaced or that a member has left.
     required_reports: usize,
+    /// The members whose disks have missed a start.
+    stale: BTreeSet<MemberId>,
     received: BTreeMap<MemberId, PeerKnowledge>,
     /// The peers whose answers do not count, with the reasons.
     ignored: BTreeMap<MemberId, IgnoreReason>,
@@ -126,6 +129,7 @@ impl RecoveryAnswers {
             asked,
             signers: KnownSigners::default(),
             required_reports: 1,
+            stale: BTreeSet::new(),
             received: BTreeMap::new(),
             ignored: BTreeMap::new(),
             unknown_chain: None,
@@ -184,11 +188,34 @@ impl RecoveryAnswers {
         Some(has_same_holders && replaced.is_empty() && is_next)
     }
 
-    /// Whether a peer has recorded another incarnation than `previous` before the one that asks.
-    /// Either this disk has missed a start, or its previous start has not reached that peer.
-    pub(super) fn contradicts(&self, previous: Incarnation) -> bool {
-        let mut reported = self.counted_answers().filter_map(|answer| answer.predecessor);
-        reported.any(|predecessor| predecessor.incarnation != previous)
+    /// The entries in the logs of the counted answers. An entry of another member than the sender
+    /// counts only up to an incarnation that its member has signed.
+    pub(super) fn logged(&self) -> Vec<(MemberId, Incarnation)> {
+        let mut logged = Vec::new();
+        for (sender, answer) in self.counted_by_member() {
+            let is_plausible = |(member, entry): &(MemberId, Incarnation)| {
+                let is_above = |(signer, signed): &(_, _)| signer == member && signed >= entry;
+                member == sender || answer.incarnations.iter().any(is_above)
+            };
+            logged.extend(entries(&answer.logs).filter(is_plausible));
+            // This is all that an older release reports.
+            logged.extend(answer.predecessor.map(|previous| (self.me, previous.incarnation)));
+        }
+        logged
+    }
+
+    /// Compares each member's log of itself with the others' logs of it, so that the approvals of
+    /// stale peers are no longer reported. Returns whether this cosigner's disk is stale.
+    pub(super) fn find_stale_disks(&mut self, own: &IncarnationLogs) -> bool {
+        let logged: Vec<_> = self.logged().into_iter().chain(entries(own)).collect();
+        let peers = self.received.iter().map(|(member, answer)| (*member, &answer.logs));
+        let stale = peers.chain([(self.me, own)]).filter_map(|(member, logs)| {
+            let log = logs.get(&member)?;
+            logged.iter().any(|(of, entry)| *of == member && log.lacks(*entry)).then_some(member)
+        });
+
+        self.stale = stale.collect();
+        self.stale.contains(&self.me)
     }
 
     /// Whether enough peers have reported exactly these signers, with no change in progress.
@@ -407,7 +434,11 @@ impl RecoveryAnswers {
             // stopped serving the chain.
             let is_idle = reported.is_idle || self.holds_no_share(*member);
             let ledger = reported.ledger.clone().filter(|_| elsewhere == reported.elsewhere);
-            KnownWatermark { elsewhere, ledger, is_idle, ..reported.clone() }.to_report(now)
+            let known = KnownWatermark { elsewhere, ledger, is_idle, ..reported.clone() };
+            let PeerReport { record, is_served } = known.to_report(now);
+            let is_stale = self.stale.contains(member);
+            let record = if is_stale { record.without_undecided_approvals() } else { record };
+            PeerReport { record, is_served }
         };
 
         matching.map(to_report).map(|peer| without_undecided_stop(peer, now)).collect()

@@ -41,6 +41,7 @@ fn peer_answer(incarnations: &[(u64, u64)]) -> RecoveryAnswer {
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
         predecessor: None,
+        logs: BTreeMap::new(),
     });
     RecoveryAnswer { asked: OWN_INCARNATION, body }
 }
@@ -337,6 +338,39 @@ fn recovery_waits_for_signers_unknown_to_a_peer_without_a_share() {
 
     let steps: Vec<Progress> = steps.collect();
     assert_eq!(steps, [Wait, Wait, Enough], "only member 4 reports that member 2 has left");
+}
+
+/// Whether one answer shows that a disk which has begun incarnations 5 and 7 is stale.
+fn shows_stale_disk(signed: &[(u64, u64)], change: impl FnOnce(&mut PeerKnowledge)) -> bool {
+    let mut answer = peer_answer(signed);
+    let RecoveryBody::Given(given) = &mut answer.body else { panic!() };
+    change(given);
+    let mut own = super::IncarnationLog::from(incarnation(5));
+    own.begin(OWN_INCARNATION);
+
+    let mut answers = RecoveryAnswers::new(id(ME), 2, OWN_INCARNATION);
+    answers.add_answer(id(2), answer, &BTreeMap::new());
+    answers.find_stale_disks(&[(id(ME), own)].into())
+}
+
+#[test]
+fn logged_incarnation_counts_only_up_to_a_signed_one() {
+    let is_stale = |signed: &[(u64, u64)], number| {
+        shows_stale_disk(signed, |given| given.logs = [(id(ME), incarnation(number).into())].into())
+    };
+
+    let verdicts = [4, 5, 6, 7, 8].map(|number| is_stale(&[(ME, 7)], number));
+    assert_eq!(verdicts, [false, false, true, false, false]);
+    assert!(!is_stale(&[], 6), "the entry may be that of a replaced machine");
+}
+
+#[test]
+fn predecessor_from_an_older_release_shows_a_stale_disk() {
+    let is_stale = |number| {
+        let previous = Predecessor { incarnation: incarnation(number), was_seen_running: false };
+        shows_stale_disk(&[(ME, 7)], |given| given.predecessor = Some(previous))
+    };
+    assert_eq!([4, 5, 6].map(is_stale), [false, false, true]);
 }
 
 #[test]

@@ -157,7 +157,7 @@ mod tests {
     use crate::watermark::InactiveReason;
     use crate::watermark::ledger::Unchecked;
 
-    const RECOVERED: Findings = Findings { latest_recovery: Some(20), may_be_stale: false };
+    const RECOVERED: Findings = Findings { latest_recovery: Some(20), is_stale: false };
 
     #[test]
     fn unchecked_import_is_stopped_even_if_its_chain_is_not_served() {

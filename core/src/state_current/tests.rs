@@ -77,23 +77,17 @@ fn only_a_boot_record_matching_the_whole_disk_proves_it_current() {
 }
 
 #[test]
-fn disk_that_is_known_to_be_stale_continues_no_incarnation() {
-    let incarnation = Incarnation { number: 7, id: [0; 16] };
+fn recovery_knows_that_its_disk_was_rolled_back() {
     let plan = |has_recorded_rollback| {
-        let disk = DiskAtStart {
-            incarnation: Some(incarnation),
-            has_recorded_rollback,
-            ..DiskAtStart::default()
-        };
+        let disk = DiskAtStart { has_recorded_rollback, ..DiskAtStart::default() };
         let Start::StateRecovery(plan) = disk.start(&three_holders()) else { panic!("proven") };
         plan
     };
+    assert!(plan(true).is_rolled_back && !plan(false).is_rolled_back);
 
-    assert_eq!(plan(false).continues, Some(incarnation));
-    assert_eq!(plan(true).continues, None);
-
-    let recovery = crate::recovery::Recovery::new(MemberId::FIRST, plan(false), incarnation, None);
-    assert_eq!(recovery.retry_plan().continues, None, "a peer knows a later incarnation");
+    let own = Incarnation { number: 7, id: [0; 16] };
+    let recovery = crate::recovery::Recovery::new(MemberId::FIRST, plan(false), own, None);
+    assert!(recovery.retry_plan().is_rolled_back, "a peer knows a later incarnation");
 }
 
 #[test]

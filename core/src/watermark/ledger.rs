@@ -212,7 +212,7 @@ impl Record {
         ledger.is_removed() && (is_after_staging || !self.is_staged())
     }
 
-    /// The record of a disk that may be stale, without the approvals that have not led to a lifting.
+    /// The record of a stale disk, without the approvals that have not led to a lifting.
     /// The cosigner may have run without them since, and reported a stop as final. If an approval
     /// has ended a stop that was only local, the merge restores it as it does for any active image.
     pub(crate) fn without_undecided_approvals(self) -> Self {

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use cosigner_core::recovery::{IncarnationLog, IncarnationLogs};
 use cosigner_core::state_current::{StopRecord, WaitingRecord};
 use cosigner_core::types::{CertificatePin, Incarnation, MemberId};
 use cosigner_core::watermark::{BootId, Tag};
@@ -27,6 +28,11 @@ const RECORDED: &[u8] = b"recorded:";
 /// Like [`RECORDED`], for a peer's incarnation followed by the one that it has replaced. It applies
 /// only while the first is the recorded one, because not every write or release updates it.
 const PREDECESSOR: &[u8] = b"predecessor:";
+/// Like [`RECORDED`], for the entries of a peer's [`IncarnationLog`].
+const LOG: &[u8] = b"log:";
+/// The same for this cosigner. Older releases do not update it, so it applies only while it ends
+/// with [`OWN`].
+const OWN_LOG: &[u8] = b"own log";
 /// A random value that ties the disk to its boot record. It is replaced whenever the disk is
 /// proven, except at the end of a wait for confirmers.
 const TAG: &[u8] = b"tag";
@@ -68,6 +74,9 @@ pub struct StoredIncarnations {
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
     /// The incarnation that each recorded one has replaced, where that is known.
     pub predecessors: BTreeMap<MemberId, Incarnation>,
+    /// The logs of the peers.
+    pub logs: IncarnationLogs,
+    pub own_log: IncarnationLog,
     /// The tag that the boot record must also hold. It is `None` before the first state recovery,
     /// after the proof was invalidated, and after an older release has run.
     pub tag: Option<Tag>,
@@ -98,12 +107,18 @@ pub struct IncarnationStore {
     store: Store,
     seq: u64,
     has_stopped: bool,
+    own_log: IncarnationLog,
 }
 
 impl IncarnationStore {
     /// Continues from the write count that [`read_incarnations`] found.
-    pub const fn new(store: Store, incarnations: &StoredIncarnations) -> Self {
-        Self { store, seq: incarnations.seq, has_stopped: incarnations.stop_record.is_some() }
+    pub fn new(store: Store, incarnations: &StoredIncarnations) -> Self {
+        let StoredIncarnations { seq, stop_record, own_log, .. } = incarnations;
+        Self { store, seq: *seq, has_stopped: stop_record.is_some(), own_log: own_log.clone() }
+    }
+
+    pub const fn own_log(&self) -> &IncarnationLog {
+        &self.own_log
     }
 
     /// How often the records were written.
@@ -147,7 +162,9 @@ impl IncarnationStore {
 
     fn put_next(&mut self, own: Incarnation) -> Batch {
         self.has_stopped = false;
-        put_incarnation(Batch::new(), own).delete(NAMESPACE, STOP_RECORD)
+        self.own_log.begin(own);
+        put_log(put_incarnation(Batch::new(), own), OWN_LOG, &self.own_log)
+            .delete(NAMESPACE, STOP_RECORD)
     }
 
     /// Durably ends the current incarnation. No boot record lets it sign again after this.
@@ -160,21 +177,42 @@ impl IncarnationStore {
         self.write(Batch::new().put(NAMESPACE, STOP_RECORD, &record.to_bytes()))
     }
 
-    /// Durably stores incarnations of peers.
-    pub fn record(&mut self, incarnations: &[SignedIncarnation]) -> Result<(), StoreError> {
-        self.write(incarnations.iter().fold(Batch::new(), put_recorded))
+    /// Only raises the count.
+    pub fn count(&mut self) -> Result<(), StoreError> {
+        self.write(Batch::new())
     }
 
-    /// Durably stores a peer's incarnation, together with the one that it replaces.
+    /// Durably stores what a state recovery has learned. The log of `me` waits for [`Self::prove`],
+    /// because it must show a stale disk until the watermarks are written.
+    pub fn adopt(
+        &mut self,
+        me: MemberId,
+        incarnations: &[SignedIncarnation],
+        logs: &IncarnationLogs,
+    ) -> Result<(), StoreError> {
+        let mut batch = incarnations.iter().fold(Batch::new(), put_recorded);
+        for (&member, log) in logs {
+            if member == me {
+                self.own_log.clone_from(log);
+            } else {
+                batch = put_log(batch, &member_key(LOG, member), log);
+            }
+        }
+        self.write(batch)
+    }
+
+    /// Durably stores a peer's incarnation, together with the one that it replaces and its log.
     pub fn record_next(
         &mut self,
         signed: &SignedIncarnation,
         predecessor: Option<Incarnation>,
+        log: &IncarnationLog,
     ) -> Result<(), StoreError> {
-        let mut batch = put_recorded(Batch::new(), signed);
+        let batch = put_recorded(Batch::new(), signed);
+        let mut batch = put_log(batch, &member_key(LOG, signed.member()), log);
         if let Some(predecessor) = predecessor {
             let value = [signed.incarnation(), predecessor].map(encode).concat();
-            batch = batch.put(NAMESPACE, &predecessor_key(signed.member()), &value);
+            batch = batch.put(NAMESPACE, &member_key(PREDECESSOR, signed.member()), &value);
         }
         self.write(batch)
     }
@@ -182,15 +220,16 @@ impl IncarnationStore {
     /// Deletes the incarnations of members that have left, or whose ID was reused. A new member
     /// with the same ID may begin at incarnation 1.
     pub fn forget(&mut self, members: &BTreeSet<MemberId>) -> Result<(), StoreError> {
-        let without =
-            |batch: Batch, member: &MemberId| batch.delete(NAMESPACE, &recorded_key(*member));
+        let without = |batch: Batch, member: &MemberId| {
+            batch.delete(NAMESPACE, &member_key(RECORDED, *member))
+        };
         self.write(members.iter().fold(Batch::new(), without))
     }
 
     /// Durably records that this disk is proven: stores the new tag, and clears the rolled-back,
     /// trusted and lost flags. Write the tag to the boot record only after this returns.
     pub fn prove(&mut self, tag: &Tag, boot: Option<BootId>) -> Result<(), StoreError> {
-        let batch = Batch::new().put(NAMESPACE, TAG_COPY, &tag.0);
+        let batch = put_log(Batch::new(), OWN_LOG, &self.own_log).put(NAMESPACE, TAG_COPY, &tag.0);
         let batch = if self.has_stopped { batch } else { batch.put(NAMESPACE, TAG, &tag.0) };
         let batch = match boot {
             Some(boot) => put_proven_in(batch, boot),
@@ -368,19 +407,27 @@ fn put_recorded(batch: Batch, signed_incarnation: &SignedIncarnation) -> Batch {
         signed_incarnation.to_unchecked();
     let length = u16::try_from(certificate.len()).unwrap_or(u16::MAX).to_be_bytes();
     let value = [&encode(incarnation)[..], &length, &certificate, &signature].concat();
-    batch.put(NAMESPACE, &recorded_key(member), &value)
+    batch.put(NAMESPACE, &member_key(RECORDED, member), &value)
 }
 
-fn recorded_key(member: MemberId) -> Vec<u8> {
-    [RECORDED, &member.get().to_be_bytes()].concat()
+fn put_log(batch: Batch, key: &[u8], log: &IncarnationLog) -> Batch {
+    batch.put(NAMESPACE, key, &log.iter().flat_map(encode).collect::<Vec<_>>())
+}
+
+fn read_log(state: &Store, key: &[u8]) -> Result<IncarnationLog, IncarnationError> {
+    let mut log = IncarnationLog::default();
+    for entry in state.get(NAMESPACE, key)?.unwrap_or_default().chunks(INCARNATION_BYTES) {
+        log.record(decode("an earlier incarnation", entry)?);
+    }
+    Ok(log)
+}
+
+fn member_key(prefix: &[u8], member: MemberId) -> Vec<u8> {
+    [prefix, &member.get().to_be_bytes()].concat()
 }
 
 fn waiting_prefix(own: Incarnation, tag: &Tag) -> Vec<u8> {
     [&encode(own)[..], &tag.0].concat()
-}
-
-fn predecessor_key(member: MemberId) -> Vec<u8> {
-    [PREDECESSOR, &member.get().to_be_bytes()].concat()
 }
 
 fn read_predecessors(
@@ -389,7 +436,7 @@ fn read_predecessors(
 ) -> Result<BTreeMap<MemberId, Incarnation>, IncarnationError> {
     let mut predecessors = BTreeMap::new();
     for (&member, signed) in recorded {
-        let bytes = state.get(NAMESPACE, &predecessor_key(member))?.unwrap_or_default();
+        let bytes = state.get(NAMESPACE, &member_key(PREDECESSOR, member))?.unwrap_or_default();
         if let Some(rest) = bytes.strip_prefix(encode(signed.incarnation()).as_slice()) {
             predecessors.insert(member, decode(PEER_INCARNATION_LABEL, rest)?);
         }
@@ -423,6 +470,14 @@ pub fn read_incarnations(
         recorded.insert(member, decode_signed_incarnation(member, &bytes)?.check(known)?);
     }
 
+    let own_log = Some(read_log(state, OWN_LOG)?).filter(|log| log.iter().last() == Some(own));
+    let mut logs = IncarnationLogs::new();
+    for (&member, signed) in &recorded {
+        let log = logs.entry(member).or_insert(read_log(state, &member_key(LOG, member))?);
+        // An older release records an incarnation without logging it.
+        log.record(signed.incarnation());
+    }
+
     // An older release leaves the record in place when it begins the next incarnation.
     let stop_record = state.get(NAMESPACE, STOP_RECORD)?;
     let stop_record = stop_record.and_then(|bytes| StopRecord::from_bytes(&bytes));
@@ -452,6 +507,8 @@ pub fn read_incarnations(
     Ok(StoredIncarnations {
         own,
         predecessors: read_predecessors(state, &recorded)?,
+        logs,
+        own_log: own_log.unwrap_or_else(|| own.into()),
         recorded,
         tag,
         stop_record,
@@ -546,6 +603,8 @@ mod tests {
             own,
             recorded,
             predecessors: BTreeMap::new(),
+            logs: BTreeMap::new(),
+            own_log: own.into(),
             tag: None,
             stop_record: None,
             waiting_record: None,
@@ -563,7 +622,7 @@ mod tests {
         let signed_incarnation = SignedIncarnation::sign(&theirs, two, later).unwrap();
         // The incarnation of a non-member is ignored on reading.
         let strangers = SignedIncarnation::sign(&theirs, three, later).unwrap();
-        writer.record(&[signed_incarnation.clone(), strangers]).unwrap();
+        writer.adopt(one, &[signed_incarnation.clone(), strangers], &[].into()).unwrap();
         writer.prove(&Tag([6; 16]), BootId::present().ok()).unwrap();
         assert_eq!(read().unwrap().trusted, None, "for one start");
 
@@ -584,6 +643,8 @@ mod tests {
             own: later,
             recorded,
             predecessors: BTreeMap::new(),
+            logs: [(two, later.into())].into(),
+            own_log: log_of(&[own, later]),
             tag,
             stop_record: None,
             waiting_record: None,
@@ -601,7 +662,7 @@ mod tests {
 
         // An incarnation that was signed with another member's key.
         let forged = SignedIncarnation::sign(&ours, two, later).unwrap();
-        writer.record(&[forged]).unwrap();
+        writer.adopt(one, &[forged], &[].into()).unwrap();
         assert!(matches!(read(), Err(IncarnationError::SignedIncarnation(_))));
 
         writer.forget(&BTreeSet::from([two])).unwrap();
@@ -629,6 +690,54 @@ mod tests {
         Incarnation { number, id: [3; 16] }
     }
 
+    fn me() -> MemberId {
+        MemberId::new(2).unwrap()
+    }
+
+    fn log_of(entries: &[Incarnation]) -> IncarnationLog {
+        let mut log = IncarnationLog::default();
+        entries.iter().for_each(|entry| log.record(*entry));
+        log
+    }
+
+    #[test]
+    fn own_log_restarts_only_with_the_proof_after_a_recovery() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, certificates, _) = new_state(&directory);
+        let read = || read_incarnations(&store, &certificates).unwrap();
+        let process = || IncarnationStore::new(store.clone(), &read());
+
+        process().begin(incarnation(2)).unwrap();
+        process().prove(&Tag([6; 16]), None).unwrap();
+        let mut recovering = process();
+        recovering.begin(incarnation(3)).unwrap();
+        recovering.adopt(me(), &[], &[(me(), incarnation(3).into())].into()).unwrap();
+        assert_eq!(read().own_log, log_of(&[1, 2, 3].map(incarnation)));
+
+        recovering.prove(&Tag([6; 16]), None).unwrap();
+        assert_eq!(read().own_log, incarnation(3).into());
+
+        store.commit_blocking(put_incarnation(Batch::new(), incarnation(5))).unwrap();
+        assert_eq!(read().own_log, incarnation(5).into(), "an older release has run");
+    }
+
+    #[test]
+    fn log_of_a_peer_is_stored_with_its_incarnation() {
+        let directory = tempfile::tempdir().unwrap();
+        let (store, certificates, peer) = new_state(&directory);
+        let read = || read_incarnations(&store, &certificates).unwrap();
+        let signed = SignedIncarnation::sign(&peer, MemberId::FIRST, incarnation(5)).unwrap();
+        let mut writer = IncarnationStore::new(store.clone(), &read());
+
+        let log = log_of(&[4, 5].map(incarnation));
+        writer.record_next(&signed, None, &log).unwrap();
+        assert_eq!(read().logs, [(MemberId::FIRST, log)].into());
+
+        let logs = [(MemberId::FIRST, log_of(&[3, 4, 5].map(incarnation)))].into();
+        writer.adopt(me(), &[signed], &logs).unwrap();
+        assert_eq!(read().logs, logs);
+    }
+
     #[test]
     fn predecessor_applies_only_to_the_incarnation_that_it_was_stored_with() {
         let directory = tempfile::tempdir().unwrap();
@@ -638,9 +747,9 @@ mod tests {
             |number| SignedIncarnation::sign(&peer, MemberId::FIRST, incarnation(number)).unwrap();
         let mut writer = IncarnationStore::new(store.clone(), &read());
 
-        writer.record_next(&signed(5), Some(incarnation(4))).unwrap();
+        writer.record_next(&signed(5), Some(incarnation(4)), &IncarnationLog::default()).unwrap();
         assert_eq!(read().predecessors, [(MemberId::FIRST, incarnation(4))].into());
-        writer.record(&[signed(6)]).unwrap();
+        writer.adopt(me(), &[signed(6)], &[].into()).unwrap();
         assert_eq!(read().predecessors, BTreeMap::new());
     }
 
@@ -663,7 +772,7 @@ mod tests {
             (read().waiting_record, read().tag)
         };
 
-        assert_eq!(after(&|writer| writer.record(&[])), (Some(record), Some(tag)));
+        assert_eq!(after(&|writer| writer.count()), (Some(record), Some(tag)));
         assert_eq!(after(&|writer| writer.prove(&tag, BootId::present().ok())), (None, Some(tag)));
         assert_eq!(
             after(&|writer| writer.prove(&tag, BootId::present().ok()).and_then(|()| writer.end())),
@@ -730,7 +839,11 @@ mod tests {
 
         for (member, is_proven) in [(left, true), (two, false)] {
             writer
-                .record(&[SignedIncarnation::sign(&unknown, member, incarnation).unwrap()])
+                .adopt(
+                    member,
+                    &[SignedIncarnation::sign(&unknown, member, incarnation).unwrap()],
+                    &[].into(),
+                )
                 .unwrap();
             forget_incarnations(&store, &certificates).unwrap();
             assert_eq!((read().recorded.len(), read().tag.is_some()), (0, is_proven));

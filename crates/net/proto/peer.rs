@@ -224,6 +224,17 @@ pub struct Given {
     /// Absent if the sender cannot tell.
     #[prost(message, optional, tag = "5")]
     pub predecessor: ::core::option::Option<Predecessor>,
+    /// At most 32 for each member: the latest that the sender has recorded. For itself, the last that
+    /// its peers have answered for, and the latest since. Releases before 0.5.0 send none.
+    #[prost(message, repeated, tag = "6")]
+    pub logs: ::prost::alloc::vec::Vec<LoggedIncarnation>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoggedIncarnation {
+    #[prost(uint32, tag = "1")]
+    pub member: u32,
+    #[prost(message, optional, tag = "2")]
+    pub incarnation: ::core::option::Option<Incarnation>,
 }
 /// The incarnation that the sender had recorded for the receiver directly before the one that asks.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1491,7 +1491,7 @@ fn approvals_that_exist_only_in_images_do_not_lift_a_handover() {
         run_state_ok(&cluster, id, &["raise", "--height", "20"]);
 
         // A start that reaches nobody lets this image catch up with the incarnation that the peers
-        // will know. After a reboot, only its random ID then shows that the image is stale.
+        // will know. After all have rebooted, only the peers' disks then show that it is stale.
         let is_hidden = id == 3;
         if is_hidden {
             stop_all(&mut cluster);
@@ -1508,12 +1508,15 @@ fn approvals_that_exist_only_in_images_do_not_lift_a_handover() {
         cluster.terminate(id);
         disk::copy(&approved, cluster.home(id));
         if is_hidden {
-            cluster.reboot(id);
+            for peer in [1, 2] {
+                cluster.terminate(peer);
+            }
+            [1, 2, 3].into_iter().for_each(|each| cluster.reboot(each));
         } else {
             let output = run_state_ok(&cluster, id, &["raise", "--height", "21"]);
-            assert!(output.contains("start this cosigner once"), "{output}");
+            assert!(output.contains("finish its state recovery"), "{output}");
         }
-        start_and_recover(&mut cluster, &[id]);
+        start_and_recover(&mut cluster, if is_hidden { &[3, 1, 2] } else { &[2] });
         let has_warned = || cluster.log(id).contains("no longer count");
         wait::until(TIMEOUT, || cluster.log(id), has_warned);
     }

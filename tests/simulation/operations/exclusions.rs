@@ -13,7 +13,7 @@
 //! | A file in `state/` is copied from another cosigner. | An image returns only to its own member. |
 //! | The two rows about a trusted disk | The operator never runs `state trust-disk`. `commands` does. |
 //! | A `state` command runs only on a stopped cosigner, and its image is restored. | No other signer relies on a `state` command. |
-//! | An activation is undone by a restore, and its disk returns undetected. | No rule prevents it, but no schedule has done it on a threshold. |
+//! | A `state` command activates a key on copies. | Commands run only on the disks that are in use. |
 //! | A malicious cosigner, a standalone signer, a token | These schedules have none. |
 
 use cosigner::types::MemberId;

@@ -178,7 +178,6 @@ fn approvals_on_stale_disks_do_not_activate_a_staged_key() {
     }
 }
 
-/// A disk is also doubted after a start that has reached no peer.
 #[test]
 fn signing_key_survives_the_loss_of_an_old_approval() {
     for (t, n) in [(2, 2), (2, 3), (3, 4)] {

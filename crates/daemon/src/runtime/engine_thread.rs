@@ -389,14 +389,18 @@ impl EngineThread {
                     }
                 }
                 Effect::Write { chain, transition } => self.writes.push((chain, transition)),
-                Effect::StoreIncarnation { signed, predecessor } => {
-                    self.send_to_incarnation_keeper(Task::Store(signed, predecessor))
+                Effect::StoreIncarnation { signed, predecessor, log } => {
+                    self.send_to_incarnation_keeper(Task::Store(signed, predecessor, log))
                 }
                 Effect::BeginIncarnation { number } => {
                     self.send_to_incarnation_keeper(Task::Begin { number })
                 }
-                Effect::Adopt { incarnations, unconfigured_chains } => self
-                    .send_to_incarnation_keeper(Task::Adopt { incarnations, unconfigured_chains }),
+                Effect::Adopt { incarnations, logs, unconfigured_chains } => self
+                    .send_to_incarnation_keeper(Task::Adopt {
+                        incarnations,
+                        logs,
+                        unconfigured_chains,
+                    }),
                 Effect::Prove => self.send_to_incarnation_keeper(Task::Prove),
                 Effect::ForgetMembers(members) => {
                     self.raft_generations.send_if_modified(|known| {

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
+use cosigner_core::recovery::{IncarnationLog, IncarnationLogs};
 use cosigner_core::types::{ChainId, Incarnation, KeyId, MemberId, name_members};
 use cosigner_core::watermark::{Tag, Transition};
 use cosigner_engine::log::{error, warn};
@@ -31,13 +32,14 @@ use crate::runtime::event::EngineEvent;
 
 /// What the engine asks this thread to store.
 pub enum Task {
-    /// Record a peer's new incarnation, and the one that it replaces.
-    Store(SignedIncarnation, Option<Incarnation>),
+    /// Record a peer's new incarnation, the one that it replaces, and its log.
+    Store(SignedIncarnation, Option<Incarnation>, IncarnationLog),
     /// Begin a new incarnation of this cosigner.
     Begin { number: u64 },
     /// Store what state recovery has learned from the peers.
     Adopt {
         incarnations: Vec<SignedIncarnation>,
+        logs: IncarnationLogs,
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
     /// Record that the disk is current, and begin a new boot record.
@@ -165,15 +167,17 @@ impl KeeperStorage {
                 }
                 return None;
             }
-            Task::Store(signed, predecessor) => self.store(&signed, predecessor).or_else(|error| {
-                error!(why = %error, member = %signed.member(),
+            Task::Store(signed, previous, log) => {
+                self.store(&signed, previous, &log).or_else(|error| {
+                    error!(why = %error, member = %signed.member(),
                     "could not record another cosigner's new incarnation, so this cosigner will \
                      not answer its state recovery");
-                Ok(Input::IncarnationNotStored(signed.member()))
-            }),
+                    Ok(Input::IncarnationNotStored(signed.member()))
+                })
+            }
             Task::Begin { number } => self.begin(number).map(Input::IncarnationBegun),
-            Task::Adopt { incarnations, unconfigured_chains } => {
-                self.merge(&incarnations, unconfigured_chains).map(|()| Input::Adopted)
+            Task::Adopt { incarnations, logs, unconfigured_chains } => {
+                self.merge(&incarnations, &logs, unconfigured_chains).map(|()| Input::Adopted)
             }
             Task::Prove => self.prove().map(|()| Input::Proven),
         };
@@ -190,8 +194,9 @@ impl KeeperStorage {
         &mut self,
         signed_incarnation: &SignedIncarnation,
         predecessor: Option<Incarnation>,
+        log: &IncarnationLog,
     ) -> Result<Input, PersistError> {
-        self.incarnation_store.record_next(signed_incarnation, predecessor)?;
+        self.incarnation_store.record_next(signed_incarnation, predecessor, log)?;
         let noted = self.boot_record.record_incarnation_count(self.incarnation_store.seq());
         noted.map_err(|error| format!("cannot write the boot record: {error}"))?;
 
@@ -204,7 +209,7 @@ impl KeeperStorage {
     /// Counts an empty write, on disk and in the boot record, so that a copy of the disk from
     /// before a change is detected (I8). Neither of them covers shares or member lists otherwise.
     fn count_change(&mut self) -> Result<(), PersistError> {
-        self.incarnation_store.record(&[])?;
+        self.incarnation_store.count()?;
         self.boot_record.record_idle_counts()?;
         Ok(self.boot_record.record_incarnation_count(self.incarnation_store.seq())?)
     }
@@ -224,13 +229,14 @@ impl KeeperStorage {
     fn merge(
         &mut self,
         incarnations: &[SignedIncarnation],
+        logs: &IncarnationLogs,
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     ) -> Result<(), PersistError> {
         for (chain, key, transition) in unconfigured_chains {
             self.watermarks.store_recovered(&chain, &key, &transition)?;
         }
         self.boot_record.record_idle_counts()?;
-        self.incarnation_store.record(incarnations)?;
+        self.incarnation_store.adopt(self.setup.me, incarnations, logs)?;
         self.boot_record.record_incarnation_count(self.incarnation_store.seq()).map_err(Into::into)
     }
 

@@ -60,6 +60,7 @@ impl StartedDisk {
         let Membership { cluster, me, identity, state, incarnations, shares, .. } = membership;
         let is_trusted =
             matches!(disk.start, Start::StateRecovery(plan) if plan.is_operator_trusted());
+        let own_log = (me, incarnation_store.own_log().clone());
 
         let mut disk = Self::new(disk, sign_incarnation(&identity, me, incarnation)?, replica)?;
         disk.options = EngineOptions {
@@ -72,6 +73,7 @@ impl StartedDisk {
             members: cluster.members().keys().copied().collect(),
             incarnations: incarnations.recorded,
             predecessors: incarnations.predecessors,
+            logs: incarnations.logs.into_iter().chain([own_log]).collect(),
             ..disk.options
         };
 
@@ -121,6 +123,7 @@ impl StartedDisk {
             members: BTreeSet::from([me]),
             incarnations: BTreeMap::new(),
             predecessors: BTreeMap::new(),
+            logs: BTreeMap::new(),
             hedge: HedgeSecret::random(&mut SysRng)?,
             chains: Vec::new(),
             session_base: SysRng.try_next_u64()?,

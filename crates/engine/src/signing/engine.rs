@@ -136,6 +136,7 @@ impl<R: TryCryptoRng> Engine<R> {
             initial_states,
         );
         participant.open_pool(Caller::Own);
+        participant.recall_logs(options.logs);
         if let Start::StateRecovery(plan) = options.start {
             participant.begin_recovery(plan);
         }

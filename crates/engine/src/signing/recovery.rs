@@ -108,8 +108,7 @@ const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the oth
     replace the cosigner that is waiting for it";
 
 const DROPPED_APPROVALS: &str = "this disk's approvals to activate or resume the key no longer count, \
-    because it was restored, or a peer has missed its last start. If the key stays stopped and no other \
-    signer has it, repeat the command";
+    because it was restored. If the key stays stopped and no other signer has it, repeat the command";
 
 /// An answer to a peer's recovery request. It is held back until everything that it reports is on
 /// disk.
@@ -564,7 +563,7 @@ impl StateRecovery {
         approved.retain(|known| known.ledger.as_ref().is_some_and(|ledger| ledger.is_undecided()));
 
         let adopted = recovery.adopt(&mut cx.participant, &mut self.unserved, cx.wall);
-        let AdoptedRecords { adoption, served, unserved, may_be_stale } = match adopted {
+        let AdoptedRecords { adoption, served, unserved, is_stale } = match adopted {
             Ok(adopted) => adopted,
             Err(AdoptError::TooFewAnswers) => return,
             Err(AdoptError::UnknownToAll(chain)) => {
@@ -578,7 +577,7 @@ impl StateRecovery {
         if !counted.is_empty() {
             info!("{} answered; applying the reported state", name_members(&counted));
         }
-        for KnownWatermark { chain, .. } in approved.iter().filter(|_| may_be_stale) {
+        for KnownWatermark { chain, .. } in approved.iter().filter(|_| is_stale) {
             warn!(%chain, "{DROPPED_APPROVALS}");
         }
         cx.effects.extend(
@@ -593,7 +592,8 @@ impl StateRecovery {
             incarnations.iter().map(|signed| (signed.member(), signed.incarnation())).collect();
 
         // Write everything before the boot record, which proves the disk.
-        cx.effects.push(Effect::Adopt { incarnations, unconfigured_chains: unserved });
+        let logs = cx.participant.logs().clone();
+        cx.effects.push(Effect::Adopt { incarnations, logs, unconfigured_chains: unserved });
         self.phase = Phase::Adopting(adoption, storing);
     }
 
@@ -712,7 +712,8 @@ impl StateRecovery {
         let stored = self.stored.get(&member);
         if stored < Some(&signed.incarnation()) && self.storing.insert(member) {
             let predecessor = cx.participant.predecessor(member).map(|known| known.incarnation);
-            cx.effects.push(Effect::StoreIncarnation { signed: signed.clone(), predecessor });
+            let log = cx.participant.logs().get(&member).cloned().unwrap_or_default();
+            cx.effects.push(Effect::StoreIncarnation { signed: signed.clone(), predecessor, log });
         }
     }
 
@@ -780,6 +781,7 @@ impl StateRecovery {
                 signers,
                 replaced,
                 predecessor,
+                logs: cx.participant.logs().clone(),
             });
             cx.send_on(pending.link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }

@@ -31,6 +31,7 @@ mod recovery_lies;
 mod recovery_rollback;
 mod recovery_walks;
 mod signatures;
+mod stale_approvals;
 #[path = "../../../../tests/support/src/starts.rs"]
 mod starts;
 mod suspects;

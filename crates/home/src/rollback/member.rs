@@ -65,7 +65,6 @@ impl MemberEvidence {
             current: self.current.as_ref().and_then(BootRecord::content),
             previous: self.previous.as_ref().and_then(BootRecord::content),
             tag: incarnations.tag,
-            incarnation: Some(incarnations.own),
             writes: self.files.counts(incarnations.seq),
             is_lost: incarnations.lost,
             has_damaged: self.files.has_damaged(),

@@ -490,6 +490,8 @@ mod tests {
             own,
             recorded,
             predecessors: BTreeMap::new(),
+            logs: BTreeMap::new(),
+            own_log: Default::default(),
             tag: None,
             stop_record: None,
             waiting_record: None,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use cosigner_core::recovery::IncarnationLogs;
 use cosigner_core::types::{ChainId, Incarnation, KeyId, MemberId};
 use cosigner_core::watermark::{Record, SLOT_BYTES, SlotDisk, Stored};
 use cosigner_engine::protocol::SignedIncarnation;
@@ -20,6 +21,7 @@ pub struct Disk {
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
     /// The incarnation that each incarnation of a peer has replaced.
     pub replaced: BTreeMap<Incarnation, Incarnation>,
+    pub logs: IncarnationLogs,
     /// The watermarks of chains that are not in this cosigner's settings.
     pub unconfigured_chains: BTreeMap<(ChainId, KeyId), Record>,
 }
@@ -59,6 +61,7 @@ impl Disk {
             watermark,
             damage: None,
             replaced: BTreeMap::new(),
+            logs: BTreeMap::new(),
             own,
             incarnations,
             unconfigured_chains,

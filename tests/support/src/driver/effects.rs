@@ -2,6 +2,7 @@
 //! key. Slow work waits in a queue, so that a test can stall it.
 
 use cosigner_core::approvals::Approved;
+use cosigner_core::recovery::{IncarnationLog, IncarnationLogs};
 use cosigner_core::types::{ChainId, Incarnation, KeyId, MemberId, Signature};
 use cosigner_core::watermark::Transition;
 use cosigner_engine::protocol::SignedIncarnation;
@@ -12,11 +13,12 @@ use super::{Driver, Observer, seat_behind};
 
 /// A pending write of an incarnation, of the results of state recovery, or of the boot record.
 pub enum RecoveryWrite {
-    SignedIncarnation(SignedIncarnation, Option<Incarnation>),
+    SignedIncarnation(SignedIncarnation, Option<Incarnation>, IncarnationLog),
     /// Starts an own incarnation with this number.
     Begin(u64),
     Adopt {
         incarnations: Vec<SignedIncarnation>,
+        logs: IncarnationLogs,
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
     /// Writes the boot record.
@@ -81,16 +83,18 @@ impl<O: Observer> Driver<O> {
                 Effect::CommandReply { result, .. } => cosigner.command_replies.push(result),
                 Effect::Replicate(settled) => cosigner.replicated.push(settled),
                 Effect::Leave { address, .. } => cosigner.left.push(address),
-                Effect::StoreIncarnation { signed, predecessor } => cosigner
+                Effect::StoreIncarnation { signed, predecessor, log } => cosigner
                     .recovery_writes
-                    .push_back(RecoveryWrite::SignedIncarnation(signed, predecessor)),
+                    .push_back(RecoveryWrite::SignedIncarnation(signed, predecessor, log)),
                 Effect::BeginIncarnation { number } => {
                     cosigner.recovery_writes.push_back(RecoveryWrite::Begin(number))
                 }
-                Effect::Adopt { incarnations, unconfigured_chains } => {
-                    cosigner
-                        .recovery_writes
-                        .push_back(RecoveryWrite::Adopt { incarnations, unconfigured_chains });
+                Effect::Adopt { incarnations, logs, unconfigured_chains } => {
+                    cosigner.recovery_writes.push_back(RecoveryWrite::Adopt {
+                        incarnations,
+                        logs,
+                        unconfigured_chains,
+                    });
                 }
                 Effect::Prove => cosigner.recovery_writes.push_back(RecoveryWrite::Prove),
                 Effect::Superseded { begun, .. } => cosigner.superseded = Some(begun),
@@ -135,18 +139,22 @@ impl<O: Observer> Driver<O> {
         let id = self.new_id();
         let cosigner = self.cosigners.get_mut(&seat).unwrap();
         let input = match write {
-            RecoveryWrite::SignedIncarnation(signed_incarnation, predecessor) => {
+            RecoveryWrite::SignedIncarnation(signed_incarnation, predecessor, log) => {
                 let member = signed_incarnation.member();
                 let incarnation = signed_incarnation.incarnation();
                 cosigner.disk.record(&[signed_incarnation]);
                 cosigner.disk.replaced.extend(predecessor.map(|old| (incarnation, old)));
+                cosigner.disk.logs.insert(member, log);
                 Input::IncarnationStored { member, incarnation }
             }
             RecoveryWrite::Begin(number) => {
                 cosigner.disk.own = Incarnation { number, id };
+                cosigner.disk.logs.entry(cosigner.member).or_default().begin(cosigner.disk.own);
                 Input::IncarnationBegun((self.sign)(cosigner.member, cosigner.disk.own))
             }
-            RecoveryWrite::Adopt { incarnations, unconfigured_chains } => {
+            RecoveryWrite::Adopt { incarnations, mut logs, unconfigured_chains } => {
+                cosigner.adopted_log = logs.remove(&cosigner.member);
+                cosigner.disk.logs.extend(logs);
                 cosigner.disk.record(&incarnations);
                 let unconfigured_chains = unconfigured_chains
                     .into_iter()
@@ -154,7 +162,11 @@ impl<O: Observer> Driver<O> {
                 cosigner.disk.unconfigured_chains.extend(unconfigured_chains);
                 Input::Adopted
             }
-            RecoveryWrite::Prove => Input::Proven,
+            RecoveryWrite::Prove => {
+                let log = cosigner.adopted_log.take();
+                cosigner.disk.logs.extend(log.map(|log| (cosigner.member, log)));
+                Input::Proven
+            }
         };
 
         self.input(seat, input);

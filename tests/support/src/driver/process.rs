@@ -9,6 +9,7 @@ use std::time::Duration;
 use cosigner_core::approvals::Approved;
 use cosigner_core::frost::HedgeSecret;
 use cosigner_core::privval::RawAllowed;
+use cosigner_core::recovery::IncarnationLog;
 use cosigner_core::types::{Incarnation, MemberId};
 use cosigner_core::watermark::{JumpLimit, Record, Transition, WatermarkFile};
 use cosigner_engine::protocol::SettledSignature;
@@ -84,6 +85,8 @@ pub struct SimCosigner {
     pub alive: bool,
     /// Pending writes of incarnations and of the results of state recovery.
     pub recovery_writes: VecDeque<RecoveryWrite>,
+    /// This cosigner's log of itself, which is stored with the proof.
+    pub adopted_log: Option<IncarnationLog>,
     /// Recovery writes stay in the queue until [`Driver::flush_recovery_writes`].
     pub slow_recovery_writes: bool,
     /// The newer incarnation of the same member that has stopped this process.
@@ -93,7 +96,8 @@ pub struct SimCosigner {
 impl<O> Driver<O> {
     /// Starts a process at `seat`, in place of any previous one. It has no links yet.
     pub fn spawn(&mut self, seat: MemberId, process: Process) {
-        let Process { member, key, disk, start, give_up_after, keep_open, seed } = process;
+        let Process { member, key, mut disk, start, give_up_after, keep_open, seed } = process;
+        disk.logs.entry(member).or_default().begin(disk.own);
 
         // A damaged file starts as a blank one, which the next write fills. The engine is given
         // only what the damage leaves readable.
@@ -140,6 +144,7 @@ impl<O> Driver<O> {
             members: self.members.clone(),
             incarnations: disk.incarnations.clone(),
             predecessors: disk.predecessors(),
+            logs: disk.logs.clone(),
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(initial_state, give_up_after)],
             session_base: seed,
@@ -172,6 +177,7 @@ impl<O> Driver<O> {
             slow_tasks: false,
             alive: true,
             recovery_writes: VecDeque::new(),
+            adopted_log: None,
             slow_recovery_writes: false,
             superseded: None,
         };

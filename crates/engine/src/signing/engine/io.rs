@@ -13,7 +13,7 @@ use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{CommandError, InitialChainState, KeyCommand};
 use cosigner_core::privval::{Extension, Fields, RawAllowed, RawMessage};
 use cosigner_core::provenance::Hold;
-use cosigner_core::recovery::{UnservedKey, UnservedWatermark};
+use cosigner_core::recovery::{IncarnationLog, IncarnationLogs, UnservedKey, UnservedWatermark};
 use cosigner_core::state_current::Start;
 use cosigner_core::types::{
     ChainId, Height, Hrs, Incarnation, KeyId, MemberId, SetupHash, Signature, Threshold,
@@ -53,6 +53,7 @@ pub struct EngineOptions {
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
     /// The incarnation that each of those has replaced, where that is known.
     pub predecessors: BTreeMap<MemberId, Incarnation>,
+    pub logs: IncarnationLogs,
     /// A secret that is mixed into nonce generation, in addition to the random numbers.
     pub hedge: HedgeSecret,
     /// The chains, each with its record and its `give_up_after`.
@@ -210,6 +211,7 @@ pub enum Effect {
         signed: SignedIncarnation,
         /// The incarnation that it replaces, if that is known.
         predecessor: Option<Incarnation>,
+        log: IncarnationLog,
     },
     /// Sign and store a new incarnation of this cosigner, with this number and a random ID.
     /// Answered by [`Input::IncarnationBegun`].
@@ -220,6 +222,8 @@ pub enum Effect {
     Adopt {
         /// The highest incarnation of each peer.
         incarnations: Vec<SignedIncarnation>,
+        /// This cosigner's own is stored only by [`Effect::Prove`], after the watermarks.
+        logs: IncarnationLogs,
         /// Watermarks of chains that are not in the settings.
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },

@@ -263,6 +263,7 @@ impl Walk {
                     signers: crate::protocol::KnownSigners::default(),
                     replaced: BTreeMap::new(),
                     predecessor: None,
+                    logs: BTreeMap::new(),
                 });
                 Message::RecoveryAnswer(RecoveryAnswer { asked: self.incarnation(), body })
             }

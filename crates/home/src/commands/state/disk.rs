@@ -17,7 +17,7 @@ const MISSING_BOOT_RECORD_WARNING: &str = "cosigner: cannot find the boot record
      this command is accepted as current until the machine reboots.";
 
 const ROLLED_BACK_WARNING: &str = "cosigner: this disk was rolled back. To activate a key or lift a \
-     ceiling, start this cosigner once and then repeat the command, because that start undoes both.";
+     ceiling, let this cosigner finish its state recovery, which undoes both. Then repeat the command.";
 
 /// Opens the disk for writing, and warns if the boot record of the last start cannot be found, or
 /// if the next start will drop an approval.

@@ -51,6 +51,7 @@ async fn recovery_request_and_answers_are_delivered_over_a_link() {
             signers: KnownSigners::default(),
             replaced: BTreeMap::new(),
             predecessor: None,
+            logs: BTreeMap::new(),
         });
         Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body })
     };

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner_core::protocol::Predecessor;
-use cosigner_core::types::{CertificatePin, ChainId, Height, MemberId};
+use cosigner_core::recovery::{IncarnationLog, IncarnationLogs, entries};
+use cosigner_core::types::{CertificatePin, ChainId, Height, Incarnation, MemberId};
 use cosigner_core::watermark::{Epoch, Epochs, InactiveReason, Mark};
 use cosigner_engine::protocol::{
     Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, Message, PeerKnowledge,
@@ -80,6 +81,7 @@ pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer
                     incarnation: Some(encode_incarnation(predecessor.incarnation)),
                     seen_running: predecessor.was_seen_running,
                 }),
+                logs: entries(&given.logs).map(encode_logged).collect(),
             })
         }
     };
@@ -109,11 +111,27 @@ pub(super) fn decode_answer(
                 signers,
                 replaced,
                 predecessor: given.predecessor.map(decode_predecessor).transpose()?,
+                logs: decode_logs(given.logs)?,
             })
         }
     };
 
     Ok(RecoveryAnswer { asked: decode_incarnation(answer.asked)?, body })
+}
+
+fn encode_logged((member, entry): (MemberId, Incarnation)) -> pb::LoggedIncarnation {
+    let incarnation = Some(encode_incarnation(entry));
+    pb::LoggedIncarnation { member: member.get().into(), incarnation }
+}
+
+fn decode_logs(entries: Vec<pb::LoggedIncarnation>) -> Result<IncarnationLogs, WireError> {
+    check_limit("logged incarnations", MAX_SIGNERS * IncarnationLog::MAX_LEN, entries.len())?;
+    let mut logs = IncarnationLogs::new();
+    for entry in entries {
+        let log = logs.entry(MemberId::new(entry.member.into())?).or_default();
+        log.record(decode_incarnation(entry.incarnation)?);
+    }
+    Ok(logs)
 }
 
 fn decode_predecessor(predecessor: pb::Predecessor) -> Result<Predecessor, WireError> {

@@ -91,6 +91,7 @@ fn given(watermarks: Vec<KnownWatermark>, incarnations: Vec<SignedIncarnation>) 
         signers,
         replaced,
         predecessor: None,
+        logs: [(id(1), incarnation(4).into()), (id(15), incarnation(5).into())].into(),
     })
 }
 
@@ -270,6 +271,7 @@ fn incarnation_with_an_unknown_certificate_marks_the_member_as_replaced() {
         signers: KnownSigners::default(),
         replaced: BTreeMap::new(),
         predecessor: None,
+        logs: BTreeMap::new(),
     });
 
     let sent = encode(Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(7), body }));

@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 use cosigner_core::participant::Checkpoint;
 use cosigner_core::protocol::Predecessor;
 use cosigner_core::recovery::{
-    AdoptError, AdoptedRecords, IgnoreReason, Progress, Recovery, UnservedChains, UnservedKey,
-    known_signers, plan_stop,
+    AdoptError, AdoptedRecords, IgnoreReason, IncarnationLogs, Progress, Recovery, UnservedChains,
+    UnservedKey, known_signers, plan_stop,
 };
 use cosigner_core::state_current::{Adoption, PlannedStop, RecoveryPlan, Start, StateCurrent};
 use cosigner_core::types::{ChainId, Incarnation, MemberId, name_members};
@@ -117,6 +117,8 @@ struct PendingAnswer {
     link: LinkId,
     signed: SignedIncarnation,
     watermarks: Vec<KnownWatermark>,
+    /// From the same moment as `watermarks`, because they show whether those are stale.
+    logs: IncarnationLogs,
     predecessor: Option<Predecessor>,
     /// What the file of each chain must hold first.
     must_be_durable: Vec<(ChainId, Checkpoint)>,
@@ -698,6 +700,7 @@ impl StateRecovery {
             link,
             signed: signed.clone(),
             watermarks,
+            logs: cx.participant.logs().clone(),
             predecessor: cx.participant.predecessor(peer),
             must_be_durable,
         });
@@ -764,7 +767,7 @@ impl StateRecovery {
 
             let incarnation = self.signed_incarnation.incarnation();
             let incarnations = cx.incarnations.values().cloned().collect();
-            let PendingAnswer { watermarks, predecessor, .. } = pending;
+            let PendingAnswer { watermarks, logs, predecessor, .. } = pending;
             let mut signers = known_signers(&cx.participant, &self.unserved);
             // Even without a key, this cosigner knows the current members. Report them, so that a
             // removed member does not count as serving a chain.
@@ -781,7 +784,7 @@ impl StateRecovery {
                 signers,
                 replaced,
                 predecessor,
-                logs: cx.participant.logs().clone(),
+                logs,
             });
             cx.send_on(pending.link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }

@@ -172,6 +172,24 @@ fn undone_approval_does_not_count_in_an_answer_to_a_recovering_peer() {
 }
 
 #[test]
+fn undone_approval_does_not_count_in_an_answer_that_waits_for_its_senders_recovery() {
+    let mut cluster = Cluster::paused(2, 3);
+    let image = cluster.undone_approval(id(B));
+    let approved = cluster.approved_disk(id(1));
+
+    cluster.boot_alone(id(B), image);
+    cluster.boot_alone(id(1), approved);
+    cluster.join(id(2), &[id(1), id(B)]);
+    cluster.at(id(B)).slow_recovery_writes = true;
+    cluster.join(id(1), &[id(B)]);
+    assert!(!cluster.has_approved(id(B)) && !cluster.is_state_current(id(1)));
+
+    cluster.flush_recovery_writes(id(B));
+    cluster.run();
+    assert!(cluster.is_state_current(id(1)) && !cluster.is_lifted());
+}
+
+#[test]
 fn approvals_survive_failed_starts() {
     let mut cluster = Cluster::paused(2, 3);
     for seat in [id(2), id(B)] {

@@ -267,8 +267,8 @@ impl Recovery {
             participant.record_incarnation(member, incarnation);
         }
         participant.merge_logs(answers.logged());
-        // The operator's word is not enough, because the peers may never hear of this incarnation.
-        if !is_incomplete || is_confirmed {
+        // The operator's word is not enough, because another disk could recover below this number.
+        if !is_incomplete || answers.meets_every_recovery() {
             participant.restart_own_log();
         }
 

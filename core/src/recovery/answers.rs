@@ -188,6 +188,11 @@ impl RecoveryAnswers {
         Some(has_same_holders && replaced.is_empty() && is_next)
     }
 
+    /// Whether the peers that have not answered are too few to complete another disk's recovery.
+    pub(super) fn meets_every_recovery(&self) -> bool {
+        self.has_known_signers() && self.missing().len() < self.needed
+    }
+
     /// The entries in the logs of the counted answers. An entry of another member than the sender
     /// counts only up to an incarnation that its member has signed.
     pub(super) fn logged(&self) -> Vec<(MemberId, Incarnation)> {

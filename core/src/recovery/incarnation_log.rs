@@ -2,14 +2,14 @@
 //!
 //! Peers store an incarnation before they answer its recovery, so every later recovery hears of each
 //! one that has completed. A disk that has not begun that incarnation is stale. Its own failed starts
-//! neither hide this, nor look like it.
+//! cannot hide this, and look like it only if they overflow its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{Incarnation, MemberId};
 
 /// Incarnations of one member. A cosigner logs the latest that it has recorded of each peer. Its log
-/// of itself begins with the last one for which the peers have shown that its disk is current.
+/// of itself begins with the last one that enough peers have answered, or else with the oldest known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IncarnationLog(BTreeSet<Incarnation>);
 

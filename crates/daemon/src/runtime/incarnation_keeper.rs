@@ -170,8 +170,8 @@ impl KeeperStorage {
             Task::Store(signed, previous, log) => {
                 self.store(&signed, previous, &log).or_else(|error| {
                     error!(why = %error, member = %signed.member(),
-                    "could not record another cosigner's new incarnation, so this cosigner will \
-                     not answer its state recovery");
+                        "could not record another cosigner's new incarnation, so this cosigner \
+                         will not answer its state recovery");
                     Ok(Input::IncarnationNotStored(signed.member()))
                 })
             }

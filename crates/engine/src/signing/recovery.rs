@@ -108,7 +108,8 @@ const CHANGED_HOLDERS_REASON: &str = "its answer is also needed, because the oth
     replace the cosigner that is waiting for it";
 
 const DROPPED_APPROVALS: &str = "this disk's approvals to activate or resume the key no longer count, \
-    because it was restored. If the key stays stopped and no other signer has it, repeat the command";
+    because it may have been restored or copied. If the key stays stopped and no other signer has it, \
+    repeat the command";
 
 /// An answer to a peer's recovery request. It is held back until everything that it reports is on
 /// disk.
@@ -767,7 +768,6 @@ impl StateRecovery {
 
             let incarnation = self.signed_incarnation.incarnation();
             let incarnations = cx.incarnations.values().cloned().collect();
-            let PendingAnswer { watermarks, logs, predecessor, .. } = pending;
             let mut signers = known_signers(&cx.participant, &self.unserved);
             // Even without a key, this cosigner knows the current members. Report them, so that a
             // removed member does not count as serving a chain.
@@ -779,12 +779,12 @@ impl StateRecovery {
             let replaced = BTreeMap::new();
             let body = RecoveryBody::Given(PeerKnowledge {
                 incarnation,
-                watermarks,
+                watermarks: pending.watermarks,
                 incarnations,
                 signers,
                 replaced,
-                predecessor,
-                logs,
+                predecessor: pending.predecessor,
+                logs: pending.logs,
             });
             cx.send_on(pending.link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cosigner_core::recovery::IncarnationLog;
 use cosigner_core::types::{Height, MemberId};
 use cosigner_core::watermark::KeyState;
 
@@ -43,6 +44,14 @@ impl Cluster {
     fn restore(&mut self, seat: MemberId, disk: Disk) {
         self.boot_alone(seat, disk);
         self.join(seat, &self.peers_of(seat));
+        assert!(self.is_state_current(seat));
+    }
+
+    fn start_on_trust(&mut self, seat: MemberId, disk: Disk, answering: &[MemberId]) {
+        self.isolate(seat);
+        self.trust_disk(seat, seat, disk);
+        self.join(seat, answering);
+        self.advance(Duration::from_secs(6));
         assert!(self.is_state_current(seat));
     }
 
@@ -131,18 +140,34 @@ fn undone_approval_is_dropped_although_no_peer_has_seen_the_undoing_start_end() 
 
 #[test]
 fn undone_approval_is_dropped_although_its_disk_has_started_on_trust() {
+    for answering in [&[][..], &[id(1)]] {
+        let mut cluster = Cluster::paused(3, 5);
+        let before = cluster.disk(id(B));
+        let approved = cluster.approved_disk(id(B));
+        [2, 4, 5].into_iter().for_each(|peer| cluster.cut(id(1), id(peer)));
+        cluster.start_on_trust(id(B), approved, answering);
+        assert!(cluster.has_approved(id(B)));
+
+        let image = cluster.disk(id(B));
+        cluster.crash(id(1));
+        cluster.restore(id(B), before);
+        cluster.restore(id(B), image);
+        assert!(!cluster.has_approved(id(B)));
+    }
+}
+
+#[test]
+fn approval_survives_any_number_of_trusted_starts_that_can_sign() {
     let mut cluster = Cluster::paused(2, 3);
-    let before = cluster.disk(id(B));
-    let approved = cluster.approved_disk(id(B));
-    cluster.trust_disk(id(B), id(B), approved);
-    cluster.advance(Duration::from_secs(6));
-    assert!(cluster.is_state_current(id(B)) && cluster.has_approved(id(B)));
+    cluster.isolate(id(1));
+    cluster.crash(id(1));
 
-    let image = cluster.disk(id(B));
-    cluster.restore(id(B), before);
-    cluster.restore(id(B), image);
-
-    assert!(!cluster.has_approved(id(B)));
+    let mut disk = cluster.approved_disk(id(B));
+    for _ in 0..=IncarnationLog::MAX_LEN {
+        cluster.start_on_trust(id(B), disk, &[id(2)]);
+        disk = cluster.disk(id(B));
+    }
+    assert!(cluster.has_approved(id(B)));
 }
 
 #[test]
@@ -179,8 +204,8 @@ fn undone_approval_does_not_count_in_an_answer_that_waits_for_its_senders_recove
 
     cluster.boot_alone(id(B), image);
     cluster.boot_alone(id(1), approved);
-    cluster.join(id(2), &[id(1), id(B)]);
     cluster.at(id(B)).slow_recovery_writes = true;
+    cluster.join(id(2), &[id(1), id(B)]);
     cluster.join(id(1), &[id(B)]);
     assert!(!cluster.has_approved(id(B)) && !cluster.is_state_current(id(1)));
 

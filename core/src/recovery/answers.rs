@@ -188,7 +188,8 @@ impl RecoveryAnswers {
         Some(has_same_holders && replaced.is_empty() && is_next)
     }
 
-    /// Whether the peers that have not answered are too few to complete another disk's recovery.
+    /// Whether the peers that have not answered are too few to complete a recovery like this one.
+    /// They may still confirm a planned stop, which limits.md lists as a risk of a trusted disk.
     pub(super) fn meets_every_recovery(&self) -> bool {
         self.has_known_signers() && self.missing().len() < self.needed
     }

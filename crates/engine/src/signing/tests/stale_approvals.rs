@@ -47,6 +47,18 @@ impl Cluster {
         assert!(self.is_state_current(seat));
     }
 
+    /// The disk after a start that all peers have answered, and that has died before it adopts that.
+    fn interrupted_start(&mut self, seat: MemberId, disk: Disk) -> Disk {
+        self.boot_alone(seat, disk);
+        self.at(seat).slow_watermark_writes = true;
+        self.join(seat, &self.peers_of(seat));
+        assert!(self.has_approved(seat) && !self.is_state_current(seat));
+
+        self.isolate(seat);
+        self.crash(seat);
+        self.disk(seat)
+    }
+
     fn start_on_trust(&mut self, seat: MemberId, disk: Disk, answering: &[MemberId]) {
         self.isolate(seat);
         self.trust_disk(seat, seat, disk);
@@ -87,12 +99,8 @@ impl Cluster {
 fn undone_approvals_lift_nothing_although_their_first_start_is_interrupted() {
     let mut cluster = Cluster::paused(2, 3);
     for (seat, image) in [2, 3].map(|member| (id(member), cluster.undone_approval(id(member)))) {
-        cluster.boot_alone(seat, image);
-        cluster.at(seat).slow_watermark_writes = true;
-        cluster.join(seat, &cluster.peers_of(seat));
-        assert!(cluster.has_approved(seat) && !cluster.is_state_current(seat));
-
-        cluster.restore(seat, cluster.disk(seat));
+        let image = cluster.interrupted_start(seat, image);
+        cluster.restore(seat, image);
         assert!(!cluster.has_approved(seat));
     }
     assert!(!cluster.is_lifted());
@@ -116,8 +124,7 @@ fn undone_approval_is_dropped_although_each_peer_was_restored_since() {
     let old = [1, 2, 4, 5].map(|member| (id(member), cluster.disk(id(member))));
     let image = cluster.undone_approval(id(B));
 
-    cluster.isolate(id(B));
-    cluster.crash(id(B));
+    let image = cluster.interrupted_start(id(B), image);
     old.into_iter().for_each(|(seat, disk)| cluster.restore(seat, disk));
     cluster.restore(id(B), image);
 

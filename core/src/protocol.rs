@@ -260,6 +260,7 @@ pub struct RecoveryAnswer<I = (MemberId, Incarnation)> {
 
 /// The content of an answer to a state recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "almost every answer is the large variant")]
 pub enum RecoveryBody<I = (MemberId, Incarnation)> {
     /// The sender has recorded a later incarnation of the recovering cosigner, which must start a
     /// new one above it.

@@ -90,7 +90,7 @@ const TRACE_COST: u64 = 50;
 
 /// Schedules that have failed, outside the seeds that always run. A change of the operator gives a
 /// seed another schedule, so a fault in the product also needs a guard.
-const RARE_OPERATIONS_SEEDS: [u64; 4] = [
+const RARE_OPERATIONS_SEEDS: [u64; 5] = [
     // A chain is removed before its import is complete.
     500_000_000_801,
     // A suspended chain is deleted by hand, and each cosigner is restored.
@@ -99,6 +99,8 @@ const RARE_OPERATIONS_SEEDS: [u64; 4] = [
     500_000_001_250,
     // A member that has lost its share in an interrupted change pauses the chain.
     500_002_000_577,
+    // An import is repeated while a new member has the shares of only some chains.
+    500_006_003_552,
 ];
 
 const RARE_PLAYBOOK_SEEDS: [u64; 3] = [

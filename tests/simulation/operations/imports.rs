@@ -37,7 +37,10 @@ impl Operator {
         origin: Option<KeyOrigin>,
     ) -> Option<()> {
         let ShareFile { chain, member, .. } = file.clone();
-        let shard = self.handle.with(move |world| world.read_shard(&file, origin)).await?;
+        let read = move |world: &mut World| {
+            Some((world.read_shard(&file, origin)?, world.home_of(member).has_key(&file.chain)))
+        };
+        let (shard, had_key) = self.handle.with(read).await?;
         let adopt = self.run_in_process(member, |own| {
             let maker = own.share_maker();
             async move { maker.adopt(shard, &|_| {}).await }
@@ -45,9 +48,12 @@ impl Operator {
         let adoption = adopt.await?;
 
         let finish = move |world: &mut World| {
-            let list = world.home_of(member).cluster().unwrap();
-            let has_key = |member: &MemberId| world.home_of(*member).has_key(&chain);
-            if matches!(adoption, Adoption::Done(_)) && !list.signers().iter().all(has_key) {
+            let Adoption::Done(key) = adoption else { return world.reload_where_due() };
+
+            // A repeat gives no share to a member whose joining has stopped halfway.
+            let mut members = world.home_of(member).cluster().unwrap().signers();
+            members.retain(|member| !had_key || key.verifying_shares.contains_key(member));
+            if !members.iter().all(|member| world.home_of(*member).has_key(&chain)) {
                 world.report_violation("a completed import gives each member a share", None);
             }
             world.reload_where_due();

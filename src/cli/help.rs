@@ -1,28 +1,33 @@
-//! Lists the commands. `--help` shows the everyday ones on one screen. `cosigner help` and the
-//! reference show all of them, by task.
+//! Lists the commands. `--help` shows those of a first setup and the everyday ones on one screen.
+//! `cosigner help` and the reference show all of them, by task.
 
 use std::fmt::Write as _;
 
 use clap::Command;
 
-/// The commands of `--help`, in the order in which an operator meets them.
-const EVERYDAY: &[&str] = &[
-    "localnet",
+/// The commands of a first setup, in the order in which an operator meets them.
+const FIRST_SETUP: &[&str] = &[
     "split-key",
     "init",
+    "share import",
+    "peer-id",
     "relay",
     "start",
-    "status",
     "doctor",
-    "explain",
-    "chain",
-    "propose",
-    "approve",
-    "reload",
-    "drain",
-    "backup",
-    "restore",
+    "cutover",
+    "begin",
 ];
+
+/// The everyday commands, by task. Only their names fit on the screen.
+const EVERYDAY: &[(&str, &[&str])] = &[
+    ("Monitor", &["status", "explain"]),
+    ("Maintain", &["reload", "drain", "backup", "restore"]),
+    ("Change", &["chain", "propose", "approve"]),
+];
+
+/// Replaces the purposes that are too long for a line of `--help`.
+const SHORT_PURPOSES: &[(&str, &str)] =
+    &[("share import", "Import this cosigner's shares, for example from Horcrux")];
 
 /// All top-level commands, under the heading of their task.
 const TASKS: &[(&str, &[&str])] = &[
@@ -93,13 +98,26 @@ pub(in crate::cli) fn with_short_lists(mut program: Command) -> Command {
         });
     }
 
-    let everyday = EVERYDAY.iter().filter_map(|name| program.find_subcommand(name));
-    let list =
-        format(&[Group { heading: "Everyday commands", commands: everyday.map(row).collect() }]);
+    let setup = FIRST_SETUP.iter().filter_map(|name| {
+        let (_, purpose) = row(find(&program, name)?);
+        let short = SHORT_PURPOSES.iter().find(|(command, _)| command == name);
+        Some(((*name).to_owned(), short.map_or(purpose, |(_, short)| (*short).to_owned())))
+    });
+    let everyday = EVERYDAY.iter().map(|(task, names)| (format!("{task}:"), names.join(", ")));
+    let list = format(&[
+        Group { heading: "First setup", commands: setup.collect() },
+        Group { heading: "Everyday commands", commands: everyday.collect() },
+    ]);
     program.help_template(template(&format!(
-        "{list}  cosigner help            lists all commands and options\n  \
+        "{list}  cosigner localnet        runs a demo cluster on this machine\n  \
+         cosigner help            lists all commands and options\n  \
          cosigner COMMAND --help  explains one command"
     )))
+}
+
+/// Finds a command by its full name, such as `share import`.
+fn find<'c>(program: &'c Command, name: &str) -> Option<&'c Command> {
+    name.split(' ').try_fold(program, Command::find_subcommand)
 }
 
 /// Makes the program's help list every command.
@@ -160,7 +178,15 @@ mod tests {
 
         assert!(help.lines().count() < 24, "{help}");
         assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
-        assert!(EVERYDAY.iter().all(|name| is_listed(&help, name)), "{help}");
+        assert!(FIRST_SETUP.iter().all(|name| is_listed(&help, name)), "{help}");
+    }
+
+    #[test]
+    fn every_everyday_command_exists() {
+        let program = program();
+        for name in EVERYDAY.iter().flat_map(|(_, names)| *names) {
+            assert!(find(&program, name).is_some(), "{name}");
+        }
     }
 
     #[test]

@@ -527,7 +527,7 @@ fn documented_migration_from_horcrux_works_one_chain_at_a_time() {
     let mut page = Page::open("docs/migrate/horcrux.md");
     let mut machines = Machines::new();
     for machine in COSIGNERS {
-        machines.map_address(&format!("{machine}:2224"), &format!("127.0.0.1:{}", ports::free()));
+        machines.map_address(&format!("{machine}:2232"), &format!("127.0.0.1:{}", ports::free()));
     }
 
     machines.run("desk", &page.take("cosigner init"));

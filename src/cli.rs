@@ -37,8 +37,8 @@ use run::relay::Relays;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use {
-    membership::change::invitation::fuzz_invitation, membership::member::fuzz_join_requests,
-    provision::fuzz_key_list,
+    crate::cutover::fuzz::fuzz_cutover, membership::change::invitation::fuzz_invitation,
+    membership::member::fuzz_join_requests, provision::fuzz_key_list,
 };
 
 /// A remote signer for CometBFT validators, with a split or a whole key

@@ -14,8 +14,11 @@ mod cluster;
 mod early_node;
 mod evidence;
 mod final_state;
-#[cfg(test)]
+#[cfg(any(test, fuzzing))]
+#[cfg_attr(fuzzing, allow(dead_code, reason = "the fuzzer needs only the request"))]
 mod fixtures;
+#[cfg(fuzzing)]
+pub(crate) mod fuzz;
 mod horcrux;
 mod interrupt;
 mod keyless;

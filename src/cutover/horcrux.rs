@@ -1,5 +1,7 @@
 //! Interprets the machines of a Horcrux cluster: their shards, and the nodes that they dial.
 
+#[cfg(fuzzing)]
+pub(super) mod fuzz;
 mod read;
 mod rolling;
 #[cfg(test)]

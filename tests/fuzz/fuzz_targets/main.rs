@@ -15,6 +15,8 @@ use libfuzzer_sys::{Corpus, fuzz_target};
 mod backup_file;
 mod cluster_file;
 mod config;
+mod cutover_reply;
+mod dkg_dealing;
 mod engine;
 mod key_file;
 mod noise;
@@ -55,6 +57,8 @@ static TARGETS: &[(&str, Target)] = targets![
     backup_file,
     cluster_file,
     config,
+    cutover_reply,
+    dkg_dealing,
     key_file,
     noise,
     operator_input,
